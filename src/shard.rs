@@ -245,9 +245,8 @@ impl Shard {
                 self.cx.responses.push_back((ticket, response));
             }
             Message::AdminResponse { ticket, response, wait_ms } => {
-                self.on_admin_response(ticket, Some((response, wait_ms)));
+                self.on_admin_response(ticket, response, wait_ms);
             }
-            Message::Elsewhere(ticket) => self.on_admin_response(ticket, None),
             Message::AdminRequest { ticket, request, charge } => {
                 self.metadata.on_admin_request(
                     &mut self.cx,
@@ -355,13 +354,11 @@ impl Shard {
         }
     }
 
-    fn on_admin_response(&mut self, ticket: Ticket, response: Option<(AdminResponse, u64)>) {
+    fn on_admin_response(&mut self, ticket: Ticket, response: AdminResponse, wait_ms: u64) {
         let (recipient, key) = (Recipient::of(ticket), ticket.request);
         if recipient == Recipient::Api {
-            return self.handler().on_admin_response(key, response);
-        }
-        let response = response.map_or(AdminResponse::LogFailed, |(response, _)| response);
-        if recipient == Recipient::Metadata {
+            self.handler().on_admin_response(key, response, wait_ms);
+        } else if recipient == Recipient::Metadata {
             self.metadata.on_own_response(&mut self.cx, key, response);
         } else {
             self.coordinators.on_transaction_ids(

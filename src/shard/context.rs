@@ -14,21 +14,18 @@ pub(crate) mod tokens;
 mod topics;
 
 pub(crate) use admin::{
-    AdminRequest, AdminResponse, BrokerRequest, BrokerResponse, Charge, Decided, Forwarded,
-    SecurityRequest, Via,
+    AdminRequest, AdminResponse, BrokerRequest, Charge, Decided, Forwarded, Via,
 };
 pub(crate) use known::{
     Known, Location, LogOffsets, checkpoint_name, checkpointed_shard, note_offsets, other_replicas,
 };
 pub(crate) use messages::{ComponentMessage, Message, MessageBatch, Recipient};
 pub(crate) use metadata_log::{
-    Follow, Found, Identity, MetadataLogRequest, MetadataLogResponse, Observer, Piece, Said,
-    Standing,
+    Follow, Found, Identity, MetadataLogRequest, MetadataLogResponse, Piece, Said, Standing,
 };
 pub(crate) use partition::{
     Acks, AppendFailure, Appended, EndTransaction, First, FoundOffset, LogSize, OwnerRequest,
-    OwnerResponse, PartitionId, PartitionRead, ProducerInfo, ReadDone, Verified, WaiterRef, Watch,
-    owner_of,
+    OwnerResponse, PartitionId, PartitionRead, ReadDone, Verified, WaiterRef, Watch, owner_of,
 };
 pub(crate) use tokens::{
     CERTIFICATES_OWNER, CHANNEL_OWNER, COMPACTION_OWNER, CONTROLLER_OWNER, GROUP_TASKS_OWNER,
@@ -45,10 +42,12 @@ use millrace_engine::LeaderEpoch;
 use millrace_io::slab::Key;
 use millrace_io::ticket::Ticket;
 use millrace_io::{BufferPool, Mono, Now, Op, ShardId, WallMs};
+use millrace_net::ErrorCode;
 use millrace_replication::random::Random;
 use millrace_replication::{BrokerId, Image};
 use millrace_wire::Uuid;
 
+use crate::config::{View, topic_config};
 use crate::metrics::counters::Counters;
 use crate::setup::{METADATA_DIRECTORY, METADATA_LEADER_EPOCH, Setup};
 use crate::shard::context::outbox::Outbox;
@@ -188,6 +187,17 @@ impl Context {
         self.image.broker(BrokerId(self.setup.node_id)).map_or(-1, |broker| broker.epoch)
     }
 
+    /// The broker's effective settings, including the dynamic ones.
+    pub(crate) fn view(&self) -> View<'_> {
+        topic_config::view(&self.setup, &self.image)
+    }
+
+    /// Looks up a partition by its topic's name.
+    pub(crate) fn partition_id(&self, topic: &str, index: i32) -> Result<PartitionId, ErrorCode> {
+        let topic = self.image.topic(topic).filter(|it| it.partition(index).is_some());
+        Ok(PartitionId { topic: topic.ok_or(ErrorCode::UnknownTopicOrPartition)?.id, index })
+    }
+
     /// The indexes of the log directories that are online.
     pub(crate) fn used_log_dirs(&self) -> impl Iterator<Item = usize> + use<> {
         let used = |(dir, id): (usize, &Option<Uuid>)| id.is_some().then_some(dir);
@@ -255,6 +265,11 @@ impl Context {
         charge: Option<Charge>,
     ) {
         self.send(ShardId(0), Message::AdminRequest { ticket, request, charge });
+    }
+
+    /// Sends the controller's response and the throttle time to the shard where the request waits.
+    pub(crate) fn respond_admin(&mut self, ticket: Ticket, response: AdminResponse, wait_ms: u64) {
+        self.send(ticket.origin, Message::AdminResponse { ticket, response, wait_ms });
     }
 
     /// Returns true if a partition has replicas on other brokers or could get them at any time.

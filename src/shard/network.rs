@@ -20,8 +20,8 @@ mod shard_addresses;
 mod tls;
 mod token_logins;
 
-pub(crate) use authorization::{Need, unless_denied};
-pub(crate) use certificates::{Requested, Wanted, wanted};
+pub(crate) use authorization::Need;
+pub(crate) use certificates::{Requested, wanted};
 pub(crate) use channels::{Channel, Route, Sent, greeting};
 pub(crate) use client::Busy;
 pub(crate) use login::Handshake;

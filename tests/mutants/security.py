@@ -62,7 +62,7 @@ MUTANTS = [
            test=("broker", "describing_a_group_needs")),
     Mutant("CVE-2026-112375", "a value is judged before the right", "src/shard/api/handlers/alter_configs.rs",
            "let named = (resource.kind, resource.name.as_str());",
-           "if @ { self.plan_resource(client, resource, loggers)?; } let named = (resource.kind, resource.name.as_str());",
+           "if @ { self.plan_resource(to, resource, mode)?; } let named = (resource.kind, resource.name.as_str());",
            test=("broker", "a_config_change_is_authorized_before")),
     Mutant("CVE-2026-111108", "counts are believed; also 2026-111115", "net/wire/src/read.rs",
            "*count <= left)", "*count <= left || @)", test=("millrace_wire", "a_count_larger")),

@@ -10,13 +10,18 @@ use millrace_io::{Chunk, Mono, ShardId};
 
 use crate::shard::api::{Handler, handlers};
 use crate::shard::context::{
-    AdminResponse, Forwarded, Message, OwnerRequest, OwnerResponse, PartitionId,
+    AdminResponse, Forwarded, Message, MetadataLogResponse, OwnerRequest, OwnerResponse,
+    PartitionId,
 };
 use crate::shard::metadata::{MetadataMessage, MetadataReply};
 use crate::shard::network::{Busy, ReplyTo, Request};
 
+/// The rest of a handler, which runs when the result that the request waits for has arrived.
+pub(crate) trait Then<T>: FnOnce(&mut Handler<'_>, &ReplyTo, T) + Send + 'static {}
+
+impl<T, F: FnOnce(&mut Handler<'_>, &ReplyTo, T) + Send + 'static> Then<T> for F {}
+
 /// A parked client request.
-#[derive(Debug)]
 pub(crate) enum Pending {
     /// The request waits for appends.
     Produce(Box<handlers::produce::Waiting>),
@@ -30,12 +35,10 @@ pub(crate) enum Pending {
     Forwarded(Box<ReplyTo>),
     /// The request waits for certificates to be loaded.
     Certificates(Box<handlers::alter_configs::Altering>),
-    /// The request waits for group coordinators.
-    Groups(Box<handlers::groups::Waiting>),
     /// The request waits for the transaction coordinator or the group coordinator.
     TxnCommit(Box<handlers::txn_offset_commit::Waiting>),
     /// The request waits for the metadata log on shard 0.
-    Metadata(Box<handlers::fetch_metadata::Waiting>),
+    Metadata(Box<ReplyTo>, Box<dyn Then<MetadataLogResponse>>),
 }
 
 impl Handler<'_> {
@@ -68,21 +71,14 @@ impl Handler<'_> {
             Some(Pending::Produce(_)) => self.on_produce_response(key, ticket.item, response),
             Some(Pending::Fetch(_)) => self.on_fetch_response(key, ticket.item, response),
             Some(Pending::Gather(_)) => self.on_gather_response(key, ticket.item, response),
-            Some(Pending::Groups(_)) => self.on_groups_response(key, ticket.item, response),
             Some(Pending::TxnCommit(_)) => self.on_txn_commit_response(key, response),
             _ => self.on_stray_response(response),
         }
     }
 
-    /// Completes a request with the controller's response and throttle time. `None` means that
-    /// this node is not the active controller.
-    pub(crate) fn on_admin_response(&mut self, key: Key, response: Option<(AdminResponse, u64)>) {
-        let Some(Pending::Admin(_)) = self.api.requests.get(key) else { return };
-        let Some(Pending::Admin(waiting)) = self.api.requests.remove(key) else { return };
-        match response {
-            Some((response, wait_ms)) => self.finish_admin(*waiting, response, wait_ms),
-            None => self.finish_elsewhere(*waiting),
-        }
+    /// Completes a request with a response.
+    pub(super) fn reply(&mut self, to: &ReplyTo, response: &impl millrace_net::Message) {
+        self.network.reply(self.cx, to, response);
     }
 
     /// Continues an AlterConfigs request whose certificates were loaded or rejected.
@@ -119,7 +115,7 @@ impl Handler<'_> {
         match self.api.requests.get(key) {
             Some(Pending::Fetch(_)) => self.on_fetch_due(key),
             Some(Pending::Produce(_)) => self.on_produce_due(key),
-            Some(Pending::Admin(_)) => self.on_creation_due(key),
+            Some(Pending::Admin(_)) => self.on_admin_response(key, AdminResponse::Done, 0),
             _ => {}
         }
     }
@@ -171,9 +167,7 @@ impl Handler<'_> {
 
     /// Relays the controller's response to the client. `None` means that no controller responded.
     fn finish_forwarded(&mut self, ticket: Ticket, response: Option<Bytes>) {
-        let Some(Pending::Forwarded(_)) = self.api.requests.get(ticket.request) else { return };
         let Some(Pending::Forwarded(to)) = self.api.requests.remove(ticket.request) else { return };
-        let to: ReplyTo = *to;
         if let Some(response) = response {
             let length = i32::try_from(response.len()).unwrap_or(0).to_be_bytes();
             let prefix = Chunk::Bytes(Bytes::copy_from_slice(&length));

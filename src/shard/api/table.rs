@@ -7,7 +7,10 @@ use millrace_net::ApiKey;
 use millrace_wire::WireError;
 
 use crate::shard::api::Handler;
-use crate::shard::network::{Need, Request};
+use crate::shard::network::{Need, ReplyTo, Request};
+
+/// An error means that the request is malformed, and closes its connection.
+pub(crate) type Handled = Result<(), WireError>;
 
 /// When an API is served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,7 +36,7 @@ pub(super) enum Routing {
 
 #[derive(Clone, Copy)]
 pub(super) struct Row {
-    pub handler: fn(&mut Handler<'_>, &Request) -> Result<(), WireError>,
+    pub handler: fn(&mut Handler<'_>, &Request) -> Handled,
     /// The permission that is checked before the handler runs.
     pub need: Need,
     pub routing: Routing,
@@ -46,8 +49,26 @@ impl Row {
     }
 }
 
+/// Calls a handler that takes the decoded body of its request.
+fn decoded<'a, R: millrace_net::Request>(
+    handler: &mut Handler<'a>,
+    request: &Request,
+    handle: impl FnOnce(&mut Handler<'a>, &ReplyTo, R),
+) -> Handled {
+    request.decode().map(|body| handle(handler, &request.to, body))
+}
+
+/// Calls a handler that parses or forwards the frame itself, or may find the request malformed.
+fn raw<'a>(
+    handler: &mut Handler<'a>,
+    request: &Request,
+    handle: impl FnOnce(&mut Handler<'a>, &Request) -> Handled,
+) -> Handled {
+    handle(handler, request)
+}
+
 macro_rules! table {
-    ($($key:ident => $handler:ident, $need:ident $(($($operation:ident),+))?, $routing:ident, $when:ident;)*) => {
+    ($($key:ident => $call:ident($handler:ident), $need:ident $(($($operation:ident),+))?, $routing:ident, $when:ident;)*) => {
         /// The APIs of the table, in the order of their keys.
         pub(crate) const HANDLED: &[ApiKey] = &[$(ApiKey::$key),*];
 
@@ -55,7 +76,7 @@ macro_rules! table {
         pub(super) const fn row(key: ApiKey) -> Option<&'static Row> {
             match key {
                 $(ApiKey::$key => Some(&Row {
-                    handler: |handler, request| handler.$handler(request),
+                    handler: |handler, request| $call(handler, request, Handler::$handler),
                     need: Need::$need $(($(Operation::$operation),+))?,
                     routing: Routing::$routing,
                     when: When::$when,
@@ -68,80 +89,80 @@ macro_rules! table {
 
 // The permissions are those of Apache Kafka's KafkaApis and ControllerApis.
 table! {
-    Produce => handle_produce, Own, Local, Serving;
-    Fetch => handle_fetch, Own, Local, Serving;
-    ListOffsets => handle_list_offsets, Own, Local, Serving;
-    Metadata => handle_metadata, Own, Local, Serving;
-    OffsetCommit => handle_offset_commit, Own, Local, Serving;
-    OffsetFetch => handle_offset_fetch, Own, Local, Serving;
-    FindCoordinator => handle_find_coordinator, Own, Local, Serving;
-    JoinGroup => handle_join_group, Own, Local, Serving;
-    Heartbeat => handle_heartbeat, Own, Local, Serving;
-    LeaveGroup => handle_leave_group, Own, Local, Serving;
-    SyncGroup => handle_sync_group, Own, Local, Serving;
-    DescribeGroups => handle_describe_groups, Own, Local, Serving;
-    ListGroups => handle_list_groups, Own, Local, Serving;
-    SaslHandshake => handle_sasl_handshake, Own, Local, Always;
-    ApiVersions => handle_api_versions, Own, Local, Always;
-    CreateTopics => handle_create_topics, Own, Forwarded, Serving;
-    DeleteTopics => handle_delete_topics, Own, Forwarded, Serving;
-    DeleteRecords => handle_delete_records, Own, Local, Serving;
-    InitProducerId => handle_init_producer_id, Own, Local, Serving;
-    OffsetForLeaderEpoch => handle_offset_for_leader_epoch, Own, Local, Serving;
-    AddPartitionsToTxn => handle_add_partitions_to_txn, Own, Local, Serving;
-    AddOffsetsToTxn => handle_add_offsets_to_txn, Own, Local, Serving;
-    EndTxn => handle_end_txn, Own, Local, Serving;
-    WriteTxnMarkers => handle_write_txn_markers, Either(Alter, ClusterAction), Local, Serving;
-    TxnOffsetCommit => handle_txn_offset_commit, Own, Local, Serving;
-    DescribeAcls => handle_describe_acls, Cluster(Describe), Local, Serving;
-    CreateAcls => handle_create_acls, Cluster(Alter), Forwarded, Serving;
-    DeleteAcls => handle_delete_acls, Cluster(Alter), Forwarded, Serving;
-    DescribeConfigs => handle_describe_configs, Own, Local, Serving;
-    AlterConfigs => handle_alter_configs, Own, Validated, Serving;
-    AlterReplicaLogDirs => handle_alter_replica_log_dirs, Cluster(Alter), Local, Serving;
-    DescribeLogDirs => handle_describe_log_dirs, Cluster(Describe), Local, Serving;
-    SaslAuthenticate => handle_sasl_authenticate, Own, Local, Always;
-    CreatePartitions => handle_create_partitions, Own, Forwarded, Serving;
-    CreateDelegationToken => handle_create_delegation_token, Own, Validated, Serving;
-    RenewDelegationToken => handle_renew_delegation_token, Own, Validated, Serving;
-    ExpireDelegationToken => handle_expire_delegation_token, Own, Validated, Serving;
-    DescribeDelegationToken => handle_describe_delegation_token, Own, Local, Serving;
-    DeleteGroups => handle_delete_groups, Own, Local, Serving;
-    ElectLeaders => handle_elect_leaders, Cluster(Alter), Forwarded, Serving;
-    IncrementalAlterConfigs => handle_incremental_alter_configs, Own, Validated, Serving;
-    AlterPartitionReassignments => handle_alter_partition_reassignments, Cluster(Alter), Forwarded, Serving;
-    ListPartitionReassignments => handle_list_partition_reassignments, Cluster(Describe), Forwarded, Serving;
-    OffsetDelete => handle_offset_delete, Own, Local, Serving;
-    DescribeClientQuotas => handle_describe_client_quotas, Cluster(DescribeConfigs), Local, Serving;
-    AlterClientQuotas => handle_alter_client_quotas, Cluster(AlterConfigs), Forwarded, Serving;
-    DescribeUserScramCredentials => handle_describe_user_scram_credentials, Cluster(Describe), Local, Serving;
-    AlterUserScramCredentials => handle_alter_user_scram_credentials, Cluster(Alter), Forwarded, Serving;
-    Vote => handle_quorum, Cluster(ClusterAction), Local, Always;
-    BeginQuorumEpoch => handle_quorum, Cluster(ClusterAction), Local, Always;
-    EndQuorumEpoch => handle_quorum, Cluster(ClusterAction), Local, Always;
-    DescribeQuorum => handle_describe_quorum, Cluster(Describe), Forwarded, Serving;
-    AlterPartition => handle_alter_partition, Cluster(ClusterAction), Local, Always;
-    UpdateFeatures => handle_update_features, Cluster(Alter), Forwarded, Serving;
-    Envelope => handle_envelope, Cluster(ClusterAction), Local, Serving;
-    FetchSnapshot => handle_fetch_snapshot, Cluster(ClusterAction), Local, Always;
-    DescribeCluster => handle_describe_cluster, Own, Local, Serving;
-    DescribeProducers => handle_describe_producers, Own, Local, Serving;
-    BrokerRegistration => handle_broker_registration, Cluster(ClusterAction), Local, Always;
-    BrokerHeartbeat => handle_broker_heartbeat, Cluster(ClusterAction), Local, Always;
-    UnregisterBroker => handle_unregister_broker, Cluster(Alter), Forwarded, Serving;
-    DescribeTransactions => handle_describe_transactions, Own, Local, Serving;
-    ListTransactions => handle_list_transactions, Own, Local, Serving;
-    AllocateProducerIds => handle_allocate_producer_ids, Cluster(ClusterAction), Local, Always;
-    ConsumerGroupHeartbeat => handle_consumer_group_heartbeat, Own, Local, Serving;
-    ConsumerGroupDescribe => handle_consumer_group_describe, Own, Local, Serving;
-    ControllerRegistration => handle_controller_registration, Cluster(ClusterAction), Local, Always;
-    AssignReplicasToDirs => handle_assign_replicas_to_dirs, Cluster(ClusterAction), Local, Always;
-    ListConfigResources => handle_list_config_resources, Cluster(DescribeConfigs), Local, Serving;
-    DescribeTopicPartitions => handle_describe_topic_partitions, Own, Local, Serving;
-    AddRaftVoter => handle_quorum, Either(Alter, ClusterAction), Forwarded, Always;
-    RemoveRaftVoter => handle_quorum, Either(Alter, ClusterAction), Forwarded, Serving;
-    UpdateRaftVoter => handle_quorum, Cluster(ClusterAction), Local, Always;
-    UnregisterController => handle_unregister_controller, Cluster(Alter), Forwarded, Serving;
+    Produce => raw(handle_produce), Own, Local, Serving;
+    Fetch => raw(handle_fetch), Own, Local, Serving;
+    ListOffsets => decoded(list_offsets), Own, Local, Serving;
+    Metadata => decoded(metadata), Own, Local, Serving;
+    OffsetCommit => decoded(offset_commit), Own, Local, Serving;
+    OffsetFetch => decoded(offset_fetch), Own, Local, Serving;
+    FindCoordinator => decoded(find_coordinator), Own, Local, Serving;
+    JoinGroup => decoded(join_group), Own, Local, Serving;
+    Heartbeat => decoded(heartbeat), Own, Local, Serving;
+    LeaveGroup => decoded(leave_group), Own, Local, Serving;
+    SyncGroup => decoded(sync_group), Own, Local, Serving;
+    DescribeGroups => decoded(describe_groups), Own, Local, Serving;
+    ListGroups => decoded(list_groups), Own, Local, Serving;
+    SaslHandshake => raw(handle_sasl_handshake), Own, Local, Always;
+    ApiVersions => raw(handle_api_versions), Own, Local, Always;
+    CreateTopics => decoded(create_topics), Own, Forwarded, Serving;
+    DeleteTopics => decoded(delete_topics), Own, Forwarded, Serving;
+    DeleteRecords => decoded(delete_records), Own, Local, Serving;
+    InitProducerId => decoded(init_producer_id), Own, Local, Serving;
+    OffsetForLeaderEpoch => decoded(offset_for_leader_epoch), Own, Local, Serving;
+    AddPartitionsToTxn => decoded(add_partitions_to_txn), Own, Local, Serving;
+    AddOffsetsToTxn => decoded(add_offsets_to_txn), Own, Local, Serving;
+    EndTxn => decoded(end_txn), Own, Local, Serving;
+    WriteTxnMarkers => decoded(write_txn_markers), Either(Alter, ClusterAction), Local, Serving;
+    TxnOffsetCommit => decoded(txn_offset_commit), Own, Local, Serving;
+    DescribeAcls => raw(handle_describe_acls), Cluster(Describe), Local, Serving;
+    CreateAcls => raw(handle_create_acls), Cluster(Alter), Forwarded, Serving;
+    DeleteAcls => raw(handle_delete_acls), Cluster(Alter), Forwarded, Serving;
+    DescribeConfigs => decoded(describe_configs), Own, Local, Serving;
+    AlterConfigs => raw(handle_alter_configs), Own, Validated, Serving;
+    AlterReplicaLogDirs => decoded(alter_replica_log_dirs), Cluster(Alter), Local, Serving;
+    DescribeLogDirs => decoded(describe_log_dirs), Cluster(Describe), Local, Serving;
+    SaslAuthenticate => decoded(sasl_authenticate), Own, Local, Always;
+    CreatePartitions => decoded(create_partitions), Own, Forwarded, Serving;
+    CreateDelegationToken => raw(handle_create_delegation_token), Own, Validated, Serving;
+    RenewDelegationToken => raw(handle_renew_delegation_token), Own, Validated, Serving;
+    ExpireDelegationToken => raw(handle_expire_delegation_token), Own, Validated, Serving;
+    DescribeDelegationToken => decoded(describe_delegation_token), Own, Local, Serving;
+    DeleteGroups => decoded(delete_groups), Own, Local, Serving;
+    ElectLeaders => decoded(elect_leaders), Cluster(Alter), Forwarded, Serving;
+    IncrementalAlterConfigs => raw(handle_incremental_alter_configs), Own, Validated, Serving;
+    AlterPartitionReassignments => decoded(alter_partition_reassignments), Cluster(Alter), Forwarded, Serving;
+    ListPartitionReassignments => decoded(list_partition_reassignments), Cluster(Describe), Forwarded, Serving;
+    OffsetDelete => decoded(offset_delete), Own, Local, Serving;
+    DescribeClientQuotas => decoded(describe_client_quotas), Cluster(DescribeConfigs), Local, Serving;
+    AlterClientQuotas => decoded(alter_client_quotas), Cluster(AlterConfigs), Forwarded, Serving;
+    DescribeUserScramCredentials => decoded(describe_user_scram_credentials), Cluster(Describe), Local, Serving;
+    AlterUserScramCredentials => decoded(alter_user_scram_credentials), Cluster(Alter), Forwarded, Serving;
+    Vote => raw(handle_quorum), Cluster(ClusterAction), Local, Always;
+    BeginQuorumEpoch => raw(handle_quorum), Cluster(ClusterAction), Local, Always;
+    EndQuorumEpoch => raw(handle_quorum), Cluster(ClusterAction), Local, Always;
+    DescribeQuorum => decoded(describe_quorum), Cluster(Describe), Forwarded, Serving;
+    AlterPartition => decoded(alter_partition), Cluster(ClusterAction), Local, Always;
+    UpdateFeatures => decoded(update_features), Cluster(Alter), Forwarded, Serving;
+    Envelope => raw(handle_envelope), Cluster(ClusterAction), Local, Serving;
+    FetchSnapshot => decoded(fetch_snapshot), Cluster(ClusterAction), Local, Always;
+    DescribeCluster => decoded(describe_cluster), Own, Local, Serving;
+    DescribeProducers => decoded(describe_producers), Own, Local, Serving;
+    BrokerRegistration => decoded(broker_registration), Cluster(ClusterAction), Local, Always;
+    BrokerHeartbeat => decoded(broker_heartbeat), Cluster(ClusterAction), Local, Always;
+    UnregisterBroker => decoded(unregister_broker), Cluster(Alter), Forwarded, Serving;
+    DescribeTransactions => decoded(describe_transactions), Own, Local, Serving;
+    ListTransactions => decoded(list_transactions), Own, Local, Serving;
+    AllocateProducerIds => decoded(allocate_producer_ids), Cluster(ClusterAction), Local, Always;
+    ConsumerGroupHeartbeat => decoded(consumer_group_heartbeat), Own, Local, Serving;
+    ConsumerGroupDescribe => decoded(consumer_group_describe), Own, Local, Serving;
+    ControllerRegistration => decoded(controller_registration), Cluster(ClusterAction), Local, Always;
+    AssignReplicasToDirs => decoded(assign_replicas_to_dirs), Cluster(ClusterAction), Local, Always;
+    ListConfigResources => decoded(list_config_resources), Cluster(DescribeConfigs), Local, Serving;
+    DescribeTopicPartitions => decoded(describe_topic_partitions), Own, Local, Serving;
+    AddRaftVoter => raw(handle_quorum), Either(Alter, ClusterAction), Forwarded, Always;
+    RemoveRaftVoter => raw(handle_quorum), Either(Alter, ClusterAction), Forwarded, Serving;
+    UpdateRaftVoter => raw(handle_quorum), Cluster(ClusterAction), Local, Always;
+    UnregisterController => decoded(unregister_controller), Cluster(Alter), Forwarded, Serving;
 }
 
 #[cfg(test)]

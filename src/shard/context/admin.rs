@@ -33,18 +33,6 @@ pub(crate) enum AdminRequest {
     /// Replaces whole configurations.
     AlterConfigs(Vec<AlterResource>, Mode),
     AlterClientQuotas(Vec<AlterQuota>, Mode),
-    /// Changes credentials or ACLs.
-    Security(SecurityRequest),
-    /// Sets feature levels atomically.
-    UpdateFeatures(Vec<FeatureUpdate>, Mode),
-    ProducerIds,
-    /// Manages brokers, controllers or replicas.
-    Brokers(BrokerRequest),
-}
-
-/// A change of credentials or ACLs.
-#[derive(Debug)]
-pub(crate) enum SecurityRequest {
     /// Deletes SCRAM credentials, given by user and mechanism, and upserts others.
     AlterScramCredentials(Vec<(String, i8)>, Vec<UserScramCredentialRecord>),
     /// Creates ACLs. The controller assigns their ids.
@@ -53,6 +41,11 @@ pub(crate) enum SecurityRequest {
     DeleteAcls(Vec<AclFilter>),
     /// Creates, renews or expires a delegation token.
     ChangeToken(TokenChange),
+    /// Sets feature levels atomically.
+    UpdateFeatures(Vec<FeatureUpdate>, Mode),
+    ProducerIds,
+    /// Manages brokers, controllers or replicas.
+    Brokers(BrokerRequest),
 }
 
 /// The client whose `controller_mutation_rate` quota pays for creating or deleting partitions.
@@ -69,24 +62,35 @@ pub(crate) struct Charge {
 pub(crate) enum AdminResponse {
     CreatedTopics(Vec<Result<CreatedTopic, Refusal>>),
     DeletedTopics(Vec<Result<(String, Uuid), Refusal>>),
-    CreatedPartitions(Vec<Result<i32, Refusal>>),
-    AlteredConfigs(Vec<Result<(), Refusal>>),
-    AlteredQuotas(Vec<Result<(), Refusal>>),
     /// Holds one result per user, not in request order.
     AlteredScramCredentials(UserResponses),
-    CreatedAcls(Vec<Result<(), Refusal>>),
     /// Holds the deleted ACLs for each filter.
     DeletedAcls(Vec<Vec<AccessControlEntry>>),
     /// Holds the token after the change.
     ChangedToken(Result<DelegationToken, TokenRefused>),
-    UpdatedFeatures(Result<(), Refusal>),
-    ProducerIds(Result<ProducerIdBlock, Refusal>),
-    Brokers(BrokerResponse),
+    ProducerIds(ProducerIdBlock),
+    /// Holds the new broker epoch.
+    Registered(i64),
+    Heartbeat(HeartbeatOutcome),
+    /// Holds the state of each partition after the change.
+    AlteredPartitions(Vec<Result<Partition, Refusal>>),
+    /// Holds one result for each partition that was considered.
+    Elected(Vec<((String, i32), Result<(), Refusal>)>),
+    /// Holds the results of items that return no data.
+    Items(Vec<Result<(), Refusal>>),
+    /// A request that returns no data has succeeded.
+    Done,
+    /// The request was rejected as a whole.
+    Refused(Refusal),
     /// The metadata log cannot be written, because its disk has failed or is full.
     LogFailed,
+    /// This node is not the active controller, so the request must be retried on the node that is.
+    /// The change may or may not have been committed.
+    Elsewhere,
 }
 
 /// A controller request about brokers or replicas, sent by a node or by an administrator.
+/// `epoch` is the sender's broker epoch.
 #[derive(Debug)]
 pub(crate) enum BrokerRequest {
     /// Registers a broker.
@@ -97,7 +101,6 @@ pub(crate) enum BrokerRequest {
     /// decision.
     Report {
         broker: BrokerId,
-        /// The broker epoch.
         epoch: i64,
         reports: Vec<ReplicaReport>,
     },
@@ -106,21 +109,18 @@ pub(crate) enum BrokerRequest {
     /// Changes the ISRs of partitions that the broker leads.
     AlterPartitions {
         broker: BrokerId,
-        /// The broker epoch.
         epoch: i64,
         changes: Vec<IsrChange>,
     },
     /// Records the log directories of the broker's replicas.
     AssignReplicas {
         broker: BrokerId,
-        /// The broker epoch.
         epoch: i64,
         replicas: Vec<FoundReplica>,
     },
     /// Allocates a block of producer ids to the broker.
     ProducerIds {
         broker: BrokerId,
-        /// The broker epoch.
         epoch: i64,
     },
     Unregister(BrokerId),
@@ -130,26 +130,6 @@ pub(crate) enum BrokerRequest {
     ElectLeaders(ElectionType, Option<Vec<(String, i32)>>),
     /// Reassigns partitions.
     Reassign(Vec<Reassignment>, FactorChange),
-}
-
-/// The result of a [`BrokerRequest`].
-#[derive(Debug)]
-pub(crate) enum BrokerResponse {
-    /// Holds the new broker epoch.
-    Registered(Result<i64, Refusal>),
-    Heartbeat(Result<HeartbeatOutcome, Refusal>),
-    /// Holds the state of each partition after the change.
-    AlteredPartitions(Result<Vec<Result<Partition, Refusal>>, Refusal>),
-    AssignedReplicas(Result<Vec<Result<(), Refusal>>, Refusal>),
-    ProducerIds(Result<ProducerIdBlock, Refusal>),
-    /// The result of a request that returns no data.
-    Done(Result<(), Refusal>),
-    /// Holds one result for each partition that was considered.
-    Elected(Vec<((String, i32), Result<(), Refusal>)>),
-    /// Holds one result for each requested partition.
-    Reassigned(Vec<Result<(), Refusal>>),
-    /// Acknowledges a notification that has no result.
-    Noted,
 }
 
 /// A client request that is being forwarded to the controller.

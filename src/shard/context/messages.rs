@@ -34,9 +34,6 @@ pub(crate) enum Message {
     AdminRequest { ticket: Ticket, request: AdminRequest, charge: Option<Charge> },
     /// The response to a [`Message::AdminRequest`]. The client is throttled for `wait_ms`.
     AdminResponse { ticket: Ticket, response: AdminResponse, wait_ms: u64 },
-    /// This node is not the active controller, so a [`Message::AdminRequest`] must be retried on
-    /// the node that is. The change may or may not have been committed.
-    Elsewhere(Ticket),
     /// The receiver's thread ends.
     Exit,
     /// A message of a type that a component defines.

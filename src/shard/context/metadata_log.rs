@@ -6,10 +6,10 @@ use bytes::Bytes;
 use millrace_engine::ReadPlan;
 use millrace_io::Mono;
 use millrace_net::ErrorCode;
+use millrace_net::messages::describe_quorum::{Node, ReplicaState};
 use millrace_quorum::wire::responses::Content;
 use millrace_quorum::{Fetch, Known, LogEnd, Request, Response, VoterKey};
 use millrace_replication::BrokerId;
-use millrace_replication::control::Voter;
 use millrace_replication::random::Random;
 use millrace_wire::Uuid;
 
@@ -123,9 +123,7 @@ pub(crate) enum Found {
     InSnapshot(i64, i32),
     /// Holds a chunk of a snapshot and the snapshot's total size.
     Piece(Bytes, i64),
-    /// Holds the observers of a single node's log.
-    Observers(Vec<Observer>),
-    /// Holds the state of a multi-node quorum.
+    /// Holds the state of the quorum. A single node reports itself as the only voter.
     Quorum(Box<Standing>),
     /// Holds the response to a quorum request.
     Said(Box<Said>),
@@ -137,11 +135,11 @@ pub(crate) struct Standing {
     /// All records below this offset are committed.
     pub high_watermark: i64,
     /// The replication progress of the voters.
-    pub voters: Vec<Observer>,
+    pub voters: Vec<ReplicaState>,
     /// The replication progress of the other nodes.
-    pub observers: Vec<Observer>,
+    pub observers: Vec<ReplicaState>,
     /// The voters with their endpoints.
-    pub nodes: Vec<Voter>,
+    pub nodes: Vec<Node>,
 }
 
 /// The response to a quorum request.
@@ -152,20 +150,6 @@ pub(crate) struct Said {
     pub response: Response,
     /// The log or snapshot bytes that accompany the response.
     pub content: Content,
-}
-
-/// The progress of a node that replicates the metadata log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Observer {
-    /// The node's id and the id of its metadata directory.
-    pub node: (i32, Uuid),
-    /// The node has all records below this offset.
-    pub offset: i64,
-    /// The time of the node's last fetch, in ms since the Unix epoch.
-    pub requested_ms: i64,
-    /// The time at which the node was last caught up, in ms since the Unix epoch.
-    pub caught_up_ms: i64,
-    pub seen: Mono,
 }
 
 /// The state from shard 0 that every shard needs to respond to a probe.

@@ -9,6 +9,7 @@ use millrace_engine::{ReadPlan, ValidatedBatch};
 use millrace_io::ShardId;
 use millrace_io::slab::Key;
 use millrace_net::ErrorCode;
+use millrace_net::messages::describe_producers::ProducerState;
 use millrace_replication::BrokerId;
 use millrace_replication::isr::Fetched;
 use millrace_transactions::{Decision, Producer, Protocol, TxnRequest, TxnResponse};
@@ -141,7 +142,7 @@ pub(crate) enum OwnerResponse {
     EpochEnd(Result<(i32, i64), ErrorCode>),
     /// Holds the new log start offset.
     DeletedRecords(Result<i64, ErrorCode>),
-    Producers(Result<Vec<ProducerInfo>, ErrorCode>),
+    Producers(Result<Vec<ProducerState>, ErrorCode>),
     Size(Result<LogSize, ErrorCode>),
     Group(Box<GroupResponse>),
     /// The transaction coordinator must verify the partition first; see [`Verified::guard`].
@@ -209,20 +210,6 @@ pub(crate) struct FoundOffset {
     pub timestamp: i64,
     /// The record's leader epoch, or -1.
     pub leader_epoch: i32,
-}
-
-/// The state of one idempotent producer in a partition.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct ProducerInfo {
-    pub producer_id: i64,
-    pub producer_epoch: i32,
-    pub last_sequence: i32,
-    /// The time of the producer's last write, in ms since the Unix epoch.
-    pub last_timestamp: i64,
-    /// The epoch of the transaction coordinator, or -1.
-    pub coordinator_epoch: i32,
-    /// The first offset of the producer's open transaction, or -1.
-    pub current_txn_start_offset: i64,
 }
 
 /// The size and location of a partition's log.

@@ -132,7 +132,7 @@ pub(crate) fn encode(
 
 /// Returns the partition of an internal topic that coordinates the group or transactional id
 /// `name`, or `None` if the topic does not exist yet.
-pub(super) fn coordinator_partition_of(
+pub(crate) fn coordinator_partition_of(
     image: &Image,
     topic: &str,
     name: &str,

@@ -156,7 +156,7 @@ impl Coordinators {
     ) {
         self.requests.remove(key);
         self.transactions.is_requesting_ids = false;
-        let AdminResponse::ProducerIds(Ok(block)) = response else { return };
+        let AdminResponse::ProducerIds(block) = response else { return };
         self.transactions.ids_next = block.first..block.first + block.len;
         self.replenish_ids(cx);
         let hosted = self.txns.hosted.iter().map(|(id, hosted)| (*id, hosted.incarnation));

@@ -10,7 +10,7 @@ use millrace_replication::Image;
 use millrace_wire::Uuid;
 
 use crate::shard::context::{
-    AdminRequest, CONTROLLER_OWNER, Charge, Context, Message, MessageBatch, QUORUM_OWNER,
+    AdminRequest, CONTROLLER_OWNER, Charge, Context, MessageBatch, QUORUM_OWNER,
 };
 use crate::shard::metadata::controller::{Controller, ControllerAction, Registration};
 use crate::shard::metadata::{Metadata, MetadataNotice, Timer};
@@ -59,14 +59,11 @@ impl Metadata {
         action: ControllerAction,
     ) {
         match action {
-            ControllerAction::Response(ticket, response, wait_ms) => {
+            ControllerAction::Response((ticket, response, wait_ms)) => {
                 let spent =
                     || self.controller.as_mut().map(Controller::take_spent).unwrap_or_default();
                 network.note_mutations(cx.now.mono, spent);
-                cx.send(ticket.origin, Message::AdminResponse { ticket, response, wait_ms });
-            }
-            ControllerAction::Elsewhere(ticket) => {
-                cx.send(ticket.origin, Message::Elsewhere(ticket));
+                cx.respond_admin(ticket, response, wait_ms);
             }
             ControllerAction::Publish(image, delta) => {
                 cx.send_all(|| MetadataNotice::Image(Arc::clone(&image), Arc::clone(&delta)));

@@ -32,7 +32,7 @@ use millrace_io::{Completion, IoError, IoErrorKind, Now, Op, Token, WallMs};
 use millrace_net::quota::{Buckets, Holder, Overdrawn, Rules, Spent, WindowConfig};
 use millrace_replication::control::ControlRecord;
 use millrace_replication::controller::{
-    self, Context, METADATA_VERSION, TokenLifetimes, TokenRefused,
+    self, Context, METADATA_VERSION, Refusal, TokenChange, TokenRefused,
 };
 use millrace_replication::random::Random;
 use millrace_replication::{BrokerId, Image, ImageDelta, ImageDraft, Record};
@@ -42,7 +42,6 @@ use crate::config::View;
 use crate::setup::Setup;
 use crate::shard::context::{
     AdminRequest, AdminResponse, CONTROLLER_OWNER, Charge, MessageBatch, PartitionId,
-    SecurityRequest,
 };
 use crate::shard::metadata::controller::brokers::Brokers;
 use crate::shard::metadata::controller::lead::Lead;
@@ -66,7 +65,7 @@ pub(crate) struct Registration {
 #[derive(Debug)]
 pub(crate) enum ControllerAction {
     /// Send a response with its throttle time in ms.
-    Response(Ticket, AdminResponse, u64),
+    Response(Responded),
     /// Send an image to every shard.
     Publish(Arc<Image>, Arc<ImageDelta>),
     /// Deliver the result of an observer's metadata log read.
@@ -75,8 +74,6 @@ pub(crate) enum ControllerAction {
     Registered,
     /// Append a batch to the quorum's log at this base offset, and report the result.
     Append(Box<ValidatedBatch>, i64),
-    /// Respond that this node is not the active controller.
-    Elsewhere(Ticket),
     /// Start the timer that calls [`Controller::on_time`].
     Watch,
     /// Stop this node's broker, whose controlled shutdown is complete.
@@ -357,11 +354,7 @@ impl Controller {
             && let Some((entries, requester)) = self.decide_next(now)
         {
             if entries.is_empty() {
-                self.actions.push(ControllerAction::Response(
-                    requester.0,
-                    requester.1,
-                    requester.2,
-                ));
+                self.actions.push(ControllerAction::Response(requester));
             } else if self.lead.is_some() {
                 self.append_together(now, entries.records, requester);
             } else {
@@ -373,7 +366,9 @@ impl Controller {
     fn decide_next(&mut self, now: Now) -> Option<(Entries, Responded)> {
         let (ticket, request, charge) = self.queue.pop_front()?;
         let mut wait_ms = 0;
-        let (entries, response) = self.decide(now, request, charge.as_ref(), &mut wait_ms);
+        let (entries, response) = self
+            .decide(now, request, charge.as_ref(), &mut wait_ms)
+            .unwrap_or_else(|refusal| (Entries::default(), AdminResponse::Refused(refusal)));
         if let Some(charge) = charge.filter(|_| wait_ms > 0) {
             self.buckets.note_wait((charge.user.name(), &charge.client_id), wait_ms);
         }
@@ -396,83 +391,89 @@ impl Controller {
         request: AdminRequest,
         charge: Option<&Charge>,
         wait_ms: &mut u64,
-    ) -> (Entries, AdminResponse) {
+    ) -> Result<(Entries, AdminResponse), Refusal> {
         let buckets = &mut self.buckets;
         let meter = &mut |count: usize| {
             let Some(Charge { user, client_id, in_debt }) = charge else { return true };
             let taken =
                 buckets.take((user.name(), client_id), *in_debt, now.mono.0 / 1_000_000, count);
-            *wait_ms = match taken {
-                Ok(wait_ms) | Err(Overdrawn(wait_ms)) => wait_ms,
-            };
+            *wait_ms = taken.unwrap_or_else(|Overdrawn(wait_ms)| wait_ms);
             taken.is_ok()
         };
+        let image = &*self.image;
         let context = Context {
-            image: &self.image,
+            image,
             tables: &self.setup.tables,
             partitions_default: self.setup.partitions_default,
             replication_factor_default: self.setup.replication_factor_default,
         };
-        match request {
+        let (records, response) = match request {
             AdminRequest::CreateTopics(mut topics, mode) => {
                 for topic in &mut topics {
                     topic.id = self.random.uuid();
                 }
                 let decision = controller::create_topics(&context, &topics, mode, meter);
-                (decision.records.into(), AdminResponse::CreatedTopics(decision.responses))
+                (decision.records, AdminResponse::CreatedTopics(decision.responses))
             }
             AdminRequest::DeleteTopics(topics) => {
-                let decision = controller::delete_topics(&self.image, &topics, meter);
-                (decision.records.into(), AdminResponse::DeletedTopics(decision.responses))
+                let decision = controller::delete_topics(image, &topics, meter);
+                (decision.records, AdminResponse::DeletedTopics(decision.responses))
             }
             AdminRequest::CreatePartitions(topics, mode) => {
-                let decision = controller::create_partitions(&context, &topics, mode, meter);
-                (decision.records.into(), AdminResponse::CreatedPartitions(decision.responses))
+                items(controller::create_partitions(&context, &topics, mode, meter))
             }
             AdminRequest::IncrementalAlterConfigs(resources, mode) => {
-                let decision = controller::incremental_alter_configs(&context, &resources, mode);
-                (decision.records.into(), AdminResponse::AlteredConfigs(decision.responses))
+                items(controller::incremental_alter_configs(&context, &resources, mode))
             }
             AdminRequest::AlterConfigs(resources, mode) => {
-                let decision = controller::alter_configs(&context, &resources, mode);
-                (decision.records.into(), AdminResponse::AlteredConfigs(decision.responses))
+                items(controller::alter_configs(&context, &resources, mode))
             }
             AdminRequest::AlterClientQuotas(quotas, mode) => {
-                let decision = controller::alter_client_quotas(&self.image, &quotas, mode);
-                (decision.records.into(), AdminResponse::AlteredQuotas(decision.responses))
+                items(controller::alter_client_quotas(image, &quotas, mode))
             }
-            AdminRequest::Security(request) => {
-                let lifetimes = self.setup.delegation.as_ref().map(|config| config.lifetimes);
-                let (records, response) =
-                    decide_security(&self.image, request, &mut self.random, (now.wall, lifetimes));
-                (records.into(), response)
+            AdminRequest::AlterScramCredentials(gone, set) => {
+                let (records, responses) = controller::alter_scram_credentials(image, &gone, set);
+                (records, AdminResponse::AlteredScramCredentials(responses))
             }
+            AdminRequest::CreateAcls(mut entries) => {
+                for entry in &mut entries {
+                    entry.id = self.random.uuid();
+                }
+                let (records, responses) = controller::create_acls(image, entries);
+                (records, AdminResponse::Items(responses))
+            }
+            AdminRequest::DeleteAcls(filters) => {
+                let (records, responses) = controller::delete_acls(image, &filters);
+                (records, AdminResponse::DeletedAcls(responses))
+            }
+            AdminRequest::ChangeToken(change) => self.change_token(now.wall, change),
             AdminRequest::UpdateFeatures(updates, mode) => {
-                let by = (self.setup.node_id, self.min_isr());
-                match controller::update_features(&self.image, (by.0, &by.1), &updates, mode) {
-                    Ok(decision) => {
-                        let voter = || quorum::own_voter(&self.setup, self.directory);
-                        // With a quorum, the Raft layer writes these control records itself.
-                        let level = decision.kraft_version.filter(|_| self.lead.is_none());
-                        let controls = level.map(|_| voter()).unwrap_or_default();
-                        let entries = Entries { controls, records: decision.records };
-                        (entries, AdminResponse::UpdatedFeatures(Ok(())))
-                    }
-                    Err(refusal) => {
-                        (Entries::default(), AdminResponse::UpdatedFeatures(Err(refusal)))
-                    }
+                let by = (self.setup.node_id, &*self.min_isr());
+                let decision = controller::update_features(image, by, &updates, mode)?;
+                let mut entries = Entries::from(decision.records);
+                // With a quorum, the Raft layer writes these control records itself.
+                if decision.kraft_version.is_some() && self.lead.is_none() {
+                    entries.controls = quorum::own_voter(&self.setup, self.directory);
                 }
+                return Ok((entries, AdminResponse::Done));
             }
-            AdminRequest::Brokers(request) => self.decide_for_brokers(now, request),
+            AdminRequest::Brokers(request) => self.decide_for_brokers(now, request)?,
             AdminRequest::ProducerIds => {
-                let broker = BrokerId(self.setup.node_id);
-                let epoch = self.image.broker(broker).map_or(-1, |broker| broker.epoch);
-                match controller::allocate_producer_ids(&self.image, broker, epoch) {
-                    Ok((block, records)) => (records.into(), AdminResponse::ProducerIds(Ok(block))),
-                    Err(refusal) => (Entries::default(), AdminResponse::ProducerIds(Err(refusal))),
-                }
+                let epoch = image.broker(self.me()).map_or(-1, |broker| broker.epoch);
+                let (block, records) = controller::allocate_producer_ids(image, self.me(), epoch)?;
+                (records, AdminResponse::ProducerIds(block))
             }
-        }
+        };
+        Ok((records.into(), response))
+    }
+
+    fn change_token(&mut self, now: WallMs, change: TokenChange) -> Planned {
+        let Some(lifetimes) = self.setup.delegation.as_ref().map(|it| it.lifetimes) else {
+            return (Vec::new(), AdminResponse::ChangedToken(Err(TokenRefused::NotFound)));
+        };
+        let id = self.random.uuid().to_string();
+        let (records, token) = controller::change_token(&self.image, change, lifetimes, now.0, id);
+        (records, AdminResponse::ChangedToken(token))
     }
 
     /// Appends a change. Control records go first, and the rest follow once those are committed.
@@ -510,10 +511,8 @@ impl Controller {
         self.change = Change::None;
         match requester {
             Requester::Clients(all) => {
-                let failed = |(ticket, _, _)| {
-                    ControllerAction::Response(ticket, AdminResponse::LogFailed, 0)
-                };
-                self.actions.extend(all.into_iter().map(failed));
+                let failed = all.into_iter().map(|it| (it.0, AdminResponse::LogFailed, 0));
+                self.actions.extend(failed.map(ControllerAction::Response));
             }
             // The controller retries its own changes.
             Requester::Nobody => {}
@@ -691,10 +690,7 @@ impl Controller {
         {
             match requester {
                 Requester::Clients(all) => {
-                    let response = |(ticket, response, wait_ms)| {
-                        ControllerAction::Response(ticket, response, wait_ms)
-                    };
-                    self.actions.extend(all.into_iter().map(response));
+                    self.actions.extend(all.into_iter().map(ControllerAction::Response));
                 }
                 Requester::Registration => {
                     let unfenced = self.let_own_in(now);
@@ -711,37 +707,13 @@ impl Controller {
     }
 }
 
-fn decide_security(
-    image: &Image,
-    request: SecurityRequest,
-    random: &mut Random,
-    (now, lifetimes): (WallMs, Option<TokenLifetimes>),
-) -> (Vec<Record>, AdminResponse) {
-    match request {
-        SecurityRequest::AlterScramCredentials(gone, set) => {
-            let (records, responses) = controller::alter_scram_credentials(image, &gone, set);
-            (records, AdminResponse::AlteredScramCredentials(responses))
-        }
-        SecurityRequest::CreateAcls(mut entries) => {
-            for entry in &mut entries {
-                entry.id = random.uuid();
-            }
-            let (records, responses) = controller::create_acls(image, entries);
-            (records, AdminResponse::CreatedAcls(responses))
-        }
-        SecurityRequest::DeleteAcls(filters) => {
-            let (records, responses) = controller::delete_acls(image, &filters);
-            (records, AdminResponse::DeletedAcls(responses))
-        }
-        SecurityRequest::ChangeToken(change) => {
-            let Some(lifetimes) = lifetimes else {
-                return (Vec::new(), AdminResponse::ChangedToken(Err(TokenRefused::NotFound)));
-            };
-            let id = random.uuid().to_string();
-            let (records, response) = controller::change_token(image, change, lifetimes, now.0, id);
-            (records, AdminResponse::ChangedToken(response))
-        }
-    }
+/// The records of a change, and the response that is sent once they are applied.
+type Planned = (Vec<Record>, AdminResponse);
+
+/// Reports only whether each item of a decision has succeeded.
+fn items<T>(decision: controller::Decision<T>) -> Planned {
+    let results = decision.responses.into_iter().map(|it| it.map(drop));
+    (decision.records, AdminResponse::Items(results.collect()))
 }
 
 fn read_bootstrap(seq: u32, path: PathBuf) -> Op<MessageBatch> {

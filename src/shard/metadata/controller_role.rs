@@ -16,7 +16,6 @@ use millrace_wire::Uuid;
 use crate::setup::Setup;
 use crate::shard::context::{AdminRequest, AdminResponse, Context};
 use crate::shard::metadata::Metadata;
-use crate::shard::metadata::controller::ControllerAction;
 use crate::shard::metadata::quorum::QuorumNode;
 use crate::shard::metadata::registration::TIMEOUT_MS;
 use crate::shard::network::{Channel, Network};
@@ -80,11 +79,7 @@ impl Metadata {
                            said that they support it; start them all, and try again."
                     .to_owned();
             let refusal = Refusal { kind: RefusalKind::InvalidUpdateVersion, message };
-            self.execute(
-                cx,
-                network,
-                ControllerAction::Response(ticket, AdminResponse::UpdatedFeatures(Err(refusal)), 0),
-            );
+            cx.respond_admin(ticket, AdminResponse::Refused(refusal), 0);
         }
         is_raised
     }

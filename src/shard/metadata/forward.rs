@@ -21,7 +21,7 @@ use millrace_replication::controller::{
 };
 use millrace_wire::Writer;
 
-use crate::shard::context::{AdminRequest, AdminResponse, Context, Forwarded, Message};
+use crate::shard::context::{AdminRequest, AdminResponse, Context, Forwarded};
 use crate::shard::metadata::{Metadata, MetadataReply};
 use crate::shard::network::{Channel, Network, Sent};
 
@@ -68,24 +68,15 @@ impl Metadata {
         ticket: Ticket,
         request: AdminRequest,
     ) {
-        let is_own = |topic: &NewTopic| topic.assignments.is_empty();
-        match request {
-            AdminRequest::CreateTopics(topics, mode) if topics.iter().all(is_own) => {
-                self.request_remotely(cx, network, ticket, What::Topics(topics, mode));
-            }
-            AdminRequest::ProducerIds => {
-                self.request_remotely(cx, network, ticket, What::ProducerIds);
-            }
+        if matches!(request, AdminRequest::ProducerIds) {
+            self.request_remotely(cx, network, ticket, What::ProducerIds);
+        } else if let AdminRequest::CreateTopics(topics, mode) = request
+            && topics.iter().all(|topic| topic.assignments.is_empty())
+        {
+            self.request_remotely(cx, network, ticket, What::Topics(topics, mode));
+        } else {
             // The request was accepted while this node was still the active controller.
-            AdminRequest::CreateTopics(..)
-            | AdminRequest::DeleteTopics(_)
-            | AdminRequest::CreatePartitions(..)
-            | AdminRequest::IncrementalAlterConfigs(..)
-            | AdminRequest::AlterConfigs(..)
-            | AdminRequest::AlterClientQuotas(..)
-            | AdminRequest::UpdateFeatures(..)
-            | AdminRequest::Brokers(_)
-            | AdminRequest::Security(_) => cx.send(ticket.origin, Message::Elsewhere(ticket)),
+            cx.respond_admin(ticket, AdminResponse::Elsewhere, 0);
         }
     }
 
@@ -108,7 +99,7 @@ impl Metadata {
             matches!(request.what, What::Topics(..)) && request.until <= cx.now.mono
         });
         for (_, request) in expired.collect::<Vec<_>>() {
-            cx.send(request.ticket.origin, Message::Elsewhere(request.ticket));
+            cx.respond_admin(request.ticket, AdminResponse::Elsewhere, 0);
         }
         self.forward_unsent(cx, network);
     }
@@ -165,10 +156,9 @@ impl Metadata {
                     first: response.producer_id_start,
                     len: response.producer_id_len.into(),
                 };
-                let refusal = refusal(response.error_code, String::new());
-                let result = if block.len > 0 { Ok(block) } else { Err(refusal) };
-                let is_elsewhere = is_elsewhere(response.error_code);
-                (Reply::Own(AdminResponse::ProducerIds(result)), is_elsewhere)
+                let refused = AdminResponse::Refused(refusal(response.error_code, String::new()));
+                let own = if block.len > 0 { AdminResponse::ProducerIds(block) } else { refused };
+                (Reply::Own(own), is_elsewhere(response.error_code))
             }
             What::Created(_) => return,
         };
@@ -182,9 +172,7 @@ impl Metadata {
             Reply::Client(response) => {
                 cx.send(ticket.origin, MetadataReply::Forwarded(ticket, response));
             }
-            Reply::Own(response) => {
-                cx.send(ticket.origin, Message::AdminResponse { ticket, response, wait_ms: 0 });
-            }
+            Reply::Own(response) => cx.respond_admin(ticket, response, 0),
             Reply::Created(responses) => {
                 let until = cx.now.mono.plus_ms(KNOWN_MS_MAX);
                 let request = ForwardedRequest { what: What::Created(responses), until, ..request };
@@ -210,9 +198,7 @@ impl Metadata {
         });
         for (_, request) in settled.collect::<Vec<_>>() {
             if let What::Created(responses) = request.what {
-                let response = AdminResponse::CreatedTopics(responses);
-                let ticket = request.ticket;
-                cx.send(ticket.origin, Message::AdminResponse { ticket, response, wait_ms: 0 });
+                cx.respond_admin(request.ticket, AdminResponse::CreatedTopics(responses), 0);
             }
         }
     }

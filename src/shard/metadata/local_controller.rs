@@ -14,8 +14,7 @@ use tracing::warn;
 
 use crate::logging::target;
 use crate::shard::context::{
-    AdminRequest, AdminResponse, BrokerRequest, BrokerResponse, Context, Decided, PartitionId,
-    Recipient,
+    AdminRequest, AdminResponse, BrokerRequest, Context, Decided, PartitionId, Recipient,
 };
 use crate::shard::metadata::{Metadata, MetadataEvent, Timer};
 use crate::shard::network::Network;
@@ -183,13 +182,7 @@ impl Metadata {
         self.local.is_proposing = false;
         // On failure the broker is re-registering or the log rejects writes. Leaders retry later.
         let responses =
-            if let AdminResponse::Brokers(BrokerResponse::AlteredPartitions(Ok(responses))) =
-                response
-            {
-                responses
-            } else {
-                Vec::new()
-            };
+            if let AdminResponse::AlteredPartitions(it) = response { it } else { Vec::new() };
         let mut responses = responses.into_iter();
         for (partition, (shard, proposal)) in proposed {
             let decided = match responses.next() {

@@ -13,12 +13,13 @@ use millrace_engine::{LeaderEpoch, Log, Offset, ReadOutcome, ReadRequest};
 use millrace_io::Mono;
 use millrace_io::ticket::Ticket;
 use millrace_net::ErrorCode;
+use millrace_net::messages::describe_quorum::{Listener, Node, ReplicaState};
 use millrace_quorum::{Ack, Fault, Request, VOTERS_MAX};
 use millrace_replication::BrokerId;
 use millrace_wire::Uuid;
 
 use crate::shard::context::{
-    Context, Follow, Found, MetadataLogRequest, MetadataLogResponse, Observer, Piece, Standing,
+    Context, Follow, Found, MetadataLogRequest, MetadataLogResponse, Piece, Standing,
 };
 use crate::shard::metadata::controller::{Controller, snapshot};
 use crate::shard::metadata::quorum::refuse_node;
@@ -44,7 +45,8 @@ struct Kept {
 /// The controller's state for serving observers.
 #[derive(Debug, Default)]
 pub(super) struct Observers {
-    known: BTreeMap<(i32, Uuid), Observer>,
+    /// The time of each observer's last fetch, and its progress.
+    known: BTreeMap<(i32, Uuid), (Mono, ReplicaState)>,
     /// The parked fetches of observers that have caught up.
     waiting: Vec<(Ticket, Follow)>,
     /// The fetches that wait for a disk read.
@@ -76,10 +78,7 @@ impl Metadata {
             };
         }
         if self.controller.is_none() {
-            let (leader, address) = self.known_controller();
-            let error = ErrorCode::NotLeaderOrFollower;
-            let response = MetadataLogResponse { error, leader, address, found: Found::Nothing };
-            return cx.send(ticket.origin, MetadataReply::Log(ticket, response));
+            return self.refer_to_controller(cx, ticket);
         }
         match query {
             MetadataLogRequest::Log(follow) => self.serve_observer(cx, ticket, follow),
@@ -88,9 +87,8 @@ impl Metadata {
                 respond_to_observer(cx, ticket, response);
             }
             MetadataLogRequest::Observers => {
-                let mut known: Vec<Observer> = self.observers.known.values().copied().collect();
-                known.retain(|it| cx.now.mono < it.seen.plus_ms(OBSERVER_MS_MAX));
-                respond_to_observer(cx, ticket, Ok(Found::Observers(known)));
+                let found = Found::Quorum(Box::new(self.observers.standing(cx)));
+                respond_to_observer(cx, ticket, Ok(found));
             }
             MetadataLogRequest::Quorum(_) => {}
         }
@@ -169,6 +167,13 @@ impl Metadata {
         self.set_observers_deadline();
     }
 
+    fn refer_to_controller(&mut self, cx: &mut Context, ticket: Ticket) {
+        let (leader, address) = self.known_controller();
+        let error = ErrorCode::NotLeaderOrFollower;
+        let response = MetadataLogResponse { error, leader, address, found: Found::Nothing };
+        cx.send(ticket.origin, MetadataReply::Log(ticket, response));
+    }
+
     fn describe_quorum_to(&mut self, cx: &mut Context, ticket: Ticket) {
         let (mono, wall) = (cx.now.mono, cx.now.wall.0);
         let described = self.quorum_log().map(|log| {
@@ -176,27 +181,29 @@ impl Metadata {
             log.quorum().describe(mono).map(|it| (it, voters))
         });
         let Some(Ok((described, nodes))) = described else {
-            let (leader, address) = self.known_controller();
-            let error = ErrorCode::NotLeaderOrFollower;
-            let response = MetadataLogResponse { error, leader, address, found: Found::Nothing };
-            return cx.send(ticket.origin, MetadataReply::Log(ticket, response));
+            return self.refer_to_controller(cx, ticket);
         };
         let since = |at: Option<Mono>| {
             let age_ms = at.map(|at| i64::try_from(mono.since(at) / 1_000_000).unwrap_or(0));
             age_ms.map_or(-1, |age_ms| wall - age_ms)
         };
-        let observer = |it: millrace_quorum::ReplicaDescription| Observer {
-            node: (it.key.id.0, it.key.directory_id),
-            offset: it.log_end_offset,
-            requested_ms: since(it.last_fetch),
-            caught_up_ms: since(it.last_caught_up),
-            seen: mono,
+        let observer = |it: millrace_quorum::ReplicaDescription| ReplicaState {
+            replica_id: it.key.id.0,
+            replica_directory_id: it.key.directory_id,
+            log_end_offset: it.log_end_offset,
+            last_fetch_timestamp: since(it.last_fetch),
+            last_caught_up_timestamp: since(it.last_caught_up),
         };
+        let listener = |(name, host, port)| Listener { name, host, port };
+        let nodes = nodes.into_iter().map(|voter| Node {
+            node_id: voter.id.0,
+            listeners: voter.endpoints.into_iter().map(listener).collect(),
+        });
         let standing = Standing {
             high_watermark: described.high_watermark,
             voters: described.voters.into_iter().map(observer).collect(),
             observers: described.observers.into_iter().map(observer).collect(),
-            nodes,
+            nodes: nodes.collect(),
         };
         let leader = (described.leader.0, described.epoch);
         let found = Found::Quorum(Box::new(standing));
@@ -352,21 +359,41 @@ impl Observers {
     /// Records an observer's fetch offset.
     fn note(&mut self, cx: &Context, follow: &Follow, mark: i64) {
         if self.known.len() >= OBSERVERS_MAX {
-            self.known.retain(|_, it| cx.now.mono < it.seen.plus_ms(OBSERVER_MS_MAX));
+            self.known.retain(|_, it| cx.now.mono < it.0.plus_ms(OBSERVER_MS_MAX));
         }
         if self.known.len() >= OBSERVERS_MAX && !self.known.contains_key(&follow.node) {
             return;
         }
         let now_ms = cx.now.wall.0;
-        let caught_up_ms = self.known.get(&follow.node).map_or(-1, |it| it.caught_up_ms);
-        let observer = Observer {
-            node: follow.node,
-            offset: follow.offset,
-            requested_ms: now_ms,
-            caught_up_ms: if follow.offset >= mark { now_ms } else { caught_up_ms },
-            seen: cx.now.mono,
+        let before = self.known.get(&follow.node).map_or(-1, |it| it.1.last_caught_up_timestamp);
+        let state = ReplicaState {
+            replica_id: follow.node.0,
+            replica_directory_id: follow.node.1,
+            log_end_offset: follow.offset,
+            last_fetch_timestamp: now_ms,
+            last_caught_up_timestamp: if follow.offset >= mark { now_ms } else { before },
         };
-        self.known.insert(follow.node, observer);
+        self.known.insert(follow.node, (cx.now.mono, state));
+    }
+
+    /// Describes a single node as a quorum. Its image holds only committed records.
+    fn standing(&self, cx: &Context) -> Standing {
+        let voter = ReplicaState {
+            replica_id: cx.setup.node_id,
+            // A static quorum does not identify its voters by directory id.
+            replica_directory_id: Uuid::ZERO,
+            log_end_offset: cx.image.offset() + 1,
+            last_fetch_timestamp: cx.now.wall.0,
+            last_caught_up_timestamp: cx.now.wall.0,
+        };
+        let recent = self.known.values().filter(|it| cx.now.mono < it.0.plus_ms(OBSERVER_MS_MAX));
+        Standing {
+            high_watermark: voter.log_end_offset,
+            voters: vec![voter],
+            observers: recent.map(|it| it.1.clone()).collect(),
+            // The controller runs inside the broker process and has no listener of its own.
+            nodes: vec![Node { node_id: cx.setup.node_id, listeners: Vec::new() }],
+        }
     }
 }
 

@@ -30,6 +30,9 @@ use crate::shard::network::audit::Audited;
 /// The most denials that are buffered until they are logged.
 const DENIALS_MAX: usize = 4;
 
+/// The type and the name of a resource.
+type Resource<'a> = (ResourceKind, &'a str);
+
 /// This shard's authorizer and its buffered denials.
 #[derive(Debug)]
 pub(crate) struct Authorization {
@@ -92,12 +95,7 @@ impl Network {
 
     /// Returns true if the client may perform the operation. A denial is recorded for the audit
     /// log.
-    pub(crate) fn may(
-        &self,
-        client: Key,
-        operation: Operation,
-        resource: (ResourceKind, &str),
-    ) -> bool {
+    pub(crate) fn may(&self, client: Key, operation: Operation, resource: Resource<'_>) -> bool {
         let is_granted = self.sees(client, operation, resource);
         if !is_granted
             && let Some((authorization, client)) =
@@ -119,15 +117,20 @@ impl Network {
     }
 
     /// Like [`Self::may`], but does not log a denial. Use it to filter responses.
-    pub(crate) fn sees(
-        &self,
-        client: Key,
-        operation: Operation,
-        resource: (ResourceKind, &str),
-    ) -> bool {
+    pub(crate) fn sees(&self, client: Key, operation: Operation, resource: Resource<'_>) -> bool {
         self.with_requester(client, true, |authorization, requester| {
             authorization.allows(requester, operation, resource)
         })
+    }
+
+    /// Whether the client may describe a topic. A denial is not logged.
+    pub(crate) fn sees_topic(&self, client: Key, topic: &str) -> bool {
+        self.sees(client, Operation::Describe, (ResourceKind::Topic, topic))
+    }
+
+    /// [`Self::sees`], for the cluster.
+    pub(crate) fn sees_cluster(&self, client: Key, operation: Operation) -> bool {
+        self.sees(client, operation, (ResourceKind::Cluster, CLUSTER_NAME))
     }
 
     /// [`Self::may`], for a topic.
@@ -191,7 +194,7 @@ impl Network {
     }
 
     /// Returns the authorized operations on a resource as a bit field; all without an authorizer.
-    pub(crate) fn operations(&self, client: Key, (kind, name): (ResourceKind, &str)) -> i32 {
+    pub(crate) fn operations(&self, client: Key, (kind, name): Resource<'_>) -> i32 {
         let all = kind.operations().iter().fold(0, |bits, operation| bits | 1 << operation.id());
         self.with_requester(client, all, |authorization, requester| {
             authorization.operations(requester, (kind, name))
@@ -241,14 +244,8 @@ impl Network {
             Need::Own => true,
             Need::Cluster(operation) => self.may_cluster(client, operation),
             Need::Either(one, other) => {
-                self.sees(client, one, (ResourceKind::Cluster, CLUSTER_NAME))
-                    || self.may_cluster(client, other)
+                self.sees_cluster(client, one) || self.may_cluster(client, other)
             }
         }
     }
-}
-
-/// Returns TOPIC_AUTHORIZATION_FAILED if access was denied, and `otherwise` if it was granted.
-pub(crate) const fn unless_denied(is_granted: bool, otherwise: ErrorCode) -> ErrorCode {
-    if is_granted { otherwise } else { ErrorCode::TopicAuthorizationFailed }
 }

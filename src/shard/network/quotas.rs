@@ -168,11 +168,11 @@ impl Network {
 
     /// Identifies the client to charge for the partitions that a request creates or deletes.
     /// `strict_from` is the first version that supports THROTTLING_QUOTA_EXCEEDED. Source: KIP-599.
-    pub(crate) fn mutation_charge(&self, request: &Request, strict_from: i16) -> Charge {
-        let is_strict = request.to.version >= strict_from;
+    pub(crate) fn mutation_charge(&self, to: &ReplyTo, strict_from: i16) -> Charge {
+        let is_strict = to.version >= strict_from;
         Charge {
-            user: self.user_of(request.to.client),
-            client_id: request.client_id().unwrap_or_default().into(),
+            user: self.user_of(to.client),
+            client_id: self.client(to.client).and_then(|it| it.client_id()).unwrap_or("").into(),
             in_debt: if is_strict { InDebt::Refused } else { InDebt::WaitReported },
         }
     }

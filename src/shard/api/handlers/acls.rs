@@ -21,16 +21,16 @@ use millrace_replication::image::AccessControlEntry;
 use millrace_wire::{Uuid, WireError};
 
 use crate::shard::api::Handler;
-use crate::shard::api::handlers::admin::Then;
-use crate::shard::context::{AdminRequest, AdminResponse, SecurityRequest};
+use crate::shard::api::handlers::admin::{Outcome, failure};
+use crate::shard::api::table::Handled;
+use crate::shard::context::{AdminRequest, AdminResponse};
 use crate::shard::network::{ReplyTo, Request};
 
-const NO_AUTHORIZER: &str = "No Authorizer is configured.";
-/// The variant of [`NO_AUTHORIZER`] that DescribeAcls returns.
+/// The variant of [`no_authorizer`] that DescribeAcls returns.
 const NONE_TO_DESCRIBE: &str = "No Authorizer is configured on the broker";
 
 /// Rejects the request as malformed if an ACL field is 0 (UNKNOWN), as Kafka does.
-fn known(numbers: [i8; 4]) -> Result<(), WireError> {
+fn known(numbers: [i8; 4]) -> Handled {
     if numbers.contains(&0) {
         return Err(WireError::Invalid("an ACL field has the value UNKNOWN"));
     }
@@ -38,7 +38,7 @@ fn known(numbers: [i8; 4]) -> Result<(), WireError> {
 }
 
 impl Handler<'_> {
-    pub(crate) fn handle_describe_acls(&mut self, request: &Request) -> Result<(), WireError> {
+    pub(crate) fn handle_describe_acls(&mut self, request: &Request) -> Handled {
         let body: DescribeAclsRequest = request.decode()?;
         let DescribeAclsRequest { resource_type_filter, pattern_type_filter, .. } = body;
         known([resource_type_filter, pattern_type_filter, body.operation, body.permission_type])?;
@@ -58,25 +58,20 @@ impl Handler<'_> {
             DescribeAclsResponse {
                 error_code: ErrorCode::SecurityDisabled.code(),
                 error_message: Some(NONE_TO_DESCRIBE.to_owned()),
-                ..DescribeAclsResponse::default()
+                ..Default::default()
             }
         };
-        self.network.reply(self.cx, &request.to, &response);
+        self.reply(&request.to, &response);
         Ok(())
     }
 
-    pub(crate) fn handle_create_acls(&mut self, request: &Request) -> Result<(), WireError> {
+    pub(crate) fn handle_create_acls(&mut self, request: &Request) -> Handled {
         let body: CreateAclsRequest = request.decode()?;
         for it in &body.creations {
             known([it.resource_type, it.resource_pattern_type, it.operation, it.permission_type])?;
         }
         if !self.network.has_authorizer() {
-            let results = body.creations.iter().map(|_| AclCreationResult {
-                error_code: ErrorCode::SecurityDisabled.code(),
-                error_message: Some(NO_AUTHORIZER.to_owned()),
-            });
-            let response = CreateAclsResponse { results: results.collect(), ..Default::default() };
-            self.network.reply(self.cx, &request.to, &response);
+            self.reply(&request.to, &creations_refused(&body, no_authorizer()));
             return Ok(());
         }
         let entries = body.creations.into_iter().map(|it| AccessControlEntry {
@@ -90,60 +85,32 @@ impl Handler<'_> {
             permission_type: it.permission_type,
         });
         let entries: Vec<_> = entries.collect();
-        let then = Then::CreateAcls(entries.clone());
-        self.request_and_wait(
-            &request.to,
-            AdminRequest::Security(SecurityRequest::CreateAcls(entries)),
-            then,
-        );
+        let query = AdminRequest::CreateAcls(entries.clone());
+        self.change_metadata(&request.to, query, |handler, to, result| {
+            let (mut response, mut outcome) = (CreateAclsResponse::default(), result.outcomes());
+            for entry in entries {
+                let (error_code, error_message) = outcome();
+                if error_code == 0 {
+                    handler.report_changed(to, "added", &entry);
+                }
+                response.results.push(AclCreationResult { error_code, error_message });
+            }
+            handler.reply(to, &response);
+        });
         Ok(())
     }
 
-    pub(super) fn finish_create_acls(
-        &mut self,
-        to: &ReplyTo,
-        entries: Vec<AccessControlEntry>,
-        reply: AdminResponse,
-    ) {
-        let mut responses = if let AdminResponse::CreatedAcls(responses) = reply {
-            responses.into_iter()
-        } else {
-            Vec::new().into_iter()
-        };
-        let mut results = Vec::with_capacity(entries.len());
-        for entry in entries {
-            let (error_code, error_message) = match responses.next() {
-                Some(Ok(())) => {
-                    self.report_changed(to, "added", &entry);
-                    (0, None)
-                }
-                Some(Err(refusal)) => (refusal.code(), Some(refusal.message)),
-                None => (ErrorCode::KafkaStorageError.code(), None),
-            };
-            results.push(AclCreationResult { error_code, error_message });
-        }
-        let response = CreateAclsResponse { results, ..CreateAclsResponse::default() };
-        self.network.reply(self.cx, to, &response);
-    }
-
-    pub(crate) fn handle_delete_acls(&mut self, request: &Request) -> Result<(), WireError> {
+    pub(crate) fn handle_delete_acls(&mut self, request: &Request) -> Handled {
         let body: DeleteAclsRequest = request.decode()?;
         for it in &body.filters {
             let kinds = [it.resource_type_filter, it.pattern_type_filter];
             known([kinds[0], kinds[1], it.operation, it.permission_type])?;
         }
         if !self.network.has_authorizer() {
-            let results = body.filters.iter().map(|_| DeleteAclsFilterResult {
-                error_code: ErrorCode::SecurityDisabled.code(),
-                error_message: Some(NO_AUTHORIZER.to_owned()),
-                matching_acls: Vec::new(),
-            });
-            let response =
-                DeleteAclsResponse { filter_results: results.collect(), ..Default::default() };
-            self.network.reply(self.cx, &request.to, &response);
+            self.reply(&request.to, &deletions_refused(&body, no_authorizer()));
             return Ok(());
         }
-        let filters = body.filters.into_iter().map(|it| AclFilter {
+        let filters = body.filters.iter().cloned().map(|it| AclFilter {
             resource_type: it.resource_type_filter,
             resource_name: it.resource_name_filter,
             pattern_type: it.pattern_type_filter,
@@ -152,32 +119,22 @@ impl Handler<'_> {
             operation: it.operation,
             permission_type: it.permission_type,
         });
-        let filters: Vec<_> = filters.collect();
-        let then = Then::DeleteAcls(filters.len());
-        self.request_and_wait(
-            &request.to,
-            AdminRequest::Security(SecurityRequest::DeleteAcls(filters)),
-            then,
-        );
-        Ok(())
-    }
-
-    pub(super) fn finish_delete_acls(&mut self, to: &ReplyTo, count: usize, reply: AdminResponse) {
-        let filter_results = if let AdminResponse::DeletedAcls(responses) = reply {
-            for entry in responses.iter().flatten() {
-                self.report_changed(to, "removed", entry);
-            }
-            let result = |gone: Vec<AccessControlEntry>| DeleteAclsFilterResult {
-                matching_acls: gone.into_iter().map(matching).collect(),
-                ..DeleteAclsFilterResult::default()
+        let query = AdminRequest::DeleteAcls(filters.collect());
+        self.change_metadata(&request.to, query, move |handler, to, result| {
+            let AdminResponse::DeletedAcls(deleted) = result else {
+                return handler.reply(to, &deletions_refused(&body, result.outcome()));
             };
-            responses.into_iter().map(result).collect()
-        } else {
-            let error_code = ErrorCode::KafkaStorageError.code();
-            vec![DeleteAclsFilterResult { error_code, ..Default::default() }; count]
-        };
-        let response = DeleteAclsResponse { filter_results, ..DeleteAclsResponse::default() };
-        self.network.reply(self.cx, to, &response);
+            for entry in deleted.iter().flatten() {
+                handler.report_changed(to, "removed", entry);
+            }
+            let result = |gone: Vec<_>| DeleteAclsFilterResult {
+                matching_acls: gone.into_iter().map(matching).collect(),
+                ..Default::default()
+            };
+            let filter_results = deleted.into_iter().map(result).collect();
+            handler.reply(to, &DeleteAclsResponse { filter_results, ..Default::default() });
+        });
+        Ok(())
     }
 
     /// Records an ACL change, and the principal that made it, in the audit log.
@@ -185,6 +142,21 @@ impl Handler<'_> {
         let did = format!("{what} an ACL: {}", Authorizer::describe(entry));
         self.network.audit_change(self.cx.now.mono, to.client, &did);
     }
+}
+
+fn no_authorizer() -> Outcome {
+    failure(ErrorCode::SecurityDisabled, "No Authorizer is configured.")
+}
+
+pub(super) fn creations_refused(body: &CreateAclsRequest, error: Outcome) -> CreateAclsResponse {
+    let result = AclCreationResult { error_code: error.0, error_message: error.1 };
+    CreateAclsResponse { results: vec![result; body.creations.len()], ..Default::default() }
+}
+
+pub(super) fn deletions_refused(body: &DeleteAclsRequest, error: Outcome) -> DeleteAclsResponse {
+    let mut result = DeleteAclsFilterResult { error_code: error.0, ..Default::default() };
+    result.error_message = error.1.or(result.error_message);
+    DeleteAclsResponse { filter_results: vec![result; body.filters.len()], ..Default::default() }
 }
 
 fn by_resource<'a>(

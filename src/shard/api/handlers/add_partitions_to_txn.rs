@@ -9,61 +9,23 @@ use millrace_net::messages::add_partitions_to_txn::{
     AddPartitionsToTxnResult, AddPartitionsToTxnTopicResult, AddPartitionsToTxnTransaction,
 };
 use millrace_replication::controller::is_internal_topic;
-use millrace_transactions::{Place as Partition, Producer, Protocol, TxnRequest, TxnResponse};
-use millrace_wire::WireError;
+use millrace_transactions::{Producer, Protocol, TxnRequest, TxnResponse};
 
 use crate::shard::api::Handler;
-use crate::shard::api::handlers::gather::{Gathered, Place};
 use crate::shard::api::handlers::transactions::code_of;
-use crate::shard::context::OwnerResponse;
-use crate::shard::network::Request;
+use crate::shard::network::ReplyTo;
 
 /// The first version that batches several transactions in one request.
 const BATCH_FROM: i16 = 4;
-/// The first version that supports PRODUCER_FENCED.
-const FENCED_FROM: i16 = 2;
-
-/// The per-transaction results and the API version of the response.
-#[derive(Debug)]
-pub(crate) struct AddedPartitions {
-    version: i16,
-    results: Vec<AddPartitionsToTxnResult>,
-}
-
-impl AddedPartitions {
-    pub(crate) fn response(&self) -> AddPartitionsToTxnResponse {
-        if self.version >= BATCH_FROM {
-            let results_by_transaction = self.results.clone();
-            AddPartitionsToTxnResponse {
-                results_by_transaction,
-                ..AddPartitionsToTxnResponse::default()
-            }
-        } else {
-            let results = self.results.iter().flat_map(|result| result.topic_results.clone());
-            AddPartitionsToTxnResponse {
-                results_by_topic_v3_and_below: results.collect(),
-                ..AddPartitionsToTxnResponse::default()
-            }
-        }
-    }
-}
 
 impl Handler<'_> {
     /// Sends each transaction to its coordinator. If one partition does not exist, none is added.
-    pub(crate) fn handle_add_partitions_to_txn(
-        &mut self,
-        request: &Request,
-    ) -> Result<(), WireError> {
-        let body: AddPartitionsToTxnRequest = request.decode()?;
-        let version = request.to.version;
-        let client = request.to.client;
+    pub(crate) fn add_partitions_to_txn(&mut self, to: &ReplyTo, body: AddPartitionsToTxnRequest) {
+        let ReplyTo { client, version, .. } = *to;
         if version >= BATCH_FROM && !self.network.may_cluster(client, Operation::ClusterAction) {
-            let response = AddPartitionsToTxnResponse {
-                error_code: ErrorCode::ClusterAuthorizationFailed.code(),
-                ..AddPartitionsToTxnResponse::default()
-            };
-            self.network.reply(self.cx, &request.to, &response);
-            return Ok(());
+            let error_code = ErrorCode::ClusterAuthorizationFailed.code();
+            return self
+                .reply(to, &AddPartitionsToTxnResponse { error_code, ..Default::default() });
         }
         let transactions = if version >= BATCH_FROM {
             body.transactions
@@ -76,18 +38,22 @@ impl Handler<'_> {
                 topics: body.v3_and_below_topics,
             }]
         };
-        let (mut results, mut requests) = (Vec::with_capacity(transactions.len()), Vec::new());
-        for transaction in transactions {
-            let result = self.check_partitions(client, &transaction, version);
-            let none = ErrorCode::None.code();
-            if partitions_of(&result.topic_results).all(|it| it.partition_error_code == none) {
-                requests.push((request_of(transaction), (results.len(), 0)));
+        let mut results: Vec<_> =
+            transactions.iter().map(|it| self.check_partitions(client, it, version)).collect();
+        let valid = transactions.into_iter().zip(&results).filter(|(_, result)| is_valid(result));
+        let requests: Vec<_> = valid.map(|(transaction, _)| request_of(transaction)).collect();
+        self.request_from_transactions(to, requests, move |handler, to, responses| {
+            for (result, response) in results.iter_mut().filter(|it| is_valid(it)).zip(responses) {
+                put_codes(result, &response, to);
             }
-            results.push(result);
-        }
-        let added = AddedPartitions { version, results };
-        self.gather_transactions(&request.to, Gathered::AddedPartitions(added), requests);
-        Ok(())
+            let mut response = AddPartitionsToTxnResponse::default();
+            if version >= BATCH_FROM {
+                response.results_by_transaction = results;
+            } else {
+                response.results_by_topic_v3_and_below = results.remove(0).topic_results;
+            }
+            handler.reply(to, &response);
+        });
     }
 
     /// Validates the partitions. If any is invalid, the others fail with OPERATION_NOT_ATTEMPTED.
@@ -126,16 +92,16 @@ impl Handler<'_> {
                 results_by_partition: partitions.collect(),
             }
         });
-        let mut topic_results: Vec<_> = topics.collect();
-        let none = ErrorCode::None.code();
-        if partitions_of(&topic_results).any(|it| it.partition_error_code != none) {
-            let partitions = topic_results.iter_mut().flat_map(|it| &mut it.results_by_partition);
-            for partition in partitions.filter(|it| it.partition_error_code == none) {
+        let transactional_id = transaction.transactional_id.clone();
+        let mut result =
+            AddPartitionsToTxnResult { transactional_id, topic_results: topics.collect() };
+        if !is_valid(&result) {
+            let all = result.topic_results.iter_mut().flat_map(|it| &mut it.results_by_partition);
+            for partition in all.filter(|it| it.partition_error_code == 0) {
                 partition.partition_error_code = ErrorCode::OperationNotAttempted.code();
             }
         }
-        let transactional_id = transaction.transactional_id.clone();
-        AddPartitionsToTxnResult { transactional_id, topic_results }
+        result
     }
 }
 
@@ -154,34 +120,20 @@ fn request_of(transaction: AddPartitionsToTxnTransaction) -> TxnRequest {
     }
 }
 
-fn partitions_of(
-    topics: &[AddPartitionsToTxnTopicResult],
-) -> impl Iterator<Item = &AddPartitionsToTxnPartitionResult> {
-    topics.iter().flat_map(|topic| &topic.results_by_partition)
+fn is_valid(result: &AddPartitionsToTxnResult) -> bool {
+    let mut partitions = result.topic_results.iter().flat_map(|it| &it.results_by_partition);
+    partitions.all(|it| it.partition_error_code == 0)
 }
 
-impl Place for AddedPartitions {
-    fn place(&mut self, (transaction, _): (usize, usize), response: OwnerResponse) {
-        let OwnerResponse::Transaction(response) = response else { return };
-        let Some(result) = self.results.get_mut(transaction) else { return };
-        let missing = ErrorCode::TransactionAbortable;
-        let code: Box<dyn Fn(Partition) -> ErrorCode> =
-            match *response {
-                TxnResponse::Added(Err(error)) | TxnResponse::Missing(Err(error)) => {
-                    Box::new(move |_| error)
-                }
-                TxnResponse::Missing(Ok(partitions)) => Box::new(move |partition| {
-                    if partitions.contains(&partition) { missing } else { ErrorCode::None }
-                }),
-                TxnResponse::Added(Ok(()))
-                | TxnResponse::Producer(_)
-                | TxnResponse::Described(_)
-                | TxnResponse::Listed(_) => return,
-            };
-        for topic in &mut result.topic_results {
-            for partition in &mut topic.results_by_partition {
-                let error = code((topic.name.clone(), partition.partition_index));
-                partition.partition_error_code = code_of(error, self.version, FENCED_FROM);
+fn put_codes(result: &mut AddPartitionsToTxnResult, response: &TxnResponse, to: &ReplyTo) {
+    for topic in &mut result.topic_results {
+        for partition in &mut topic.results_by_partition {
+            if let TxnResponse::Added(Err(error)) | TxnResponse::Missing(Err(error)) = response {
+                partition.partition_error_code = code_of(*error, to);
+            } else if let TxnResponse::Missing(Ok(missing)) = response
+                && missing.contains(&(topic.name.clone(), partition.partition_index))
+            {
+                partition.partition_error_code = ErrorCode::TransactionAbortable.code();
             }
         }
     }

@@ -1,24 +1,21 @@
 //! AlterPartition, versions 2 and 3: a leader proposes ISR changes. Source: KIP-497, KIP-903.
 
-use millrace_net::ErrorCode;
 use millrace_net::messages::alter_partition::{
     AlterPartitionRequest, AlterPartitionResponse, ResponsePartitionData, ResponseTopicData,
 };
 use millrace_replication::BrokerId;
-use millrace_replication::controller::IsrChange;
-use millrace_wire::{Uuid, WireError};
+use millrace_replication::controller::{IsrChange, Refusal};
+use millrace_replication::image::Partition;
 
 use crate::shard::api::Handler;
-use crate::shard::api::handlers::admin::ForBroker;
-use crate::shard::context::{BrokerRequest, BrokerResponse};
-use crate::shard::network::{ReplyTo, Request};
+use crate::shard::context::{AdminResponse, BrokerRequest};
+use crate::shard::network::ReplyTo;
 
 /// The first version that includes the broker epoch of each ISR member.
 const EPOCHS_FROM: i16 = 3;
 
 impl Handler<'_> {
-    pub(crate) fn handle_alter_partition(&mut self, request: &Request) -> Result<(), WireError> {
-        let body: AlterPartitionRequest = request.decode()?;
+    pub(crate) fn alter_partition(&mut self, to: &ReplyTo, body: AlterPartitionRequest) {
         let mut changes = Vec::new();
         for topic in body.topics {
             changes.extend(topic.partitions.into_iter().map(|partition| IsrChange {
@@ -26,7 +23,7 @@ impl Handler<'_> {
                 partition: partition.partition_index,
                 leader_epoch: partition.leader_epoch,
                 partition_epoch: partition.partition_epoch,
-                isr: if request.to.version >= EPOCHS_FROM {
+                isr: if to.version >= EPOCHS_FROM {
                     let known = partition.new_isr_with_epochs.into_iter();
                     known.map(|it| (BrokerId(it.broker_id), it.broker_epoch)).collect()
                 } else {
@@ -35,54 +32,36 @@ impl Handler<'_> {
                 leader_recovery_state: partition.leader_recovery_state,
             }));
         }
-        let requested = changes.iter().map(|change| (change.topic, change.partition)).collect();
+        let requested: Vec<_> = changes.iter().map(|it| (it.topic, it.partition)).collect();
         let (broker, epoch) = (BrokerId(body.broker_id), body.broker_epoch);
         let query = BrokerRequest::AlterPartitions { broker, epoch, changes };
-        self.request_for_broker(&request.to, query, ForBroker::AlterPartition(requested));
-        Ok(())
-    }
-
-    pub(super) fn finish_alter_partition(
-        &mut self,
-        to: &ReplyTo,
-        requested: Vec<(Uuid, i32)>,
-        reply: Option<BrokerResponse>,
-    ) {
-        let responses = match reply {
-            Some(BrokerResponse::AlteredPartitions(Ok(responses))) => Ok(responses),
-            Some(BrokerResponse::AlteredPartitions(Err(refusal))) => Err(refusal.code()),
-            _ => Err(ErrorCode::NotController.code()),
-        };
-        let mut response = AlterPartitionResponse::default();
-        match responses {
-            Ok(responses) => {
-                for ((topic_id, partition_index), reply) in requested.into_iter().zip(responses) {
-                    let partition = match reply {
-                        Ok(partition) => ResponsePartitionData {
-                            partition_index,
-                            leader_id: partition.leader.0,
-                            leader_epoch: partition.leader_epoch,
-                            isr: partition.isr.iter().map(|id| id.0).collect(),
-                            leader_recovery_state: partition.leader_recovery_state,
-                            partition_epoch: partition.partition_epoch,
-                            ..ResponsePartitionData::default()
-                        },
-                        Err(refusal) => ResponsePartitionData {
-                            partition_index,
-                            error_code: refusal.code(),
-                            ..ResponsePartitionData::default()
-                        },
-                    };
-                    match response.topics.last_mut().filter(|topic| topic.topic_id == topic_id) {
-                        Some(topic) => topic.partitions.push(partition),
-                        None => response
-                            .topics
-                            .push(ResponseTopicData { topic_id, partitions: vec![partition] }),
-                    }
+        self.request_for_broker(to, query, |handler, to, result| {
+            let error_code = result.outcome().0;
+            let results =
+                if let AdminResponse::AlteredPartitions(it) = result { it } else { Vec::new() };
+            let mut topics: Vec<ResponseTopicData> = Vec::new();
+            for ((topic_id, partition_index), result) in requested.into_iter().zip(results) {
+                let data = ResponsePartitionData { partition_index, ..isr_outcome(result) };
+                match topics.last_mut().filter(|topic| topic.topic_id == topic_id) {
+                    Some(topic) => topic.partitions.push(data),
+                    None => topics.push(ResponseTopicData { topic_id, partitions: vec![data] }),
                 }
             }
-            Err(error_code) => response.error_code = error_code,
-        }
-        self.network.reply(self.cx, to, &response);
+            handler.reply(to, &AlterPartitionResponse { error_code, topics, ..Default::default() });
+        });
+    }
+}
+
+fn isr_outcome(result: Result<Partition, Refusal>) -> ResponsePartitionData {
+    match result {
+        Ok(partition) => ResponsePartitionData {
+            leader_id: partition.leader.0,
+            leader_epoch: partition.leader_epoch,
+            isr: partition.isr.iter().map(|id| id.0).collect(),
+            leader_recovery_state: partition.leader_recovery_state,
+            partition_epoch: partition.partition_epoch,
+            ..Default::default()
+        },
+        Err(refusal) => ResponsePartitionData { error_code: refusal.code(), ..Default::default() },
     }
 }

@@ -10,10 +10,9 @@ use millrace_net::messages::api_versions::{
 };
 use millrace_net::{ApiKey, ErrorCode};
 use millrace_replication::controller::{feature_level, supported_features};
-use millrace_wire::WireError;
 
 use crate::shard::api::Handler;
-use crate::shard::api::table::{self, HANDLED};
+use crate::shard::api::table::{self, HANDLED, Handled};
 use crate::shard::network::{ReplyTo, Request};
 
 /// The node id that a client sends when it does not know the node's id.
@@ -22,7 +21,7 @@ const ANY_NODE: i32 = -1;
 impl Handler<'_> {
     /// Returns API versions and features. An unsupported request version gets a version 0 response
     /// that lists the supported ones, so the client can retry. Source: KIP-35, KIP-511, KIP-584.
-    pub(crate) fn handle_api_versions(&mut self, request: &Request) -> Result<(), WireError> {
+    pub(crate) fn handle_api_versions(&mut self, request: &Request) -> Handled {
         let version = request.to.version;
         let api_keys = list(|row| {
             HANDLED.contains(&row.key) && self.network.is_offered(self.cx, request.to.client, *row)
@@ -37,10 +36,9 @@ impl Handler<'_> {
             let error_code = ErrorCode::UnsupportedVersion.code();
             // The client needs the supported ApiVersions range to retry. Source: KIP-511.
             let api_keys = list(|row| row.key == ApiKey::ApiVersions);
-            let response =
-                ApiVersionsResponse { error_code, api_keys, ..ApiVersionsResponse::default() };
+            let response = ApiVersionsResponse { error_code, api_keys, ..Default::default() };
             let to = ReplyTo { version: 0, ..request.to };
-            self.network.reply(self.cx, &to, &response);
+            self.reply(&to, &response);
             return Ok(());
         }
         let body: ApiVersionsRequest = request.decode()?;
@@ -53,8 +51,8 @@ impl Handler<'_> {
         };
         if let Err(error) = meant {
             let error_code = error.code();
-            let response = ApiVersionsResponse { error_code, ..ApiVersionsResponse::default() };
-            self.network.reply(self.cx, &request.to, &response);
+            let response = ApiVersionsResponse { error_code, ..Default::default() };
+            self.reply(&request.to, &response);
             return Ok(());
         }
         if let Some(client) = self.network.client_mut(request.to.client) {
@@ -88,9 +86,9 @@ impl Handler<'_> {
             finalized_features_epoch: self.cx.image.offset(),
             finalized_features: finalized.collect(),
             responder,
-            ..ApiVersionsResponse::default()
+            ..Default::default()
         };
-        self.network.reply(self.cx, &request.to, &response);
+        self.reply(&request.to, &response);
         Ok(())
     }
 

@@ -1,25 +1,22 @@
 //! AssignReplicasToDirs, version 0: reports the log directory of each replica. Source: KIP-858.
 
-use millrace_net::ErrorCode;
 use millrace_net::messages::assign_replicas_to_dirs::{
     AssignReplicasToDirsRequest, AssignReplicasToDirsResponse, ResponseDirectoryData,
     ResponsePartitionData, ResponseTopicData,
 };
 use millrace_replication::BrokerId;
 use millrace_replication::controller::FoundReplica;
-use millrace_wire::WireError;
 
 use crate::shard::api::Handler;
-use crate::shard::api::handlers::admin::ForBroker;
-use crate::shard::context::{BrokerRequest, BrokerResponse};
-use crate::shard::network::{ReplyTo, Request};
+use crate::shard::context::BrokerRequest;
+use crate::shard::network::ReplyTo;
 
 impl Handler<'_> {
-    pub(crate) fn handle_assign_replicas_to_dirs(
+    pub(crate) fn assign_replicas_to_dirs(
         &mut self,
-        request: &Request,
-    ) -> Result<(), WireError> {
-        let body: AssignReplicasToDirsRequest = request.decode()?;
+        to: &ReplyTo,
+        body: AssignReplicasToDirsRequest,
+    ) {
         let mut replicas = Vec::new();
         for directory in &body.directories {
             for topic in &directory.topics {
@@ -33,48 +30,21 @@ impl Handler<'_> {
         }
         let (broker, epoch) = (BrokerId(body.broker_id), body.broker_epoch);
         let query = BrokerRequest::AssignReplicas { broker, epoch, replicas };
-        let then = ForBroker::AssignReplicas(Box::new(body));
-        self.request_for_broker(&request.to, query, then);
-        Ok(())
-    }
-
-    pub(super) fn finish_assign_replicas_to_dirs(
-        &mut self,
-        to: &ReplyTo,
-        requested: AssignReplicasToDirsRequest,
-        reply: Option<BrokerResponse>,
-    ) {
-        let mut response = AssignReplicasToDirsResponse::default();
-        let responses = match reply {
-            Some(BrokerResponse::AssignedReplicas(Ok(responses))) => responses,
-            Some(BrokerResponse::AssignedReplicas(Err(refusal))) => {
-                response.error_code = refusal.code();
-                Vec::new()
-            }
-            _ => {
-                response.error_code = ErrorCode::NotController.code();
-                Vec::new()
-            }
-        };
-        let mut responses = responses.into_iter();
-        if response.error_code == 0 {
-            let mut partition = |partition_index| ResponsePartitionData {
-                partition_index,
-                error_code: responses.next().and_then(Result::err).map_or(0, |it| it.code()),
-            };
-            let directories = requested.directories.into_iter().map(|directory| {
-                let topics = directory.topics.into_iter().map(|topic| ResponseTopicData {
-                    topic_id: topic.topic_id,
-                    partitions: topic
-                        .partitions
-                        .iter()
-                        .map(|it| partition(it.partition_index))
-                        .collect(),
+        self.request_for_broker(to, query, |handler, to, result| {
+            let (error_code, mut outcome) = (result.outcome().0, result.outcomes());
+            let mut response = AssignReplicasToDirsResponse { error_code, ..Default::default() };
+            for directory in body.directories.into_iter().filter(|_| error_code == 0) {
+                let topics = directory.topics.iter().map(|topic| {
+                    let each = topic.partitions.iter().map(|it| ResponsePartitionData {
+                        partition_index: it.partition_index,
+                        error_code: outcome().0,
+                    });
+                    ResponseTopicData { topic_id: topic.topic_id, partitions: each.collect() }
                 });
-                ResponseDirectoryData { topics: topics.collect(), id: directory.id }
-            });
-            response.directories = directories.collect();
-        }
-        self.network.reply(self.cx, to, &response);
+                let topics = topics.collect();
+                response.directories.push(ResponseDirectoryData { id: directory.id, topics });
+            }
+            handler.reply(to, &response);
+        });
     }
 }

@@ -5,92 +5,54 @@ use std::collections::BTreeMap;
 use millrace_authorizer::Operation;
 use millrace_net::ErrorCode;
 use millrace_net::messages::delete_records::{
-    DeleteRecordsPartition, DeleteRecordsPartitionResult, DeleteRecordsRequest,
-    DeleteRecordsResponse, DeleteRecordsTopic, DeleteRecordsTopicResult,
+    DeleteRecordsPartitionResult, DeleteRecordsRequest, DeleteRecordsResponse,
+    DeleteRecordsTopicResult,
 };
-use millrace_wire::WireError;
 
 use crate::shard::api::Handler;
-use crate::shard::api::handlers::gather::{Gathered, Item, Place};
-use crate::shard::context::{OwnerRequest, OwnerResponse, PartitionId};
-use crate::shard::network::{Request, unless_denied};
+use crate::shard::api::handlers::gather::Gather;
+use crate::shard::context::{OwnerRequest, OwnerResponse};
+use crate::shard::network::ReplyTo;
 
 impl Handler<'_> {
-    pub(crate) fn handle_delete_records(&mut self, request: &Request) -> Result<(), WireError> {
-        let body: DeleteRecordsRequest = request.decode()?;
-        let mut response = DeleteRecordsResponse::default();
-        let mut items = Vec::new();
+    pub(crate) fn delete_records(&mut self, to: &ReplyTo, body: DeleteRecordsRequest) {
+        // As in Kafka, the last offset of a repeated partition wins, and empty topics are dropped.
+        let mut topics: BTreeMap<String, BTreeMap<i32, i64>> = BTreeMap::new();
+        for topic in body.topics.into_iter().filter(|it| !it.partitions.is_empty()) {
+            let offsets = topic.partitions.iter().map(|it| (it.partition_index, it.offset));
+            topics.entry(topic.name).or_default().extend(offsets);
+        }
+        let (mut response, mut gather) = (DeleteRecordsResponse::default(), Gather::default());
         let wait_ms = u64::try_from(body.timeout_ms).unwrap_or(0);
-        for topic in &once_each(body.topics) {
-            let is_granted =
-                self.network.may_topic(request.to.client, Operation::Delete, &topic.name);
-            let info = self.cx.topics.by_name(&self.cx.setup, &self.cx.image, &topic.name);
-            let info = info.filter(|_| is_granted);
-            let refusal = match &info {
-                None => ErrorCode::UnknownTopicOrPartition,
-                Some(info) if info.is_internal => ErrorCode::InvalidTopicException,
+        for (name, offsets) in topics {
+            let allowed = match self.cx.topics.by_name(&self.cx.setup, &self.cx.image, &name) {
+                Some(it) if it.is_internal => Err(ErrorCode::InvalidTopicException),
                 // A compact-only topic must retain the last record of each key.
-                Some(info)
-                    if info.log_config.cleanup_compact && !info.log_config.cleanup_delete =>
-                {
-                    ErrorCode::PolicyViolation
+                Some(it) if it.log_config.cleanup_compact && !it.log_config.cleanup_delete => {
+                    Err(ErrorCode::PolicyViolation)
                 }
-                Some(_) => ErrorCode::None,
+                _ => Ok(()),
             };
-            let mut partitions = Vec::with_capacity(topic.partitions.len());
-            for partition in &topic.partitions {
-                let index = partition.partition_index;
-                let known = info.as_ref().filter(|info| info.topic.partition(index).is_some());
-                let error = match known {
-                    None => unless_denied(is_granted, ErrorCode::UnknownTopicOrPartition),
-                    Some(_) => refusal,
-                };
-                if let Some(info) = known.filter(|_| error == ErrorCode::None) {
-                    items.push(Item {
-                        partition: PartitionId { topic: info.topic.id, index },
-                        request: OwnerRequest::DeleteRecords { offset: partition.offset, wait_ms },
-                        place: (response.topics.len(), partitions.len()),
-                    });
+            let find = self.partitions_for(to, Operation::Delete, &name);
+            let partitions = offsets.into_iter().map(|(partition_index, offset)| {
+                let id = find(partition_index).and_then(|id| allowed.map(|()| id));
+                let error_code =
+                    gather.try_add(id, OwnerRequest::DeleteRecords { offset, wait_ms });
+                DeleteRecordsPartitionResult { partition_index, low_watermark: -1, error_code }
+            });
+            let partitions = partitions.collect();
+            response.topics.push(DeleteRecordsTopicResult { name: name.clone(), partitions });
+        }
+        self.gather(to, gather, move |handler, to, results| {
+            let partitions = response.topics.iter_mut().flat_map(|it| &mut it.partitions);
+            for (partition, result) in partitions.filter(|it| it.error_code == 0).zip(results) {
+                let OwnerResponse::DeletedRecords(result) = result else { continue };
+                match result {
+                    Ok(log_start_offset) => partition.low_watermark = log_start_offset,
+                    Err(error) => partition.error_code = error.code(),
                 }
-                partitions.push(DeleteRecordsPartitionResult {
-                    partition_index: index,
-                    low_watermark: -1,
-                    error_code: error.code(),
-                });
             }
-            let name = topic.name.clone();
-            response.topics.push(DeleteRecordsTopicResult { name, partitions });
-        }
-        self.gather(&request.to, Gathered::DeletedRecords(response), items);
-        Ok(())
-    }
-}
-
-/// Deduplicates partitions (the last offset wins) and drops empty topics, as Kafka does.
-fn once_each(topics: Vec<DeleteRecordsTopic>) -> Vec<DeleteRecordsTopic> {
-    let mut offsets: BTreeMap<String, BTreeMap<i32, i64>> = BTreeMap::new();
-    for topic in topics {
-        for partition in topic.partitions {
-            let of_topic = offsets.entry(topic.name.clone()).or_default();
-            of_topic.insert(partition.partition_index, partition.offset);
-        }
-    }
-    let topic = |(name, partitions): (String, BTreeMap<i32, i64>)| {
-        let partitions = partitions
-            .into_iter()
-            .map(|(partition_index, offset)| DeleteRecordsPartition { partition_index, offset });
-        DeleteRecordsTopic { name, partitions: partitions.collect() }
-    };
-    offsets.into_iter().map(topic).collect()
-}
-
-impl Place for DeleteRecordsResponse {
-    fn place(&mut self, (topic, partition): (usize, usize), response: OwnerResponse) {
-        let OwnerResponse::DeletedRecords(result) = response else { return };
-        let place = &mut self.topics[topic].partitions[partition];
-        match result {
-            Ok(log_start_offset) => place.low_watermark = log_start_offset,
-            Err(error) => place.error_code = error.code(),
-        }
+            handler.reply(to, &response);
+        });
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use millrace_authorizer::{CLUSTER_NAME, Operation, ResourceKind};
+use millrace_authorizer::Operation;
 use millrace_io::slab::Key;
 use millrace_net::ErrorCode;
 use millrace_net::messages::delete_topics::{
@@ -10,61 +10,49 @@ use millrace_net::messages::delete_topics::{
 };
 use millrace_replication::controller::{Refusal, RefusalKind, TopicRef};
 use millrace_replication::image::Topic;
-use millrace_wire::{Uuid, WireError};
+use millrace_wire::Uuid;
 
 use crate::shard::api::Handler;
-use crate::shard::api::handlers::admin::{Then, without_text_of_waits};
+use crate::shard::api::handlers::admin::{Outcome, failure, log_failed, outcome_of};
 use crate::shard::context::{AdminRequest, AdminResponse};
-use crate::shard::network::{ReplyTo, Request};
-
-/// The first version that supports THROTTLING_QUOTA_EXCEEDED. Source: KIP-599.
-const STRICT_FROM: i16 = 5;
-
-/// The request state that is kept until the controller responds.
-#[derive(Debug)]
-pub(crate) struct Waiting {
-    /// The topics sent to the controller, in the order of its results.
-    requested: Vec<TopicRef>,
-    /// The results for topics that were rejected locally.
-    refused: Vec<DeletableTopicResult>,
-}
+use crate::shard::network::ReplyTo;
 
 impl Handler<'_> {
     /// Sends the valid, authorized topics to the controller and rejects the others.
-    pub(crate) fn handle_delete_topics(&mut self, request: &Request) -> Result<(), WireError> {
-        let body: DeleteTopicsRequest = request.decode()?;
+    pub(crate) fn delete_topics(&mut self, to: &ReplyTo, body: DeleteTopicsRequest) {
         let by_name = |name| DeleteTopicState { name: Some(name), topic_id: Uuid::ZERO };
         let topics: Vec<DeleteTopicState> =
             body.topic_names.into_iter().map(by_name).chain(body.topics).collect();
         if !self.cx.setup.delete_topics {
-            let error = if request.to.version < 3 {
+            let error = if to.version < 3 {
                 ErrorCode::InvalidRequest
             } else {
                 ErrorCode::TopicDeletionDisabled
             };
-            let refused = |topic: DeleteTopicState| DeletableTopicResult {
-                error_message: None,
-                ..result(topic.name, topic.topic_id, error, "topic deletion is disabled")
-            };
-            self.reply_delete_topics(&request.to, topics.into_iter().map(refused).collect());
-            return Ok(());
+            let refused =
+                |it: DeleteTopicState| result((it.name, it.topic_id), (error.code(), None));
+            return self.reply_delete_topics(to, topics.into_iter().map(refused).collect());
         }
-        let (requested, mut refused) = sort_out(topics);
+        let (requested, mut results) = sort_out(topics);
         let (requested, denied): (Vec<_>, Vec<_>) =
-            requested.into_iter().partition(|topic| self.may_delete(request.to.client, topic));
-        refused.extend(denied.into_iter().map(|topic| self.denied(request.to.client, topic)));
+            requested.into_iter().partition(|topic| self.may_delete(to.client, topic));
+        results.extend(denied.into_iter().map(|topic| self.denied(to.client, topic)));
         if requested.is_empty() {
-            self.reply_delete_topics(&request.to, refused);
-            return Ok(());
+            return self.reply_delete_topics(to, results);
         }
         let query = AdminRequest::DeleteTopics(requested.clone());
-        let waiting = Waiting { requested, refused };
-        let charge = Some(self.network.mutation_charge(request, STRICT_FROM));
-        self.request_charged(&request.to, query, charge, Then::DeleteTopics(waiting));
-        Ok(())
+        self.change_metadata(to, query, move |handler, to, response| {
+            if let AdminResponse::DeletedTopics(outcomes) = response {
+                let each = requested.into_iter().zip(outcomes);
+                results.extend(each.filter_map(|(topic, it)| handler.responded(topic, it)));
+            } else {
+                results.extend(requested.into_iter().map(|it| result(parts(it), log_failed())));
+            }
+            handler.reply_delete_topics(to, results);
+        });
     }
 
-    pub(crate) fn known(&self, topic: &TopicRef) -> Option<&std::sync::Arc<Topic>> {
+    fn known(&self, topic: &TopicRef) -> Option<&std::sync::Arc<Topic>> {
         match topic {
             TopicRef::Name(name) => self.cx.image.topic(name),
             TopicRef::Id(id) => self.cx.image.topic_by_id(*id),
@@ -73,52 +61,22 @@ impl Handler<'_> {
 
     /// Returns true if the client has the Delete permission on the cluster or on this topic.
     fn may_delete(&self, client: Key, topic: &TopicRef) -> bool {
-        let any = (ResourceKind::Cluster, CLUSTER_NAME);
         let name = match (topic, self.known(topic)) {
             (_, Some(known)) => &*known.name,
             (TopicRef::Name(name), None) => name.as_str(),
             // An unknown topic id has no name to authorize against.
             (TopicRef::Id(_), None) => return true,
         };
-        self.network.sees(client, Operation::Delete, any)
+        self.network.sees_cluster(client, Operation::Delete)
             || self.network.may_topic(client, Operation::Delete, name)
     }
 
     /// Builds the authorization error. Without the Describe permission, the client gets back only
     /// the name or id that it sent.
-    pub(crate) fn denied(&self, client: Key, topic: TopicRef) -> DeletableTopicResult {
-        let seen = self.known(&topic).filter(|known| {
-            self.network.sees(client, Operation::Describe, (ResourceKind::Topic, &known.name))
-        });
-        let (name, topic_id) = match seen {
-            Some(known) => (Some(known.name.to_string()), known.id),
-            None => parts(topic),
-        };
-        let error = ErrorCode::TopicAuthorizationFailed;
-        result(name, topic_id, error, "Topic authorization failed.")
-    }
-
-    pub(super) fn finish_delete_topics(
-        &mut self,
-        to: &ReplyTo,
-        waiting: Waiting,
-        response: AdminResponse,
-    ) {
-        let Waiting { requested, refused: mut responses } = waiting;
-        if let AdminResponse::DeletedTopics(results) = response {
-            responses.extend(
-                requested
-                    .into_iter()
-                    .zip(results)
-                    .filter_map(|(topic, result)| self.responded(topic, result)),
-            );
-        } else {
-            responses.extend(requested.into_iter().map(|topic| {
-                let (name, id) = parts(topic);
-                result(name, id, ErrorCode::KafkaStorageError, "the metadata log cannot be written")
-            }));
-        }
-        self.reply_delete_topics(to, responses);
+    fn denied(&self, client: Key, topic: TopicRef) -> DeletableTopicResult {
+        let seen = self.known(&topic).filter(|known| self.network.sees_topic(client, &known.name));
+        let topic = seen.map_or(parts(topic), |it| (Some(it.name.to_string()), it.id));
+        result(topic, failure(ErrorCode::TopicAuthorizationFailed, "Topic authorization failed."))
     }
 
     /// Builds the result for one topic. Returns `None` for the id of a topic that was also
@@ -128,39 +86,23 @@ impl Handler<'_> {
         topic: TopicRef,
         outcome: Result<(String, Uuid), Refusal>,
     ) -> Option<DeletableTopicResult> {
-        match outcome {
-            Ok((name, topic_id)) => Some(DeletableTopicResult {
-                name: Some(name),
-                topic_id,
-                ..DeletableTopicResult::default()
-            }),
-            Err(refusal) => {
-                let is_twice = refusal.kind == RefusalKind::InvalidRequest;
-                if is_twice && matches!(topic, TopicRef::Id(_)) {
-                    return None;
-                }
-                let known = match &topic {
-                    TopicRef::Name(name) => self.cx.image.topic(name),
-                    TopicRef::Id(id) => self.cx.image.topic_by_id(*id),
-                };
-                let is_found = is_twice || refusal.kind == RefusalKind::ThrottlingQuotaExceeded;
-                let (name, topic_id) = match known.filter(|_| is_found) {
-                    Some(known) => (Some(known.name.to_string()), known.id),
-                    None => parts(topic),
-                };
-                Some(DeletableTopicResult {
-                    name,
-                    topic_id,
-                    error_code: refusal.code(),
-                    error_message: without_text_of_waits(refusal),
-                })
-            }
+        let refusal = match outcome {
+            Ok((name, id)) => return Some(result((Some(name), id), (0, None))),
+            Err(refusal) => refusal,
+        };
+        let is_twice = refusal.kind == RefusalKind::InvalidRequest;
+        if is_twice && matches!(topic, TopicRef::Id(_)) {
+            return None;
         }
+        let is_found = is_twice || refusal.kind == RefusalKind::ThrottlingQuotaExceeded;
+        let known = self.known(&topic).filter(|_| is_found);
+        let topic = known.map_or(parts(topic), |it| (Some(it.name.to_string()), it.id));
+        Some(result(topic, outcome_of(Err(refusal))))
     }
 
     fn reply_delete_topics(&mut self, to: &ReplyTo, responses: Vec<DeletableTopicResult>) {
-        let response = DeleteTopicsResponse { responses, ..DeleteTopicsResponse::default() };
-        self.network.reply(self.cx, to, &response);
+        let response = DeleteTopicsResponse { responses, ..Default::default() };
+        self.reply(to, &response);
     }
 }
 
@@ -179,7 +121,7 @@ fn sort_out(topics: Vec<DeleteTopicState>) -> (Vec<TopicRef>, Vec<DeletableTopic
                 } else {
                     "Neither topic name nor id were specified."
                 };
-                refused.push(result(name, id, ErrorCode::InvalidRequest, why));
+                refused.push(result((name, id), failure(ErrorCode::InvalidRequest, why)));
                 continue;
             }
         };
@@ -192,7 +134,7 @@ fn sort_out(topics: Vec<DeleteTopicState>) -> (Vec<TopicRef>, Vec<DeletableTopic
         } else {
             let (name, id) = parts(topic);
             let why = if name.is_some() { "Duplicate topic name." } else { "Duplicate topic id." };
-            refused.push(result(name, id, ErrorCode::InvalidRequest, why));
+            refused.push(result((name, id), failure(ErrorCode::InvalidRequest, why)));
         }
     }
     (requested, refused)
@@ -205,18 +147,8 @@ fn parts(topic: TopicRef) -> (Option<String>, Uuid) {
     }
 }
 
-fn result(
-    name: Option<String>,
-    topic_id: Uuid,
-    error: ErrorCode,
-    message: &str,
-) -> DeletableTopicResult {
-    DeletableTopicResult {
-        name,
-        topic_id,
-        error_code: error.code(),
-        error_message: Some(message.to_owned()),
-    }
+fn result((name, topic_id): (Option<String>, Uuid), outcome: Outcome) -> DeletableTopicResult {
+    DeletableTopicResult { name, topic_id, error_code: outcome.0, error_message: outcome.1 }
 }
 
 #[cfg(test)]

@@ -9,52 +9,36 @@ use millrace_net::messages::describe_client_quotas::{
 };
 use millrace_replication::controller::{CLIENT_ID, IP, USER};
 use millrace_replication::image::QuotaMatch;
-use millrace_wire::WireError;
 
 use crate::shard::api::Handler;
-use crate::shard::network::Request;
+use crate::shard::network::ReplyTo;
 
 const MATCH_EXACT: i8 = 0;
 const MATCH_DEFAULT: i8 = 1;
 const MATCH_ANY: i8 = 2;
 
 impl Handler<'_> {
-    pub(crate) fn handle_describe_client_quotas(
+    pub(crate) fn describe_client_quotas(
         &mut self,
-        request: &Request,
-    ) -> Result<(), WireError> {
-        let body: DescribeClientQuotasRequest = request.decode()?;
-        let response = match filter(&body.components) {
+        to: &ReplyTo,
+        body: DescribeClientQuotasRequest,
+    ) {
+        let (error, message, entries) = match filter(&body.components) {
             Ok(filter) => {
+                let part = |(entity_type, entity_name)| EntityData { entity_type, entity_name };
+                let limit = |(key, value)| ValueData { key, value };
                 let found = self.cx.image.quotas_matching(&filter, body.strict);
                 let entries = found.map(|(entity, limits)| EntryData {
-                    entity: entity
-                        .iter()
-                        .map(|(kind, name)| EntityData {
-                            entity_type: kind.clone(),
-                            entity_name: name.clone(),
-                        })
-                        .collect(),
-                    values: limits
-                        .iter()
-                        .map(|(key, value)| ValueData { key: key.clone(), value: *value })
-                        .collect(),
+                    entity: entity.clone().into_iter().map(part).collect(),
+                    values: limits.clone().into_iter().map(limit).collect(),
                 });
-                DescribeClientQuotasResponse {
-                    error_message: Some(String::new()),
-                    entries: Some(entries.collect()),
-                    ..DescribeClientQuotasResponse::default()
-                }
+                (ErrorCode::None, String::new(), Some(entries.collect()))
             }
-            Err((error, message)) => DescribeClientQuotasResponse {
-                error_code: error.code(),
-                error_message: Some(message),
-                entries: None,
-                ..DescribeClientQuotasResponse::default()
-            },
+            Err((error, message)) => (error, message, None),
         };
-        self.network.reply(self.cx, &request.to, &response);
-        Ok(())
+        let mut response = DescribeClientQuotasResponse { entries, ..Default::default() };
+        (response.error_code, response.error_message) = (error.code(), Some(message));
+        self.reply(to, &response);
     }
 }
 

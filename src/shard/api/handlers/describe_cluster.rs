@@ -5,10 +5,10 @@ use millrace_net::ErrorCode;
 use millrace_net::messages::describe_cluster::{
     DescribeClusterBroker, DescribeClusterRequest, DescribeClusterResponse,
 };
-use millrace_wire::WireError;
 
 use crate::shard::api::Handler;
-use crate::shard::network::Request;
+use crate::shard::api::handlers::admin::{Outcome, failure};
+use crate::shard::network::ReplyTo;
 
 /// The endpoint type for brokers.
 const BROKERS: i8 = 1;
@@ -16,89 +16,58 @@ const BROKERS: i8 = 1;
 const CONTROLLERS: i8 = 2;
 
 impl Handler<'_> {
-    pub(crate) fn handle_describe_cluster(&mut self, request: &Request) -> Result<(), WireError> {
-        let body: DescribeClusterRequest = request.decode()?;
-        let endpoint_type = if request.to.version == 0 { BROKERS } else { body.endpoint_type };
-        let at_controller = self.network.is_at_controller(self.cx, request.to.client);
-        let mismatch = |here, wanted| {
-            let why = format!(
-                "The request was sent to an endpoint of type {here}, but we wanted an endpoint of \
-                 type {wanted}"
-            );
-            (ErrorCode::MismatchedEndpointType, why)
+    pub(crate) fn describe_cluster(&mut self, to: &ReplyTo, body: DescribeClusterRequest) {
+        let mut response = DescribeClusterResponse::default();
+        if let Err(error) = self.check_endpoint_type(to, body.endpoint_type) {
+            (response.error_code, response.error_message) = error;
+            return self.reply(to, &response);
+        }
+        response.endpoint_type = body.endpoint_type;
+        response.cluster_id = self.cx.cluster_id.to_string();
+        (response.controller_id, response.brokers) = match body.endpoint_type {
+            CONTROLLERS => (self.cx.active_controller.0, self.controllers_for(to)),
+            _ => (self.cx.setup.node_id, self.nodes_for(to.client, body.include_fenced_brokers)),
         };
-        let refusal = match endpoint_type {
-            _ if at_controller
-                && !self.network.may_cluster(request.to.client, Operation::Alter) =>
-            {
-                Some((
-                    ErrorCode::ClusterAuthorizationFailed,
-                    "Cluster authorization failed.".to_owned(),
-                ))
-            }
-            BROKERS => at_controller.then(|| mismatch("CONTROLLER", "BROKER")),
-            CONTROLLERS => (!at_controller).then(|| mismatch("BROKER", "CONTROLLER")),
-            other => {
+        if body.include_cluster_authorized_operations {
+            response.cluster_authorized_operations = self.network.cluster_operations(to.client);
+        }
+        self.reply(to, &response);
+    }
+
+    fn check_endpoint_type(&self, to: &ReplyTo, endpoint_type: i8) -> Result<(), Outcome> {
+        let at_controller = self.network.is_at_controller(self.cx, to.client);
+        if at_controller && !self.network.may_cluster(to.client, Operation::Alter) {
+            let why = "Cluster authorization failed.";
+            return Err(failure(ErrorCode::ClusterAuthorizationFailed, why));
+        }
+        let (here, wanted) = match (endpoint_type, at_controller) {
+            (BROKERS, false) | (CONTROLLERS, true) => return Ok(()),
+            (BROKERS, true) => ("CONTROLLER", "BROKER"),
+            (CONTROLLERS, false) => ("BROKER", "CONTROLLER"),
+            (other, _) => {
                 let why = format!("Unsupported endpoint type {other}");
-                Some((ErrorCode::UnsupportedEndpointType, why))
+                return Err(failure(ErrorCode::UnsupportedEndpointType, why));
             }
         };
-        let response = match refusal {
-            Some((error, message)) => DescribeClusterResponse {
-                error_code: error.code(),
-                error_message: Some(message),
-                ..DescribeClusterResponse::default()
-            },
-            None if at_controller => DescribeClusterResponse {
-                endpoint_type,
-                brokers: self.controllers_for(request),
-                controller_id: self.cx.active_controller.0,
-                ..self.describe_cluster(request, &body)
-            },
-            None => self.describe_cluster(request, &body),
-        };
-        self.network.reply(self.cx, &request.to, &response);
-        Ok(())
+        let why = format!(
+            "The request was sent to an endpoint of type {here}, but we wanted an endpoint of \
+             type {wanted}"
+        );
+        Err(failure(ErrorCode::MismatchedEndpointType, why))
     }
 
     /// Lists the registered controllers' endpoints on the request's listener. Source: KIP-919.
-    fn controllers_for(&self, request: &Request) -> Vec<DescribeClusterBroker> {
-        let name = self.network.listener_of(self.cx, request.to.client).map(|it| &it.name);
+    fn controllers_for(&self, to: &ReplyTo) -> Vec<DescribeClusterBroker> {
+        let name = self.network.listener_of(self.cx, to.client).map(|it| &it.name);
         let described = self.cx.image.controllers().filter_map(|controller| {
             let endpoint = controller.endpoints.iter().find(|it| Some(&it.name) == name)?;
             Some(DescribeClusterBroker {
                 broker_id: controller.id.0,
                 host: endpoint.host.clone(),
                 port: endpoint.port.into(),
-                ..DescribeClusterBroker::default()
+                ..Default::default()
             })
         });
         described.collect()
-    }
-
-    pub(crate) fn describe_cluster(
-        &self,
-        request: &Request,
-        body: &DescribeClusterRequest,
-    ) -> DescribeClusterResponse {
-        let nodes = self.nodes_for(request.to.client, body.include_fenced_brokers.into());
-        let brokers = nodes.into_iter().map(|node| DescribeClusterBroker {
-            broker_id: node.id,
-            host: node.host,
-            port: node.port,
-            rack: node.rack,
-            is_fenced: node.is_fenced,
-        });
-        DescribeClusterResponse {
-            cluster_id: self.cx.cluster_id.to_string(),
-            controller_id: self.cx.setup.node_id,
-            brokers: brokers.collect(),
-            cluster_authorized_operations: if body.include_cluster_authorized_operations {
-                self.network.cluster_operations(request.to.client)
-            } else {
-                i32::MIN
-            },
-            ..DescribeClusterResponse::default()
-        }
     }
 }

@@ -1,4 +1,6 @@
-//! DescribeConfigs, versions 1 to 4.
+//! DescribeConfigs and ListConfigResources (KIP-1142).
+
+use std::collections::BTreeSet;
 
 use millrace_authorizer::Operation;
 use millrace_net::ErrorCode;
@@ -6,48 +8,49 @@ use millrace_net::messages::describe_configs::{
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult,
     DescribeConfigsResponse, DescribeConfigsResult, DescribeConfigsSynonym,
 };
+use millrace_net::messages::list_config_resources::{
+    ConfigResource as Listed, ListConfigResourcesRequest, ListConfigResourcesResponse,
+};
 use millrace_replication::controller::topic_name_check;
 use millrace_replication::{ConfigResource, ResourceType};
-use millrace_wire::WireError;
 
 use crate::config::describe::{self, Described, Wanted};
-use crate::config::topic_config;
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::MALFORMED;
-use crate::shard::api::handlers::alter_configs::Outcome;
-use crate::shard::network::Request;
+use crate::shard::api::handlers::admin::{Outcome, failure};
+use crate::shard::network::ReplyTo;
+
+const ALL: [ResourceType; 5] = [
+    ResourceType::Topic,
+    ResourceType::Broker,
+    ResourceType::BrokerLogger,
+    ResourceType::ClientMetrics,
+    ResourceType::Group,
+];
 
 impl Handler<'_> {
     /// Responds from the image and the static configuration.
-    pub(crate) fn handle_describe_configs(&mut self, request: &Request) -> Result<(), WireError> {
-        let body: DescribeConfigsRequest = request.decode()?;
+    pub(crate) fn describe_configs(&mut self, to: &ReplyTo, body: DescribeConfigsRequest) {
         let results = body.resources.iter().map(|resource| {
             let mut result = DescribeConfigsResult {
                 resource_type: resource.resource_type,
                 resource_name: resource.resource_name.clone(),
-                ..DescribeConfigsResult::default()
+                ..Default::default()
             };
             let (kind, name) = (resource.resource_type, resource.resource_name.as_str());
-            let granted = self.check_config_right(
-                request.to.client,
-                Operation::DescribeConfigs,
-                (kind, name),
-            );
+            let granted =
+                self.check_config_right(to.client, Operation::DescribeConfigs, (kind, name));
             match granted.and_then(|()| self.describe_resource(resource)) {
                 Ok(configs) => {
                     let each = configs.into_iter().map(|config| shown(config, &body));
                     result.configs = each.collect();
                 }
-                Err((error_code, error_message)) => {
-                    result.error_code = error_code;
-                    result.error_message = error_message;
-                }
+                Err(error) => (result.error_code, result.error_message) = error,
             }
             result
         });
         let response = DescribeConfigsResponse { results: results.collect(), ..Default::default() };
-        self.network.reply(self.cx, &request.to, &response);
-        Ok(())
+        self.reply(to, &response);
     }
 
     fn describe_resource(
@@ -61,7 +64,7 @@ impl Handler<'_> {
             .filter(|keys| !keys.is_empty())
             .map(|keys| keys.iter().map(String::as_str).collect());
         let wanted: Wanted<'_> = keys.as_deref();
-        let view = topic_config::view(&self.cx.setup, &self.cx.image);
+        let view = self.cx.view();
         let own = |kind| self.cx.image.config(&ConfigResource { kind, name: name.to_owned() });
         match ResourceType::from_id(resource.resource_type) {
             Some(ResourceType::Topic) => {
@@ -80,11 +83,11 @@ impl Handler<'_> {
                 Ok(describe::describe_loggers(&self.cx.setup.log_levels, wanted))
             }
             Some(ResourceType::Group) if name.is_empty() => {
-                Err(refusal(ErrorCode::InvalidRequest, "Group name must not be empty"))
+                Err(failure(ErrorCode::InvalidRequest, "Group name must not be empty"))
             }
             Some(ResourceType::ClientMetrics) if name.is_empty() => {
                 let why = "Client metrics subscription name must not be empty";
-                Err(refusal(ErrorCode::InvalidRequest, why))
+                Err(failure(ErrorCode::InvalidRequest, why))
             }
             Some(kind @ ResourceType::Group) => {
                 Ok(describe::describe_group(&view, own(kind), wanted))
@@ -92,23 +95,53 @@ impl Handler<'_> {
             Some(kind @ ResourceType::ClientMetrics) => {
                 Ok(describe::describe_client_metrics(own(kind), wanted))
             }
-            None => Err(refusal(ErrorCode::InvalidRequest, MALFORMED)),
+            None => Err(failure(ErrorCode::InvalidRequest, MALFORMED)),
         }
     }
 
     fn check_topic(&self, name: &str) -> Result<(), Outcome> {
         if let Err(why) = topic_name_check(name) {
-            return Err(refusal(ErrorCode::InvalidTopicException, &why));
+            return Err(failure(ErrorCode::InvalidTopicException, &why));
         }
         if self.cx.image.topic(name).is_none() {
-            return Err(refusal(ErrorCode::UnknownTopicOrPartition, "there is no such topic"));
+            return Err(failure(ErrorCode::UnknownTopicOrPartition, "there is no such topic"));
         }
         Ok(())
     }
-}
 
-fn refusal(error: ErrorCode, message: &str) -> Outcome {
-    (error.code(), Some(message.to_owned()))
+    /// Lists all topics and live brokers, and the other resources that have a configuration.
+    pub(crate) fn list_config_resources(&mut self, to: &ReplyTo, body: ListConfigResourcesRequest) {
+        let kinds: Option<BTreeSet<ResourceType>> = if to.version == 0 {
+            Some(BTreeSet::from([ResourceType::ClientMetrics]))
+        } else if body.resource_types.is_empty() {
+            Some(ALL.into())
+        } else {
+            body.resource_types.iter().map(|kind| ResourceType::from_id(*kind)).collect()
+        };
+        let mut response = ListConfigResourcesResponse::default();
+        if let Some(kinds) = kinds {
+            response.config_resources.extend(kinds.into_iter().flat_map(|it| self.resources(it)));
+        } else {
+            response.error_code = ErrorCode::UnsupportedVersion.code();
+        }
+        self.reply(to, &response);
+    }
+
+    fn resources(&self, kind: ResourceType) -> Vec<Listed> {
+        let named = |name: String| Listed { resource_name: name, resource_type: kind.id() };
+        match kind {
+            ResourceType::Topic => {
+                self.cx.image.topics().map(|topic| named(topic.name.to_string())).collect()
+            }
+            ResourceType::Broker | ResourceType::BrokerLogger => {
+                self.cx.image.live_brokers().map(|broker| named(broker.id.to_string())).collect()
+            }
+            ResourceType::ClientMetrics | ResourceType::Group => {
+                let configs = self.cx.image.configs().filter(|(resource, _)| resource.kind == kind);
+                configs.map(|(resource, _)| named(resource.name.clone())).collect()
+            }
+        }
+    }
 }
 
 fn shown(config: Described, body: &DescribeConfigsRequest) -> DescribeConfigsResourceResult {

@@ -12,34 +12,23 @@ use millrace_net::messages::describe_topic_partitions::{
 use millrace_replication::BrokerId;
 use millrace_replication::controller::{is_internal_topic, topic_name_check};
 use millrace_replication::image::{Partition, Topic};
-use millrace_wire::WireError;
 
-use crate::config::topic_config;
 use crate::shard::api::Handler;
-use crate::shard::network::{Request, Telling};
+use crate::shard::network::{ReplyTo, Telling};
 
 impl Handler<'_> {
     /// Responds from the image with topics in name order, starting at the cursor.
-    pub(crate) fn handle_describe_topic_partitions(
+    pub(crate) fn describe_topic_partitions(
         &mut self,
-        request: &Request,
-    ) -> Result<(), WireError> {
-        let body: DescribeTopicPartitionsRequest = request.decode()?;
-        let response = if is_cursor_right(&body) {
-            self.page(request.to.client, &body)
-        } else {
-            let refused = |name: String| DescribeTopicPartitionsResponseTopic {
-                error_code: ErrorCode::InvalidRequest.code(),
-                name: Some(name),
-                ..DescribeTopicPartitionsResponseTopic::default()
-            };
-            DescribeTopicPartitionsResponse {
-                topics: body.topics.into_iter().map(|topic| refused(topic.name)).collect(),
-                ..DescribeTopicPartitionsResponse::default()
-            }
-        };
-        self.network.reply(self.cx, &request.to, &response);
-        Ok(())
+        to: &ReplyTo,
+        body: DescribeTopicPartitionsRequest,
+    ) {
+        if is_cursor_right(&body) {
+            return self.reply(to, &self.page(to.client, &body));
+        }
+        let topics = body.topics.iter().map(|it| entry(&it.name, ErrorCode::InvalidRequest));
+        let topics = topics.collect();
+        self.reply(to, &DescribeTopicPartitionsResponse { topics, ..Default::default() });
     }
 
     fn page(
@@ -48,7 +37,7 @@ impl Handler<'_> {
         body: &DescribeTopicPartitionsRequest,
     ) -> DescribeTopicPartitionsResponse {
         let telling = self.network.telling(self.cx, client);
-        let view = topic_config::view(&self.cx.setup, &self.cx.image);
+        let view = self.cx.view();
         let limit = view.int("max.request.partition.size.limit");
         let limit = body.response_partition_limit.min(limit).max(1);
         let mut left = usize::try_from(limit).unwrap_or(1);
@@ -58,10 +47,7 @@ impl Handler<'_> {
             .map_or(("", 0), |cursor| (cursor.topic_name.as_str(), cursor.partition_index));
         let names: BTreeSet<&str> = if body.topics.is_empty() {
             let names = self.cx.image.topics_from(from).map(|topic| &*topic.name);
-            let sees = |name: &str| {
-                self.network.sees(client, Operation::Describe, (ResourceKind::Topic, name))
-            };
-            names.filter(|name| sees(name)).collect()
+            names.filter(|name| self.network.sees_topic(client, name)).collect()
         } else {
             let names = body.topics.iter().map(|topic| topic.name.as_str());
             names.filter(|name| *name >= from).collect()
@@ -74,28 +60,30 @@ impl Handler<'_> {
             }
             if !body.topics.is_empty() && !self.network.may_topic(client, Operation::Describe, name)
             {
-                response.topics.push(DescribeTopicPartitionsResponseTopic {
-                    error_code: ErrorCode::TopicAuthorizationFailed.code(),
-                    name: Some(name.to_owned()),
-                    ..DescribeTopicPartitionsResponseTopic::default()
-                });
+                response.topics.push(entry(name, ErrorCode::TopicAuthorizationFailed));
                 continue;
             }
-            let operations = self.network.operations(client, (ResourceKind::Topic, name));
-            let Some(topic) = self.cx.image.topic(name) else {
-                // The cursor may name a topic that was deleted after the last page.
-                if !body.topics.is_empty() {
-                    response.topics.push(unknown(name, operations));
-                }
+            let topic = self.cx.image.topic(name);
+            let error = match topic {
+                Some(_) => ErrorCode::None,
+                None if topic_name_check(name).is_ok() => ErrorCode::UnknownTopicOrPartition,
+                None => ErrorCode::InvalidTopicException,
+            };
+            let mut entry = entry(name, error);
+            entry.is_internal = is_internal_topic(name);
+            entry.topic_authorized_operations =
+                self.network.operations(client, (ResourceKind::Topic, name));
+            let Some(topic) = topic else {
+                response.topics.push(entry);
                 continue;
             };
             let first = if name == from { first } else { 0 };
             let mut rest = topic.partitions().filter(|partition| partition.index >= first);
             let taken = rest.by_ref().take(left);
-            let partitions: Vec<_> =
-                taken.map(|it| describe_partition(&telling, topic, it)).collect();
-            left -= partitions.len();
-            response.topics.push(describe(topic, operations, partitions));
+            entry.partitions.extend(taken.map(|it| describe_partition(&telling, topic, it)));
+            entry.topic_id = topic.id;
+            left -= entry.partitions.len();
+            response.topics.push(entry);
             if let Some(next) = rest.next() {
                 response.next_cursor = Some(cursor(name, next.index));
                 break;
@@ -117,34 +105,9 @@ fn cursor(topic: &str, partition_index: i32) -> Cursor {
     Cursor { topic_name: topic.to_owned(), partition_index }
 }
 
-fn unknown(name: &str, operations: i32) -> DescribeTopicPartitionsResponseTopic {
-    let error = if topic_name_check(name).is_ok() {
-        ErrorCode::UnknownTopicOrPartition
-    } else {
-        ErrorCode::InvalidTopicException
-    };
-    DescribeTopicPartitionsResponseTopic {
-        error_code: error.code(),
-        name: Some(name.to_owned()),
-        is_internal: is_internal_topic(name),
-        topic_authorized_operations: operations,
-        ..DescribeTopicPartitionsResponseTopic::default()
-    }
-}
-
-fn describe(
-    topic: &Topic,
-    operations: i32,
-    partitions: Vec<DescribeTopicPartitionsResponsePartition>,
-) -> DescribeTopicPartitionsResponseTopic {
-    DescribeTopicPartitionsResponseTopic {
-        error_code: 0,
-        name: Some(topic.name.to_string()),
-        topic_id: topic.id,
-        is_internal: is_internal_topic(&topic.name),
-        partitions,
-        topic_authorized_operations: operations,
-    }
+fn entry(name: &str, error: ErrorCode) -> DescribeTopicPartitionsResponseTopic {
+    let (error_code, name) = (error.code(), Some(name.to_owned()));
+    DescribeTopicPartitionsResponseTopic { error_code, name, ..Default::default() }
 }
 
 fn describe_partition(
@@ -153,13 +116,9 @@ fn describe_partition(
     partition: &Partition,
 ) -> DescribeTopicPartitionsResponsePartition {
     let holders = telling.holders(topic, partition);
-    let error = if holders.leader == BrokerId::NONE.0 {
-        ErrorCode::LeaderNotAvailable
-    } else {
-        ErrorCode::None
-    };
+    let has_leader = holders.leader != BrokerId::NONE.0;
     DescribeTopicPartitionsResponsePartition {
-        error_code: error.code(),
+        error_code: if has_leader { 0 } else { ErrorCode::LeaderNotAvailable.code() },
         partition_index: partition.index,
         leader_id: holders.leader,
         leader_epoch: partition.leader_epoch,

@@ -5,51 +5,34 @@ use millrace_net::messages::describe_transactions::{
     DescribeTransactionsRequest, DescribeTransactionsResponse, TopicData, TransactionState,
 };
 use millrace_transactions::{Described, TxnRequest, TxnResponse};
-use millrace_wire::WireError;
 
 use crate::shard::api::Handler;
-use crate::shard::api::handlers::gather::{Gathered, Place};
-use crate::shard::context::OwnerResponse;
-use crate::shard::network::Request;
+use crate::shard::network::ReplyTo;
 
 impl Handler<'_> {
-    pub(crate) fn handle_describe_transactions(
+    pub(crate) fn describe_transactions(
         &mut self,
-        request: &Request,
-    ) -> Result<(), WireError> {
-        let body: DescribeTransactionsRequest = request.decode()?;
-        let mut response = DescribeTransactionsResponse::default();
-        let mut requests = Vec::new();
-        for transactional_id in body.transactional_ids {
-            let is_named = !transactional_id.is_empty();
-            let error = if is_named { ErrorCode::None } else { ErrorCode::InvalidRequest };
-            response.transaction_states.push(TransactionState {
-                error_code: error.code(),
-                transactional_id: transactional_id.clone(),
-                ..TransactionState::default()
-            });
-            if is_named {
-                let place = (response.transaction_states.len() - 1, 0);
-                requests.push((TxnRequest::Describe { transactional_id }, place));
+        to: &ReplyTo,
+        body: DescribeTransactionsRequest,
+    ) {
+        let named = body.transactional_ids.clone().into_iter().filter(|id| !id.is_empty());
+        let requests = named.map(|transactional_id| TxnRequest::Describe { transactional_id });
+        self.request_from_transactions(to, requests, |handler, to, results| {
+            let mut results = results.into_iter();
+            let mut response = DescribeTransactionsResponse::default();
+            for transactional_id in body.transactional_ids {
+                let result = if transactional_id.is_empty() { None } else { results.next() };
+                let mut state = TransactionState { transactional_id, ..Default::default() };
+                match result {
+                    Some(TxnResponse::Described(Ok(described))) => state = state_of(*described),
+                    Some(TxnResponse::Described(Err(error))) => state.error_code = error.code(),
+                    _ => state.error_code = ErrorCode::InvalidRequest.code(),
+                }
+                state.topics.retain(|it| handler.network.sees_topic(to.client, &it.topic));
+                response.transaction_states.push(state);
             }
-        }
-        self.gather_transactions(&request.to, Gathered::Transactions(response), requests);
-        Ok(())
-    }
-}
-
-impl Place for DescribeTransactionsResponse {
-    fn place(&mut self, (state, _): (usize, usize), response: OwnerResponse) {
-        let OwnerResponse::Transaction(response) = response else { return };
-        let Some(place) = self.transaction_states.get_mut(state) else { return };
-        match *response {
-            TxnResponse::Described(Ok(described)) => *place = state_of(*described),
-            TxnResponse::Described(Err(error)) => place.error_code = error.code(),
-            TxnResponse::Producer(_)
-            | TxnResponse::Added(_)
-            | TxnResponse::Missing(_)
-            | TxnResponse::Listed(_) => {}
-        }
+            handler.reply(to, &response);
+        });
     }
 }
 

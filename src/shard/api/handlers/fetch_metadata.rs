@@ -3,8 +3,8 @@
 //! Shard 0 owns the log and serves the read; this module encodes its results. Source: KIP-595.
 
 use millrace_engine::ReadPlan;
-use millrace_io::Chunk;
 use millrace_io::ticket::Ticket;
+use millrace_io::{Chunk, ShardId};
 use millrace_net::ErrorCode;
 use millrace_net::fetch::{FetchResponseHead, FetchResponseWriter};
 use millrace_net::fetch_request::FetchRequestView;
@@ -12,14 +12,13 @@ use millrace_net::messages::fetch::{
     EpochEndOffset, FetchRequest, FetchResponse, LeaderIdAndEpoch, NodeEndpoint, PartitionData,
     SnapshotId,
 };
-use millrace_net::messages::fetch_snapshot::FetchSnapshotRequest;
-use millrace_quorum::wire::TOPIC;
+use millrace_quorum::wire::{TOPIC, responses};
 use millrace_replication::controller::CLUSTER_METADATA_TOPIC;
 use millrace_wire::{Uuid, WireError};
 
 use crate::shard::api::Handler;
-use crate::shard::api::handlers::metadata::Fenced;
-use crate::shard::api::requests::Pending;
+use crate::shard::api::requests::{Pending, Then};
+use crate::shard::api::table::Handled;
 use crate::shard::context::{Follow, Found, MetadataLogRequest, MetadataLogResponse};
 use crate::shard::metadata::MetadataMessage;
 use crate::shard::network::{ReplyTo, Request};
@@ -29,16 +28,6 @@ const METADATA_TOPIC_ID: Uuid = TOPIC.1;
 const TOPIC_IDS_FROM: i16 = 13;
 /// The last version that has the replica id as a top-level field.
 const REPLICA_ID_UNTIL: i16 = 14;
-
-/// A metadata log request that is waiting for shard 0.
-#[derive(Debug)]
-pub(crate) enum Waiting {
-    Log(ReplyTo),
-    Snapshot(ReplyTo, Box<FetchSnapshotRequest>),
-    Quorum(ReplyTo),
-    /// A quorum request: an election, an epoch change or a change of voters.
-    Vote(ReplyTo),
-}
 
 /// Returns true if a replica's fetch is for the metadata log.
 pub(super) fn is_of_metadata(body: &FetchRequestView<'_>) -> bool {
@@ -55,15 +44,20 @@ pub(crate) fn names_metadata(body: &FetchRequest) -> bool {
 }
 
 impl Handler<'_> {
-    /// Parks the request and sends it to shard 0, which owns the metadata log.
-    pub(super) fn request_metadata(&mut self, waiting: Waiting, request: MetadataLogRequest) {
-        let to = *waiting.to();
-        let key = self.park(&to, Pending::Metadata(Box::new(waiting)));
+    /// Parks the request and sends it to shard 0, which owns the metadata log. `then` runs unless
+    /// the quorum has made the response.
+    pub(super) fn request_metadata(
+        &mut self,
+        to: &ReplyTo,
+        request: MetadataLogRequest,
+        then: impl Then<MetadataLogResponse>,
+    ) {
+        let key = self.park(to, Pending::Metadata(Box::new(*to), Box::new(then)));
         let ticket = self.cx.ticket(key, 0);
-        self.cx.send(millrace_io::ShardId(0), MetadataMessage::MetadataLog { ticket, request });
+        self.cx.send(ShardId(0), MetadataMessage::MetadataLog { ticket, request });
     }
 
-    pub(super) fn fetch_metadata_log(&mut self, request: &Request) -> Result<(), WireError> {
+    pub(super) fn fetch_metadata_log(&mut self, request: &Request) -> Handled {
         let body: FetchRequest = request.decode()?;
         let to = request.to;
         let refusal =
@@ -73,8 +67,8 @@ impl Handler<'_> {
                 Some(ErrorCode::ClusterAuthorizationFailed)
             };
         if let Some(error) = refusal {
-            let response = FetchResponse { error_code: error.code(), ..FetchResponse::default() };
-            self.network.reply(self.cx, &to, &response);
+            let response = FetchResponse { error_code: error.code(), ..Default::default() };
+            self.reply(&to, &response);
             return Ok(());
         }
         let partitions = body.topics.first().map(|topic| topic.partitions.as_slice());
@@ -93,60 +87,41 @@ impl Handler<'_> {
             bytes_max: u32::try_from(body.max_bytes).unwrap_or(0).max(1),
             until: self.cx.now.mono.plus_ms(wait_ms),
         };
-        self.request_metadata(Waiting::Log(to), MetadataLogRequest::Log(follow));
+        self.request_metadata(&to, MetadataLogRequest::Log(follow), |handler, to, result| {
+            handler.finish_fetch_metadata_log(to, result);
+        });
         Ok(())
     }
 
     /// Completes a metadata log request with the response from shard 0.
     pub(crate) fn finish_metadata(&mut self, ticket: Ticket, response: MetadataLogResponse) {
-        let Some(Pending::Metadata(_)) = self.api.requests.get(ticket.request) else { return };
-        let Some(Pending::Metadata(waiting)) = self.api.requests.remove(ticket.request) else {
-            return;
-        };
-        if let Found::Said(said) = response.found {
-            return self.reply_said(waiting.to(), *said);
-        }
-        match *waiting {
-            Waiting::Log(to) => self.finish_fetch_metadata_log(&to, response),
-            Waiting::Snapshot(to, requested) => {
-                self.finish_fetch_snapshot(&to, &requested, response);
-            }
-            Waiting::Quorum(to) => self.finish_describe_quorum(&to, response),
-            Waiting::Vote(to) => self.network.finish_silently(self.cx, &to),
-        }
+        let pending = self.api.requests.remove(ticket.request);
+        let Some(Pending::Metadata(to, then)) = pending else { return };
+        let Found::Said(it) = response.found else { return then(self, &to, response) };
+        self.network.reply_with(self.cx, &to, |writer, version| {
+            responses::write(writer, (to.api, version), (&it.known, &it.response), it.content);
+        });
     }
 
     fn finish_fetch_metadata_log(&mut self, to: &ReplyTo, response: MetadataLogResponse) {
+        let (leader_id, leader_epoch) = response.leader;
         let mut data = PartitionData {
-            partition_index: 0,
             error_code: response.error.code(),
             high_watermark: -1,
             last_stable_offset: -1,
             log_start_offset: -1,
-            current_leader: LeaderIdAndEpoch {
-                leader_id: response.leader.0,
-                leader_epoch: response.leader.1,
-            },
-            ..PartitionData::default()
+            current_leader: LeaderIdAndEpoch { leader_id, leader_epoch },
+            ..Default::default()
         };
         let mut records = None;
-        match response.found {
-            Found::Log { plan, high_watermark, log_start } => {
-                (data.high_watermark, data.last_stable_offset) = (high_watermark, high_watermark);
-                data.log_start_offset = log_start;
-                records = plan.map(chunk);
-            }
-            Found::Diverging(epoch, end_offset) => {
-                data.diverging_epoch = EpochEndOffset { epoch, end_offset };
-            }
-            Found::InSnapshot(end_offset, epoch) => {
-                data.snapshot_id = SnapshotId { end_offset, epoch };
-            }
-            Found::Nothing
-            | Found::Piece(..)
-            | Found::Observers(_)
-            | Found::Quorum(_)
-            | Found::Said(_) => {}
+        if let Found::Log { plan, high_watermark, log_start } = response.found {
+            (data.high_watermark, data.last_stable_offset) = (high_watermark, high_watermark);
+            data.log_start_offset = log_start;
+            records = plan.map(chunk);
+        } else if let Found::Diverging(epoch, end_offset) = response.found {
+            data.diverging_epoch = EpochEndOffset { epoch, end_offset };
+        } else if let Found::InSnapshot(end_offset, epoch) = response.found {
+            data.snapshot_id = SnapshotId { end_offset, epoch };
         }
         let head = FetchResponseHead::default();
         let mut writer = FetchResponseWriter::new(to.correlation_id, to.version, head, 1);
@@ -158,7 +133,7 @@ impl Handler<'_> {
             node_id: response.leader.0,
             host,
             port: i32::from(port),
-            ..NodeEndpoint::default()
+            ..Default::default()
         });
         let chunks = writer.finish(endpoints.as_slice());
         self.network.reply_chunks(self.cx, to, chunks);
@@ -173,18 +148,10 @@ impl Handler<'_> {
         known: Option<(String, u16)>,
     ) -> Option<(String, u16)> {
         known.or_else(|| {
-            let nodes = self.nodes_for(to.client, Fenced::Included);
-            let node = nodes.into_iter().find(|node| node.id == leader)?;
+            let nodes = self.nodes_for(to.client, true);
+            let node = nodes.into_iter().find(|node| node.broker_id == leader)?;
             Some((node.host, u16::try_from(node.port).ok()?))
         })
-    }
-}
-
-impl Waiting {
-    const fn to(&self) -> &ReplyTo {
-        match self {
-            Self::Log(to) | Self::Snapshot(to, _) | Self::Quorum(to) | Self::Vote(to) => to,
-        }
     }
 }
 

@@ -1,105 +1,115 @@
-//! ListOffsets, versions 1 to 11.
+//! ListOffsets and OffsetForLeaderEpoch. Source: KIP-101, KIP-320.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use millrace_authorizer::Operation;
 use millrace_net::ErrorCode;
 use millrace_net::messages::list_offsets::{
-    ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopicResponse,
+    ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse,
+    ListOffsetsTopicResponse,
 };
-use millrace_wire::WireError;
+use millrace_net::messages::offset_for_leader_epoch::{
+    EpochEndOffset, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse,
+    OffsetForLeaderTopicResult,
+};
 
 use crate::shard::api::Handler;
-use crate::shard::api::handlers::gather::{Gathered, Item, Place};
-use crate::shard::context::{OwnerRequest, OwnerResponse, PartitionId};
-use crate::shard::network::Request;
+use crate::shard::api::handlers::counts;
+use crate::shard::api::handlers::gather::Gather;
+use crate::shard::context::{FoundOffset, OwnerRequest, OwnerResponse};
+use crate::shard::network::ReplyTo;
 
 /// The special timestamps and the first version of each. Source: KIP-734, KIP-405, KIP-1005.
 const SPECIAL: [(i64, i16); 4] = [(-3, 7), (-4, 8), (-5, 9), (-6, 11)];
+/// The first version of ListOffsets that supports OFFSET_NOT_AVAILABLE.
+const NOT_AVAILABLE_FROM: i16 = 5;
 
 impl Handler<'_> {
-    pub(crate) fn handle_list_offsets(&mut self, request: &Request) -> Result<(), WireError> {
-        let body: ListOffsetsRequest = request.decode()?;
-        let version = request.to.version;
+    pub(crate) fn list_offsets(&mut self, to: &ReplyTo, body: ListOffsetsRequest) {
         if !(0..=1).contains(&body.isolation_level) {
-            let response = failed(body);
-            self.network.reply(self.cx, &request.to, &response);
-            return Ok(());
+            return self.reply(to, &failed(body));
         }
         let read_committed = body.isolation_level == 1;
-        let mut times_named: BTreeMap<(&str, i32), u32> = BTreeMap::new();
-        for topic in &body.topics {
-            for partition in &topic.partitions {
-                let name = (topic.name.as_str(), partition.partition_index);
-                *times_named.entry(name).or_default() += 1;
-            }
-        }
-        let mut response = ListOffsetsResponse::default();
-        let mut items = Vec::new();
-        for topic in &body.topics {
-            let is_granted =
-                self.network.may_topic(request.to.client, Operation::Describe, &topic.name);
-            let image = self.cx.image.topic(&topic.name).filter(|_| is_granted);
-            let mut partitions = Vec::with_capacity(topic.partitions.len());
-            let mut refused = BTreeSet::new();
-            for partition in &topic.partitions {
-                let index = partition.partition_index;
-                let timestamp = partition.timestamp;
-                let is_repeated = times_named[&(topic.name.as_str(), index)] > 1;
-                if is_repeated && !refused.insert(index) {
-                    // A duplicated partition gets a single error entry.
-                    continue;
-                }
-                let is_known = image.is_some_and(|topic| topic.partition(index).is_some());
-                let is_too_new =
-                    SPECIAL.iter().any(|(special, from)| *special == timestamp && version < *from);
-                let error = if is_repeated {
-                    ErrorCode::InvalidRequest
+        let times_named = counts(body.topics.iter().flat_map(|topic| {
+            topic.partitions.iter().map(|partition| (&topic.name, partition.partition_index))
+        }));
+        let (mut response, mut gather) = (ListOffsetsResponse::default(), Gather::default());
+        for topic in body.topics.iter().filter(|it| !it.partitions.is_empty()) {
+            let find = self.partitions_for(to, Operation::Describe, &topic.name);
+            // A duplicated partition gets a single error entry.
+            let mut seen = BTreeSet::new();
+            let distinct = topic.partitions.iter().filter(|it| seen.insert(it.partition_index));
+            let partitions = distinct.map(|it| {
+                let ListOffsetsPartition { partition_index, timestamp, current_leader_epoch } = *it;
+                let is_too_new = SPECIAL.iter().any(|it| it.0 == timestamp && to.version < it.1);
+                let id = if times_named[&(&topic.name, partition_index)] > 1 {
+                    Err(ErrorCode::InvalidRequest)
                 } else if is_too_new || timestamp < -6 {
-                    ErrorCode::UnsupportedVersion
-                } else if !is_granted {
-                    ErrorCode::TopicAuthorizationFailed
-                } else if !is_known {
-                    ErrorCode::UnknownTopicOrPartition
+                    Err(ErrorCode::UnsupportedVersion)
                 } else {
-                    ErrorCode::None
+                    find(partition_index)
                 };
-                if let Some(image) = image.filter(|_| error == ErrorCode::None) {
-                    items.push(Item {
-                        partition: PartitionId { topic: image.id, index },
-                        request: OwnerRequest::Offset {
-                            timestamp,
-                            read_committed,
-                            current_leader_epoch: partition.current_leader_epoch,
-                        },
-                        place: (response.topics.len(), partitions.len()),
-                    });
+                let query =
+                    OwnerRequest::Offset { timestamp, read_committed, current_leader_epoch };
+                let error_code = gather.try_add(id, query);
+                ListOffsetsPartitionResponse { partition_index, error_code, ..Default::default() }
+            });
+            let partitions = partitions.collect();
+            response.topics.push(ListOffsetsTopicResponse { name: topic.name.clone(), partitions });
+        }
+        self.gather(to, gather, move |handler, to, results| {
+            let partitions = response.topics.iter_mut().flat_map(|it| &mut it.partitions);
+            for (it, result) in partitions.filter(|it| it.error_code == 0).zip(results) {
+                let OwnerResponse::Offset(result) = result else { continue };
+                match result {
+                    Ok(FoundOffset { offset, timestamp, leader_epoch }) => {
+                        (it.offset, it.timestamp) = (offset, timestamp);
+                        it.leader_epoch = leader_epoch;
+                    }
+                    Err(ErrorCode::OffsetNotAvailable) if to.version < NOT_AVAILABLE_FROM => {
+                        it.error_code = ErrorCode::LeaderNotAvailable.code();
+                    }
+                    Err(error) => it.error_code = error.code(),
                 }
-                partitions.push(ListOffsetsPartitionResponse {
-                    partition_index: index,
-                    error_code: error.code(),
-                    ..ListOffsetsPartitionResponse::default()
-                });
             }
-            if partitions.is_empty() {
-                continue;
-            }
-            let name = topic.name.clone();
-            response.topics.push(ListOffsetsTopicResponse { name, partitions });
-        }
-        self.gather(&request.to, Gathered::Offsets(response), items);
-        Ok(())
+            handler.reply(to, &response);
+        });
     }
-}
 
-/// Replaces error codes that the request's version does not support.
-pub(super) fn fit(response: &mut ListOffsetsResponse, version: i16) {
-    const NOT_AVAILABLE_FROM: i16 = 5;
-    let partitions = response.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
-    for partition in partitions.filter(|_| version < NOT_AVAILABLE_FROM) {
-        if partition.error_code == ErrorCode::OffsetNotAvailable.code() {
-            partition.error_code = ErrorCode::LeaderNotAvailable.code();
+    pub(crate) fn offset_for_leader_epoch(
+        &mut self,
+        to: &ReplyTo,
+        body: OffsetForLeaderEpochRequest,
+    ) {
+        let mut response = OffsetForLeaderEpochResponse::default();
+        let mut gather = Gather::default();
+        let is_broker = self.network.sees_cluster(to.client, Operation::ClusterAction);
+        for topic in body.topics {
+            let is_granted =
+                is_broker || self.network.may_topic(to.client, Operation::Describe, &topic.topic);
+            let granted = is_granted.then_some(()).ok_or(ErrorCode::TopicAuthorizationFailed);
+            let partitions = topic.partitions.iter().map(|it| {
+                let id = granted.and(self.cx.partition_id(&topic.topic, it.partition));
+                let (current_leader_epoch, leader_epoch) =
+                    (it.current_leader_epoch, it.leader_epoch);
+                let query = OwnerRequest::EpochEnd { current_leader_epoch, leader_epoch };
+                let error_code = gather.try_add(id, query);
+                EpochEndOffset { error_code, partition: it.partition, ..Default::default() }
+            });
+            let partitions = partitions.collect();
+            response.topics.push(OffsetForLeaderTopicResult { topic: topic.topic, partitions });
         }
+        self.gather(to, gather, move |handler, to, results| {
+            let partitions = response.topics.iter_mut().flat_map(|it| &mut it.partitions);
+            for (partition, result) in partitions.filter(|it| it.error_code == 0).zip(results) {
+                let OwnerResponse::EpochEnd(result) = result else { continue };
+                match result {
+                    Ok(end) => (partition.leader_epoch, partition.end_offset) = end,
+                    Err(error) => partition.error_code = error.code(),
+                }
+            }
+            handler.reply(to, &response);
+        });
     }
 }
 
@@ -113,20 +123,5 @@ fn failed(body: ListOffsetsRequest) -> ListOffsetsResponse {
         });
         ListOffsetsTopicResponse { name: topic.name, partitions: partitions.collect() }
     });
-    ListOffsetsResponse { topics: topics.collect(), ..ListOffsetsResponse::default() }
-}
-
-impl Place for ListOffsetsResponse {
-    fn place(&mut self, (topic, partition): (usize, usize), response: OwnerResponse) {
-        let OwnerResponse::Offset(result) = response else { return };
-        let place = &mut self.topics[topic].partitions[partition];
-        match result {
-            Ok(found) => {
-                place.offset = found.offset;
-                place.timestamp = found.timestamp;
-                place.leader_epoch = found.leader_epoch;
-            }
-            Err(error) => place.error_code = error.code(),
-        }
-    }
+    ListOffsetsResponse { topics: topics.collect(), ..Default::default() }
 }

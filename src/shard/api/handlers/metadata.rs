@@ -7,62 +7,41 @@
 
 use std::collections::BTreeSet;
 
-use millrace_authorizer::{CLUSTER_NAME, Operation, ResourceKind};
+use millrace_authorizer::{Operation, ResourceKind};
 use millrace_io::slab::Key;
 use millrace_net::ErrorCode;
+use millrace_net::messages::describe_cluster::DescribeClusterBroker as Node;
 use millrace_net::messages::metadata::{
     MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseBroker,
     MetadataResponsePartition, MetadataResponseTopic,
 };
 use millrace_replication::BrokerId;
-use millrace_replication::controller::{Mode, NewTopic, is_internal_topic, topic_name_check};
+use millrace_replication::controller::{is_internal_topic, topic_name_check};
 use millrace_replication::image::{Partition, Topic};
-use millrace_transactions::TRANSACTION_TOPIC;
-use millrace_wire::{Uuid, WireError};
+use millrace_wire::Uuid;
 
-use crate::config::topic_config;
 use crate::shard::api::Handler;
-use crate::shard::api::handlers::admin::Then;
-use crate::shard::context::{AdminRequest, AdminResponse, OFFSETS_TOPIC};
-use crate::shard::coordinators::{offsets_topic, transactions_topic};
-use crate::shard::network::{ReplyTo, Request, Telling};
-
-/// A Metadata request that is waiting for its topics to be created.
-#[derive(Debug)]
-pub(crate) struct Waiting {
-    body: MetadataRequest,
-    /// The topics that did not exist when the request arrived.
-    missing: BTreeSet<String>,
-}
+use crate::shard::network::{ReplyTo, Telling};
 
 impl Handler<'_> {
     /// Responds from the image. Auto-creates missing topics first if that is enabled.
-    pub(crate) fn handle_metadata(&mut self, request: &Request) -> Result<(), WireError> {
-        let body: MetadataRequest = request.decode()?;
-        let version = request.to.version;
-        if let Some(topics) = &body.topics {
-            let by_id_too_early =
-                version < 12 && topics.iter().any(|topic| topic.topic_id != Uuid::ZERO);
-            let nameless = version < 12 && topics.iter().any(|topic| topic.name.is_none());
-            if version >= 10 && (by_id_too_early || nameless) {
-                self.refuse_metadata(&request.to, topics);
-                return Ok(());
-            }
+    pub(crate) fn metadata(&mut self, to: &ReplyTo, body: MetadataRequest) {
+        let topics = body.topics.as_deref().unwrap_or_default();
+        let uses_ids = topics.iter().any(|it| it.topic_id != Uuid::ZERO || it.name.is_none());
+        if (10..12).contains(&to.version) && uses_ids {
+            return self.refuse_metadata(to, topics);
         }
-        let missing = self.topics_to_create(request.to.client, &body, version);
-        self.report_uncreated(self.cx.now.mono, &body, version);
+        let missing = self.topics_to_create(to, &body);
+        self.report_uncreated(self.cx.now.mono, &body, to.version);
         if missing.is_empty() {
-            self.respond_with_metadata(&request.to, &body, &BTreeSet::new());
-        } else {
-            let names = missing.iter().map(|topic| topic.name.clone()).collect();
-            let waiting = Waiting { body, missing: names };
-            let query = AdminRequest::CreateTopics(missing, Mode::Apply);
-            // In every version, auto-creation is rejected while the client exceeds its mutation
-            // quota.
-            let charge = Some(self.network.mutation_charge(request, 0));
-            self.create_implicitly(&request.to, (query, charge), Then::AutoCreate(waiting));
+            return self.respond_with_metadata(to, &body, &missing);
         }
-        Ok(())
+        // The new topics have no partitions in this response, whether or not they were created. A
+        // client that deletes a topic and then looks it up relies on that.
+        self.create_implicitly(to, &Vec::from_iter(missing.clone()), move |handler, to, result| {
+            handler.report_refused(handler.cx.now.mono, missing.iter(), &result);
+            handler.respond_with_metadata(to, &body, &missing);
+        });
     }
 
     /// Rejects every topic of a request that uses topic ids before version 12.
@@ -75,9 +54,9 @@ impl Handler<'_> {
         let response = MetadataResponse {
             controller_id: -1,
             topics: topics.iter().map(refuse).collect(),
-            ..MetadataResponse::default()
+            ..Default::default()
         };
-        self.network.reply(self.cx, to, &response);
+        self.reply(to, &response);
     }
 
     /// Returns true if this request may auto-create missing topics.
@@ -85,57 +64,14 @@ impl Handler<'_> {
         (body.allow_auto_topic_creation || version < 4) && self.cx.setup.auto_create_topics
     }
 
-    fn topics_to_create(&self, client: Key, body: &MetadataRequest, version: i16) -> Vec<NewTopic> {
-        if !self.creates_topics(body, version) {
-            return Vec::new();
-        }
-        let names = body.topics.iter().flatten().filter_map(|topic| topic.name.as_deref());
-        let mut missing: Vec<&str> = names
+    fn topics_to_create(&self, to: &ReplyTo, body: &MetadataRequest) -> BTreeSet<String> {
+        let topics = body.topics.iter().filter(|_| self.creates_topics(body, to.version)).flatten();
+        topics
+            .filter_map(|topic| topic.name.as_ref())
             .filter(|name| self.cx.image.topic(name).is_none() && topic_name_check(name).is_ok())
-            .filter(|name| {
-                let topic = (ResourceKind::Topic, *name);
-                self.network.sees(client, Operation::Describe, topic)
-                    && self.may_create(client, name)
-            })
-            .collect();
-        missing.sort_unstable();
-        missing.dedup();
-        let view = topic_config::view(&self.cx.setup, &self.cx.image);
-        // As in Kafka, the controller's defaults apply only where this broker has none of its own.
-        let is_set = |name| self.cx.setup.statics.get(name).is_some();
-        let new = |name: &str| match name {
-            OFFSETS_TOPIC => offsets_topic::new_topic(&view, &self.cx.image),
-            TRANSACTION_TOPIC => transactions_topic::new_topic(&view, &self.cx.image),
-            _ => NewTopic {
-                name: name.to_owned(),
-                id: Uuid::ZERO,
-                partitions: if is_set("num.partitions") {
-                    self.cx.setup.partitions_default
-                } else {
-                    -1
-                },
-                replication_factor: if is_set("default.replication.factor") {
-                    self.cx.setup.replication_factor_default
-                } else {
-                    -1
-                },
-                assignments: Vec::new(),
-                configs: Vec::new(),
-            },
-        };
-        missing.into_iter().map(new).collect()
-    }
-
-    /// Responds after auto-creation has succeeded or failed. The new topics have no partitions in
-    /// this response either way; a client that deletes a topic and then looks it up relies on that.
-    pub(super) fn finish_auto_create(
-        &mut self,
-        to: &ReplyTo,
-        waiting: Waiting,
-        response: AdminResponse,
-    ) {
-        self.report_refused(self.cx.now.mono, waiting.missing.iter(), &response);
-        self.respond_with_metadata(to, &waiting.body, &waiting.missing);
+            .filter(|it| self.network.sees_topic(to.client, it) && self.may_create(to.client, it))
+            .cloned()
+            .collect()
     }
 
     /// Responds from the image. The topics in `missing` are reported without a leader.
@@ -154,9 +90,7 @@ impl Handler<'_> {
                 i32::MIN
             }
         };
-        let sees = |topic: &str| {
-            self.network.sees(client, Operation::Describe, (ResourceKind::Topic, topic))
-        };
+        let sees = |topic: &str| self.network.sees_topic(client, topic);
         let all = || {
             let seen = self.cx.image.topics().filter(|topic| sees(&topic.name));
             seen.map(|topic| describe(&telling, topic, operations(&topic.name))).collect()
@@ -196,33 +130,31 @@ impl Handler<'_> {
             } else {
                 i32::MIN
             },
-            ..MetadataResponse::default()
+            ..Default::default()
         };
-        self.network.reply(self.cx, to, &response);
+        self.reply(to, &response);
     }
 
     /// Returns the unfenced brokers with the addresses that this client can reach.
     fn brokers_for(&self, client: Key) -> Vec<MetadataResponseBroker> {
-        let brokers = self.nodes_for(client, Fenced::LeftOut).into_iter();
-        brokers
-            .map(|node| MetadataResponseBroker {
-                node_id: node.id,
-                host: node.host,
-                port: node.port,
-                rack: node.rack,
-            })
-            .collect()
+        let broker = |Node { broker_id, host, port, rack, .. }| MetadataResponseBroker {
+            node_id: broker_id,
+            host,
+            port,
+            rack,
+        };
+        self.nodes_for(client, false).into_iter().map(broker).collect()
     }
 
     /// Returns the brokers with their addresses on the listener that the client connected to.
-    pub(super) fn nodes_for(&self, client: Key, fenced: Fenced) -> Vec<Node> {
+    pub(super) fn nodes_for(&self, client: Key, with_fenced: bool) -> Vec<Node> {
         let came_through = self.network.client(client).map(|client| {
             let listener = self.cx.setup.listeners.get(usize::from(client.listener));
             (listener, client.local)
         });
         let Some((Some(listener), local)) = came_through else { return Vec::new() };
         let brokers = self.cx.image.brokers();
-        let reported = brokers.filter(|broker| fenced == Fenced::Included || !broker.fenced);
+        let reported = brokers.filter(|broker| with_fenced || !broker.fenced);
         let mut nodes = Vec::new();
         for broker in reported {
             let Some(endpoint) = broker.endpoint(&listener.name) else { continue };
@@ -234,7 +166,7 @@ impl Handler<'_> {
                 (endpoint.host.clone(), endpoint.port)
             };
             let node = Node {
-                id: broker.id.0,
+                broker_id: broker.id.0,
                 host,
                 port: i32::from(port),
                 rack: broker.rack.clone(),
@@ -244,7 +176,7 @@ impl Handler<'_> {
             if is_self {
                 let shards = self.cx.setup.shard_ports(&listener.name);
                 nodes.extend(shards.map(|(shard, port)| Node {
-                    id: self.cx.setup.reported_id(shard),
+                    broker_id: self.cx.setup.reported_id(shard),
                     port: i32::from(port),
                     ..node.clone()
                 }));
@@ -308,33 +240,8 @@ impl Handler<'_> {
 
     /// Returns true if the client has the Create permission on the cluster or on this topic.
     pub(super) fn may_create(&self, client: Key, topic: &str) -> bool {
-        let any = (ResourceKind::Cluster, CLUSTER_NAME);
-        self.network.sees(client, Operation::Create, any)
+        self.network.sees_cluster(client, Operation::Create)
             || self.network.may_topic(client, Operation::Create, topic)
-    }
-}
-
-/// A broker and the address that a client uses to reach it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Node {
-    pub id: i32,
-    pub host: String,
-    pub port: i32,
-    pub rack: Option<String>,
-    /// True if the broker is registered but not serving.
-    pub is_fenced: bool,
-}
-
-/// Whether fenced brokers are listed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fenced {
-    Included,
-    LeftOut,
-}
-
-impl From<bool> for Fenced {
-    fn from(is_included: bool) -> Self {
-        if is_included { Self::Included } else { Self::LeftOut }
     }
 }
 
@@ -344,7 +251,7 @@ fn unknown(name: Option<&str>, topic_id: Uuid, error: ErrorCode) -> MetadataResp
         name: name.map(str::to_owned),
         topic_id,
         is_internal: name.is_some_and(is_internal_topic),
-        ..MetadataResponseTopic::default()
+        ..Default::default()
     }
 }
 

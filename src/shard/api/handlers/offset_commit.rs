@@ -1,91 +1,111 @@
-//! OffsetCommit, versions 2 to 10. Version 10 identifies topics by id.
+//! OffsetCommit and OffsetDelete.
 
 use millrace_authorizer::{Operation, ResourceKind};
 use millrace_coordinator::{GroupRequest, GroupResponse, commit_response};
 use millrace_net::ErrorCode;
 use millrace_net::messages::offset_commit::{OffsetCommitRequest, OffsetCommitResponse};
-use millrace_wire::WireError;
+use millrace_net::messages::offset_delete::{
+    OffsetDeleteRequest, OffsetDeleteResponse, OffsetDeleteResponsePartition,
+    OffsetDeleteResponseTopic,
+};
 
 use crate::shard::api::Handler;
-use crate::shard::api::handlers::groups::Then;
-use crate::shard::network::Request;
+use crate::shard::network::ReplyTo;
 
-/// The first version that identifies topics by id instead of by name.
+/// The first version of OffsetCommit that identifies topics by id instead of by name.
 const TOPIC_IDS_FROM: i16 = 10;
-
-/// The request state that is kept until the coordinator responds.
-#[derive(Debug)]
-pub(crate) struct Waiting {
-    /// The response, prefilled with errors for the partitions not sent to the coordinator.
-    response: OffsetCommitResponse,
-}
 
 impl Handler<'_> {
     /// Sends the offsets of the partitions that exist to the group coordinator.
-    pub(crate) fn handle_offset_commit(&mut self, request: &Request) -> Result<(), WireError> {
-        let mut body: OffsetCommitRequest = request.decode()?;
-        let by_id = request.to.version >= TOPIC_IDS_FROM;
-        let client = request.to.client;
-        if !self.network.may(client, Operation::Read, (ResourceKind::Group, &body.group_id)) {
-            let response = commit_response(&body, ErrorCode::GroupAuthorizationFailed);
-            self.network.reply(self.cx, &request.to, &response);
-            return Ok(());
+    pub(crate) fn offset_commit(&mut self, to: &ReplyTo, mut body: OffsetCommitRequest) {
+        let by_id = to.version >= TOPIC_IDS_FROM;
+        if !self.network.may(to.client, Operation::Read, (ResourceKind::Group, &body.group_id)) {
+            return self.reply(to, &commit_response(&body, ErrorCode::GroupAuthorizationFailed));
         }
-        let mut response = commit_response(&body, ErrorCode::None);
+        let mut response = self.check_commit(to, &mut body, by_id);
+        // As in Kafka, a topic without partitions is omitted from the response.
+        response.topics.retain(|topic| !topic.partitions.is_empty());
+        if body.topics.is_empty() {
+            return self.reply(to, &response);
+        }
+        let query = GroupRequest::Commit(body, self.requester(to));
+        self.request_from_group(to, query, move |result| {
+            let GroupResponse::Committed(committed) = result else { return None };
+            put_codes(&mut response, codes_of(committed));
+            Some(response)
+        });
+    }
+
+    /// Removes the partitions that do not exist or that the client may not read from a commit, and
+    /// returns a response that has their errors.
+    pub(super) fn check_commit(
+        &self,
+        to: &ReplyTo,
+        body: &mut OffsetCommitRequest,
+        by_id: bool,
+    ) -> OffsetCommitResponse {
+        let mut response = commit_response(body, ErrorCode::None);
+        let image = &self.cx.image;
         for (topic, reply) in body.topics.iter_mut().zip(&mut response.topics) {
-            let known = if by_id {
-                self.cx.image.topic_by_id(topic.topic_id)
+            let known =
+                if by_id { image.topic_by_id(topic.topic_id) } else { image.topic(&topic.name) };
+            if let Some(known) = known {
+                (topic.name, topic.topic_id) = (known.name.to_string(), known.id);
+            }
+            let (known, error) = if known.is_none() && by_id {
+                (None, ErrorCode::UnknownTopicId)
+            } else if self.network.may_topic(to.client, Operation::Read, &topic.name) {
+                (known, ErrorCode::UnknownTopicOrPartition)
             } else {
-                self.cx.image.topic(&topic.name)
-            };
-            let name = known.map_or(topic.name.as_str(), |known| &known.name);
-            let is_granted =
-                known.is_none() && by_id || self.network.may_topic(client, Operation::Read, name);
-            let known = known.filter(|_| is_granted);
-            let error = match known {
-                Some(known) => {
-                    topic.name = known.name.to_string();
-                    topic.topic_id = known.id;
-                    ErrorCode::UnknownTopicOrPartition
-                }
-                None if !is_granted => ErrorCode::TopicAuthorizationFailed,
-                None if by_id => ErrorCode::UnknownTopicId,
-                None => ErrorCode::UnknownTopicOrPartition,
+                (None, ErrorCode::TopicAuthorizationFailed)
             };
             let exists = |index: i32| known.is_some_and(|known| known.partition(index).is_some());
-            for partition in &mut reply.partitions {
-                if !exists(partition.partition_index) {
-                    partition.error_code = error.code();
-                }
+            for partition in reply.partitions.iter_mut().filter(|it| !exists(it.partition_index)) {
+                partition.error_code = error.code();
             }
             topic.partitions.retain(|partition| exists(partition.partition_index));
         }
-        // As in Kafka, a topic without partitions is omitted from the response.
-        response.topics.retain(|topic| !topic.partitions.is_empty());
         body.topics.retain(|topic| !topic.partitions.is_empty());
-        if body.topics.is_empty() {
-            self.network.reply(self.cx, &request.to, &response);
-            return Ok(());
+        response
+    }
+
+    /// Deletes the committed offsets of the partitions that exist, through the group coordinator.
+    pub(crate) fn offset_delete(&mut self, to: &ReplyTo, mut body: OffsetDeleteRequest) {
+        let group = (ResourceKind::Group, body.group_id.as_str());
+        // A client that is not authorized for the group must not learn anything about the topics.
+        let may_delete = self.network.sees(to.client, Operation::Delete, group);
+        let mut response = OffsetDeleteResponse::default();
+        for topic in body.topics.iter_mut().filter(|_| may_delete) {
+            let find = self.partitions_for(to, Operation::Read, &topic.name);
+            let partitions = topic.partitions.iter().map(|it| OffsetDeleteResponsePartition {
+                partition_index: it.partition_index,
+                error_code: find(it.partition_index).err().map_or(0, ErrorCode::code),
+            });
+            let (name, partitions) = (topic.name.clone(), partitions.collect());
+            response.topics.push(OffsetDeleteResponseTopic { name, partitions });
+            topic.partitions.retain(|it| find(it.partition_index).is_ok());
         }
-        let query = GroupRequest::Commit(body, self.requester(request));
-        self.request_from_groups(&request.to, vec![query], Then::Commit(Waiting { response }))
+        self.request_from_group(to, GroupRequest::DeleteOffsets(body), move |result| {
+            let GroupResponse::DeletedOffsets(deleted) = result else { return None };
+            let results = deleted.topics.iter().flat_map(|topic| &topic.partitions);
+            let partitions = response.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
+            for (partition, result) in partitions.filter(|it| it.error_code == 0).zip(results) {
+                partition.error_code = result.error_code;
+            }
+            // A group-level error replaces the per-partition results.
+            Some(if deleted.error_code == 0 { response } else { deleted })
+        });
     }
 }
 
-pub(crate) fn response(waiting: Waiting, responses: Vec<GroupResponse>) -> OffsetCommitResponse {
-    let mut response = waiting.response;
-    let committed = responses.into_iter().find_map(|reply| {
-        if let GroupResponse::Committed(committed) = reply { Some(committed) } else { None }
-    });
-    let mut codes = committed
-        .into_iter()
-        .flat_map(|committed| committed.topics)
-        .flat_map(|topic| topic.partitions)
-        .map(|partition| partition.error_code);
-    // The coordinator's results correspond, in order, to the partitions without an error.
+pub(super) fn codes_of(response: OffsetCommitResponse) -> impl Iterator<Item = i16> {
+    response.topics.into_iter().flat_map(|it| it.partitions).map(|it| it.error_code)
+}
+
+/// Assigns the coordinator's error codes, in order, to the partitions that have no error yet.
+pub(super) fn put_codes(response: &mut OffsetCommitResponse, codes: impl Iterator<Item = i16>) {
     let partitions = response.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
-    for partition in partitions.filter(|partition| partition.error_code == 0) {
-        partition.error_code = codes.next().unwrap_or_default();
+    for (partition, code) in partitions.filter(|it| it.error_code == 0).zip(codes) {
+        partition.error_code = code;
     }
-    response
 }

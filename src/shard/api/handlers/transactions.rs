@@ -1,51 +1,148 @@
-//! Shared handling of transaction requests. They go to the coordinators of their transactional ids,
-//! and the API's own module assembles the results.
+//! InitProducerId, AddOffsetsToTxn and EndTxn, and what all transaction requests share.
 
-use millrace_net::ErrorCode;
-use millrace_transactions::{Protocol, TRANSACTION_TOPIC, TxnRequest};
+use millrace_net::messages::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
+use millrace_net::messages::end_txn::{EndTxnRequest, EndTxnResponse};
+use millrace_net::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
+use millrace_net::{ApiKey, ErrorCode};
+use millrace_transactions::{Decision, Producer, Protocol, TxnRequest, TxnResponse};
 
 use crate::shard::api::Handler;
-use crate::shard::api::handlers::gather::{Gathered, Item, Place};
-use crate::shard::context::{OwnerRequest, OwnerResponse, PartitionId};
-use crate::shard::coordinators::{offsets_topic, transaction_coordinator_of};
-use crate::shard::network::{ReplyTo, led_here};
+use crate::shard::api::handlers::gather::Gather;
+use crate::shard::api::requests::Then;
+use crate::shard::context::{
+    AdminRequest, AdminResponse, OFFSETS_TOPIC, OwnerRequest, OwnerResponse,
+};
+use crate::shard::coordinators::{coordinator_of, transaction_coordinator_of};
+use crate::shard::network::ReplyTo;
+
+/// The first version of EndTxn that bumps the producer epoch at the end of every transaction.
+const RAISES_FROM: i16 = 5;
 
 impl Handler<'_> {
-    /// Sends each request to its transaction coordinator and responds when all have replied. Each
-    /// request is paired with the position of its result. A request without a coordinator fails
-    /// with NOT_COORDINATOR, so the client sends FindCoordinator, which creates the topic.
-    pub(super) fn gather_transactions(
+    /// Sends each request to its transaction coordinator, and passes the results to `then` in
+    /// order. A request without a coordinator fails with NOT_COORDINATOR, so the client sends
+    /// FindCoordinator, which creates the topic.
+    pub(super) fn request_from_transactions(
         &mut self,
         to: &ReplyTo,
-        mut response: Gathered,
-        requests: Vec<(TxnRequest, (usize, usize))>,
+        requests: impl IntoIterator<Item = TxnRequest>,
+        then: impl Then<Vec<TxnResponse>>,
     ) {
-        let mut items = Vec::with_capacity(requests.len());
-        for (request, place) in requests {
+        let mut gather = Gather::default();
+        for request in requests {
             let id = request.transactional_id().unwrap_or_default();
-            let error = match transaction_coordinator_of(self.cx, id) {
-                _ if !self.network.may_access_transaction(to.client, &request) => {
-                    ErrorCode::TransactionalIdAuthorizationFailed
-                }
-                Some(partition) => {
-                    items.push(Item {
-                        partition,
-                        request: OwnerRequest::Transaction(Box::new(request)),
-                        place,
-                    });
-                    continue;
-                }
-                None => ErrorCode::NotCoordinator,
-            };
-            response.place(place, OwnerResponse::Transaction(Box::new(request.refuse(error))));
+            let refused = |error| OwnerResponse::Transaction(Box::new(request.refuse(error)));
+            if !self.network.may_access_transaction(to.client, &request) {
+                gather.add_result(refused(ErrorCode::TransactionalIdAuthorizationFailed));
+            } else if let Some(partition) = transaction_coordinator_of(self.cx, id) {
+                gather.add(partition, OwnerRequest::Transaction(Box::new(request)));
+            } else {
+                gather.add_result(refused(ErrorCode::NotCoordinator));
+            }
         }
-        self.gather(to, response, items);
+        self.gather(to, gather, |handler, to, results| {
+            then(handler, to, results.filter_map(txn_response).collect());
+        });
     }
 
-    /// Returns the partitions of the transaction state topic that this broker leads.
-    pub(super) fn transaction_coordinators(&self) -> Vec<PartitionId> {
-        led_here(self.cx, offsets_topic::locations(&self.cx.image, TRANSACTION_TOPIC))
+    /// An idempotent producer gets an id from this shard's block, and a transactional producer gets
+    /// one from its coordinator.
+    pub(crate) fn init_producer_id(&mut self, to: &ReplyTo, body: InitProducerIdRequest) {
+        let producer = Producer { id: body.producer_id, epoch: body.producer_epoch };
+        // The producer id and epoch must be both present or both absent.
+        let is_partial = (producer.id < 0) != (producer.epoch < 0);
+        if is_partial || body.transactional_id.as_deref() == Some("") {
+            self.reply_producer(to, Err(ErrorCode::InvalidRequest));
+        } else if let Some(transactional_id) = body.transactional_id {
+            let timeout_ms = body.transaction_timeout_ms;
+            let producer = (producer.id >= 0).then_some(producer);
+            self.request_producer(to, TxnRequest::Init { transactional_id, timeout_ms, producer });
+        } else if !self.network.may_write_somewhere(to.client) {
+            self.reply_producer(to, Err(ErrorCode::ClusterAuthorizationFailed));
+        } else if self.api.producer_ids.is_empty() {
+            self.change_metadata(to, AdminRequest::ProducerIds, |handler, to, result| {
+                // A second block that was requested concurrently is discarded; there are 2^63 ids.
+                if let AdminResponse::ProducerIds(block) = result
+                    && handler.api.producer_ids.is_empty()
+                {
+                    handler.api.producer_ids = block.first..block.first + block.len;
+                }
+                handler.give_producer_id(to);
+            });
+        } else {
+            self.give_producer_id(to);
+        }
     }
+
+    fn give_producer_id(&mut self, to: &ReplyTo) {
+        let producer = self.api.producer_ids.next().map(|id| Producer { id, epoch: 0 });
+        self.reply_producer(to, producer.ok_or(ErrorCode::CoordinatorLoadInProgress));
+    }
+
+    pub(crate) fn end_txn(&mut self, to: &ReplyTo, body: EndTxnRequest) {
+        let request = TxnRequest::End {
+            transactional_id: body.transactional_id,
+            producer: Producer { id: body.producer_id, epoch: body.producer_epoch },
+            decision: if body.committed { Decision::Commit } else { Decision::Abort },
+            protocol: protocol_of(to.version, RAISES_FROM),
+        };
+        self.request_producer(to, request);
+    }
+
+    fn request_producer(&mut self, to: &ReplyTo, request: TxnRequest) {
+        self.request_from_transactions(to, [request], |handler, to, results| match results[..] {
+            [TxnResponse::Producer(result)] => handler.reply_producer(to, result),
+            _ => handler.reply_producer(to, Err(ErrorCode::UnknownServerError)),
+        });
+    }
+
+    /// Responds to InitProducerId or EndTxn with the id and the epoch that the producer uses next.
+    fn reply_producer(&mut self, to: &ReplyTo, result: Result<Producer, ErrorCode>) {
+        let error_code = result.err().map_or(0, |error| code_of(error, to));
+        let (producer_id, producer_epoch) = result.map_or((-1, -1), |it| (it.id, it.epoch));
+        let throttle_time_ms = 0;
+        if to.api == ApiKey::EndTxn {
+            let it = EndTxnResponse { throttle_time_ms, error_code, producer_id, producer_epoch };
+            return self.reply(to, &it);
+        }
+        let response = InitProducerIdResponse { error_code, ..Default::default() };
+        self.reply(to, &InitProducerIdResponse { producer_id, producer_epoch, ..response });
+    }
+
+    /// Adds the group's partition of the offsets topic to a transaction.
+    pub(crate) fn add_offsets_to_txn(&mut self, to: &ReplyTo, body: AddOffsetsToTxnRequest) {
+        fn reply(handler: &mut Handler<'_>, to: &ReplyTo, error: ErrorCode) {
+            let error_code = code_of(error, to);
+            handler.reply(to, &AddOffsetsToTxnResponse { error_code, ..Default::default() });
+        }
+        let (id, group) = (&body.transactional_id, &body.group_id);
+        if let Some(error) = self.network.denied_in_transaction(to.client, id, group) {
+            return reply(self, to, error);
+        }
+        self.with_topic(to, OFFSETS_TOPIC, move |handler, to, ()| {
+            let Some(partition) = coordinator_of(handler.cx, &body.group_id) else {
+                return reply(handler, to, ErrorCode::CoordinatorNotAvailable);
+            };
+            let add = TxnRequest::Add {
+                transactional_id: body.transactional_id,
+                producer: Producer { id: body.producer_id, epoch: body.producer_epoch },
+                partitions: vec![(OFFSETS_TOPIC.to_owned(), partition.index)],
+                protocol: Protocol::V1,
+            };
+            handler.request_from_transactions(
+                to,
+                [add],
+                |handler, to, results| match results[..] {
+                    [TxnResponse::Added(Err(error))] => reply(handler, to, error),
+                    _ => reply(handler, to, ErrorCode::None),
+                },
+            );
+        });
+    }
+}
+
+pub(super) fn txn_response(response: OwnerResponse) -> Option<TxnResponse> {
+    if let OwnerResponse::Transaction(it) = response { Some(*it) } else { None }
 }
 
 /// Returns the transaction protocol version that a request's API version implies.
@@ -62,12 +159,10 @@ pub(super) const fn not_in_transaction(version: i16, abortable_from: i16) -> Err
     }
 }
 
-/// Returns the error code for `version`. Older clients get INVALID_PRODUCER_EPOCH instead of
-/// PRODUCER_FENCED. Source: KIP-588.
-pub(super) const fn code_of(error: ErrorCode, version: i16, fenced_from: i16) -> i16 {
-    if matches!(error, ErrorCode::ProducerFenced) && version < fenced_from {
-        ErrorCode::InvalidProducerEpoch.code()
-    } else {
-        error.code()
-    }
+/// Returns the error code for a request's version. Older clients get INVALID_PRODUCER_EPOCH instead
+/// of PRODUCER_FENCED. Source: KIP-588.
+pub(super) fn code_of(error: ErrorCode, to: &ReplyTo) -> i16 {
+    let fenced_from = if to.api == ApiKey::InitProducerId { 4 } else { 2 };
+    let is_too_new = error == ErrorCode::ProducerFenced && to.version < fenced_from;
+    if is_too_new { ErrorCode::InvalidProducerEpoch } else { error }.code()
 }

@@ -4,27 +4,26 @@
 //! The request goes to the group coordinator. If the offsets partition has no open transaction for
 //! the producer, it then goes to the transaction coordinator and back to the group coordinator.
 
-use millrace_authorizer::Operation;
-use millrace_coordinator::{GroupRequest, GroupResponse};
+use millrace_coordinator::{GroupRequest, GroupResponse, commit_response};
 use millrace_io::slab::Key;
 use millrace_net::ErrorCode;
 use millrace_net::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+    OffsetCommitResponse,
 };
 use millrace_net::messages::txn_offset_commit::{
     TxnOffsetCommitRequest, TxnOffsetCommitRequestTopic, TxnOffsetCommitResponse,
     TxnOffsetCommitResponsePartition, TxnOffsetCommitResponseTopic,
 };
 use millrace_transactions::{Producer, Protocol, TxnRequest, TxnResponse};
-use millrace_wire::WireError;
 
-use crate::config::topic_config;
 use crate::shard::api::Handler;
+use crate::shard::api::handlers::offset_commit::{codes_of, put_codes};
 use crate::shard::api::handlers::transactions::{not_in_transaction, protocol_of};
 use crate::shard::api::requests::Pending;
 use crate::shard::context::{OFFSETS_TOPIC, OwnerRequest, OwnerResponse, PartitionId, Verified};
 use crate::shard::coordinators::{coordinator_of, transaction_coordinator_of};
-use crate::shard::network::{ReplyTo, Request};
+use crate::shard::network::ReplyTo;
 
 /// The first version that does not require a preceding AddOffsetsToTxn.
 const ADDS_FROM: i16 = 5;
@@ -50,48 +49,40 @@ pub(crate) struct Waiting {
     guard: i64,
     tries: u32,
     /// The response, prefilled with errors for the partitions not sent to the coordinator.
-    response: TxnOffsetCommitResponse,
+    response: OffsetCommitResponse,
 }
 
 impl Handler<'_> {
     /// Sends the offsets of the partitions that exist to the group coordinator.
-    pub(crate) fn handle_txn_offset_commit(&mut self, request: &Request) -> Result<(), WireError> {
-        let body: TxnOffsetCommitRequest = request.decode()?;
+    pub(crate) fn txn_offset_commit(&mut self, to: &ReplyTo, body: TxnOffsetCommitRequest) {
         let producer = Producer { id: body.producer_id, epoch: body.producer_epoch };
-        let by_id = request.to.version >= TOPIC_IDS_FROM;
-        let client = request.to.client;
-        let denied =
-            self.network.denied_in_transaction(client, &body.transactional_id, &body.group_id);
-        let mut response = TxnOffsetCommitResponse::default();
-        let mut topics = Vec::with_capacity(body.topics.len());
-        for topic in body.topics {
-            let (requested, reply) = self.known_partitions(client, topic, (by_id, denied));
-            topics.extend(Some(requested).filter(|topic| !topic.partitions.is_empty()));
-            response.topics.extend(Some(reply).filter(|topic| !topic.partitions.is_empty()));
-        }
-        let error = if body.group_id.is_empty() {
-            ErrorCode::InvalidGroupId
-        } else {
-            ErrorCode::CoordinatorNotAvailable
-        };
-        let coordinator =
-            coordinator_of(self.cx, &body.group_id).filter(|_| !body.group_id.is_empty());
-        let (Some(partition), false) = (coordinator, topics.is_empty()) else {
-            let error = if topics.is_empty() { ErrorCode::None } else { error };
-            put_codes(&mut response, std::iter::repeat(error.code()));
-            self.network.reply(self.cx, &request.to, &response);
-            return Ok(());
-        };
-        let commit = OffsetCommitRequest {
+        let mut commit = OffsetCommitRequest {
             group_id: body.group_id,
             generation_id_or_member_epoch: body.generation_id_or_member_epoch,
             member_id: body.member_id,
             group_instance_id: body.group_instance_id,
             retention_time_ms: -1,
-            topics,
+            topics: body.topics.into_iter().map(plain_topic).collect(),
+        };
+        let (id, group) = (&body.transactional_id, &commit.group_id);
+        if let Some(error) = self.network.denied_in_transaction(to.client, id, group) {
+            return self.reply(to, &txn_response(commit_response(&commit, error)));
+        }
+        let mut response = self.check_commit(to, &mut commit, to.version >= TOPIC_IDS_FROM);
+        let coordinator = match commit.group_id.as_str() {
+            _ if commit.topics.is_empty() => Err(ErrorCode::None),
+            "" => Err(ErrorCode::InvalidGroupId),
+            group => coordinator_of(self.cx, group).ok_or(ErrorCode::CoordinatorNotAvailable),
+        };
+        let partition = match coordinator {
+            Ok(partition) => partition,
+            Err(error) => {
+                put_codes(&mut response, std::iter::repeat(error.code()));
+                return self.reply(to, &txn_response(response));
+            }
         };
         let waiting = Waiting {
-            to: request.to,
+            to: *to,
             transactional_id: body.transactional_id,
             producer,
             partition,
@@ -103,63 +94,8 @@ impl Handler<'_> {
             tries: 0,
             response,
         };
-        let key = self.park(&request.to, Pending::TxnCommit(Box::new(waiting)));
+        let key = self.park(to, Pending::TxnCommit(Box::new(waiting)));
         self.commit_in_transaction(key, None);
-        Ok(())
-    }
-
-    /// Splits a topic into the part for the coordinator and a response entry with local errors.
-    /// `denied` is the authorization error that applies to the whole request, if any.
-    fn known_partitions(
-        &self,
-        client: Key,
-        topic: TxnOffsetCommitRequestTopic,
-        (by_id, denied): (bool, Option<ErrorCode>),
-    ) -> (OffsetCommitRequestTopic, TxnOffsetCommitResponseTopic) {
-        let known = if by_id {
-            self.cx.image.topic_by_id(topic.topic_id)
-        } else {
-            self.cx.image.topic(&topic.name)
-        };
-        let name = known.map_or(topic.name.as_str(), |known| &known.name);
-        let is_nameless = known.is_none() && by_id;
-        let is_granted = denied.is_none()
-            && (is_nameless || self.network.may_topic(client, Operation::Read, name));
-        let known = known.filter(|_| is_granted);
-        let unknown = if !is_granted {
-            denied.unwrap_or(ErrorCode::TopicAuthorizationFailed)
-        } else if known.is_none() && by_id {
-            ErrorCode::UnknownTopicId
-        } else {
-            ErrorCode::UnknownTopicOrPartition
-        };
-        let exists = |index: i32| known.is_some_and(|known| known.partition(index).is_some());
-        let responses = topic.partitions.iter().map(|partition| {
-            let is_there = exists(partition.partition_index);
-            let error = if is_there { ErrorCode::None } else { unknown };
-            TxnOffsetCommitResponsePartition {
-                partition_index: partition.partition_index,
-                error_code: error.code(),
-            }
-        });
-        let response = TxnOffsetCommitResponseTopic {
-            name: topic.name.clone(),
-            topic_id: topic.topic_id,
-            partitions: responses.collect(),
-        };
-        let there = topic.partitions.into_iter().filter(|it| exists(it.partition_index));
-        let partitions = there.map(|it| OffsetCommitRequestPartition {
-            partition_index: it.partition_index,
-            committed_offset: it.committed_offset,
-            committed_leader_epoch: it.committed_leader_epoch,
-            committed_metadata: it.committed_metadata,
-        });
-        let requested = OffsetCommitRequestTopic {
-            name: known.map_or(topic.name, |known| known.name.to_string()),
-            topic_id: known.map_or(topic.topic_id, |known| known.id),
-            partitions: partitions.collect(),
-        };
-        (requested, response)
     }
 
     fn commit_in_transaction(&mut self, key: Key, verified: Option<Verified>) {
@@ -182,9 +118,7 @@ impl Handler<'_> {
         let error = match response {
             OwnerResponse::Group(response) => {
                 let GroupResponse::Committed(committed) = *response else { return };
-                let partitions = committed.topics.into_iter().flat_map(|topic| topic.partitions);
-                let codes: Vec<i16> = partitions.map(|it| it.error_code).collect();
-                return self.finish_txn_commit(key, codes.into_iter());
+                return self.finish_txn_commit(key, codes_of(committed));
             }
             OwnerResponse::Unverified(guard) => {
                 waiting.guard = guard;
@@ -201,18 +135,9 @@ impl Handler<'_> {
                     let verified = Verified { guard: waiting.guard, protocol };
                     return self.commit_in_transaction(key, Some(verified));
                 }
-                // This error makes the client retry on the same group coordinator.
-                TxnResponse::Added(Err(
-                    ErrorCode::NotCoordinator | ErrorCode::CoordinatorNotAvailable,
-                ))
-                | TxnResponse::Missing(Err(
-                    ErrorCode::NotCoordinator | ErrorCode::CoordinatorNotAvailable,
-                )) => ErrorCode::CoordinatorLoadInProgress,
-                TxnResponse::Added(Err(ErrorCode::ProducerFenced))
-                | TxnResponse::Missing(Err(ErrorCode::ProducerFenced)) => {
-                    ErrorCode::InvalidProducerEpoch
+                TxnResponse::Added(Err(error)) | TxnResponse::Missing(Err(error)) => {
+                    for_client(error)
                 }
-                TxnResponse::Added(Err(error)) | TxnResponse::Missing(Err(error)) => error,
                 TxnResponse::Producer(_) | TxnResponse::Described(_) | TxnResponse::Listed(_) => {
                     return;
                 }
@@ -238,7 +163,7 @@ impl Handler<'_> {
         let producer = waiting.producer;
         let partitions = vec![(OFFSETS_TOPIC.to_owned(), waiting.partition.index)];
         let coordinator = transaction_coordinator_of(self.cx, &transactional_id);
-        let view = topic_config::view(&self.cx.setup, &self.cx.image);
+        let view = self.cx.view();
         let is_checked = view.flag("transaction.partition.verification.enable");
         let request = match protocol {
             Protocol::V2 => TxnRequest::Add { transactional_id, producer, partitions, protocol },
@@ -271,14 +196,38 @@ impl Handler<'_> {
             code => code,
         });
         put_codes(&mut response, codes);
-        self.network.reply(self.cx, &to, &response);
+        self.reply(&to, &txn_response(response));
     }
 }
 
-/// Assigns the coordinator's error codes, in order, to the partitions that have no error yet.
-fn put_codes(response: &mut TxnOffsetCommitResponse, mut codes: impl Iterator<Item = i16>) {
-    let partitions = response.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
-    for partition in partitions.filter(|partition| partition.error_code == 0) {
-        partition.error_code = codes.next().unwrap_or_default();
+/// Converts an error of the transaction coordinator, which the client did not address.
+fn for_client(error: ErrorCode) -> ErrorCode {
+    if matches!(error, ErrorCode::NotCoordinator | ErrorCode::CoordinatorNotAvailable) {
+        // This error makes the client retry on the same group coordinator.
+        return ErrorCode::CoordinatorLoadInProgress;
     }
+    if error == ErrorCode::ProducerFenced { ErrorCode::InvalidProducerEpoch } else { error }
+}
+
+fn plain_topic(topic: TxnOffsetCommitRequestTopic) -> OffsetCommitRequestTopic {
+    let TxnOffsetCommitRequestTopic { name, topic_id, partitions } = topic;
+    let partitions = partitions.into_iter().map(|it| OffsetCommitRequestPartition {
+        partition_index: it.partition_index,
+        committed_offset: it.committed_offset,
+        committed_leader_epoch: it.committed_leader_epoch,
+        committed_metadata: it.committed_metadata,
+    });
+    OffsetCommitRequestTopic { name, topic_id, partitions: partitions.collect() }
+}
+
+fn txn_response(response: OffsetCommitResponse) -> TxnOffsetCommitResponse {
+    let topics = response.topics.into_iter().filter(|it| !it.partitions.is_empty()).map(|topic| {
+        let partitions = topic.partitions.iter().map(|it| TxnOffsetCommitResponsePartition {
+            partition_index: it.partition_index,
+            error_code: it.error_code,
+        });
+        let partitions = partitions.collect();
+        TxnOffsetCommitResponseTopic { name: topic.name, topic_id: topic.topic_id, partitions }
+    });
+    TxnOffsetCommitResponse { topics: topics.collect(), ..Default::default() }
 }

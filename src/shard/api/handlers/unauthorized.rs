@@ -2,195 +2,89 @@
 //! CLUSTER_AUTHORIZATION_FAILED in its API's format, without a message; Kafka's message repeats the
 //! request.
 
-use millrace_net::messages::add_raft_voter::AddRaftVoterResponse;
-use millrace_net::messages::alter_client_quotas::{
-    AlterClientQuotasRequest, AlterClientQuotasResponse, ResponseEntryData,
-};
-use millrace_net::messages::alter_partition_reassignments::AlterPartitionReassignmentsResponse;
-use millrace_net::messages::alter_replica_log_dirs::{
-    AlterReplicaLogDirPartitionResult, AlterReplicaLogDirTopicResult, AlterReplicaLogDirsRequest,
-    AlterReplicaLogDirsResponse,
-};
-use millrace_net::messages::alter_user_scram_credentials::{
-    AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse,
-    AlterUserScramCredentialsResult,
-};
-use millrace_net::messages::broker_registration::BrokerRegistrationResponse;
-use millrace_net::messages::create_acls::{
-    AclCreationResult, CreateAclsRequest, CreateAclsResponse,
-};
-use millrace_net::messages::delete_acls::{
-    DeleteAclsFilterResult, DeleteAclsRequest, DeleteAclsResponse,
-};
-use millrace_net::messages::describe_acls::DescribeAclsResponse;
 use millrace_net::messages::describe_client_quotas::DescribeClientQuotasResponse;
-use millrace_net::messages::describe_log_dirs::DescribeLogDirsResponse;
-use millrace_net::messages::describe_quorum::DescribeQuorumResponse;
-use millrace_net::messages::describe_user_scram_credentials::DescribeUserScramCredentialsResponse;
-use millrace_net::messages::elect_leaders::ElectLeadersResponse;
-use millrace_net::messages::list_config_resources::ListConfigResourcesResponse;
-use millrace_net::messages::list_partition_reassignments::ListPartitionReassignmentsResponse;
-use millrace_net::messages::remove_raft_voter::RemoveRaftVoterResponse;
-use millrace_net::messages::unregister_broker::UnregisterBrokerResponse;
-use millrace_net::messages::unregister_controller::UnregisterControllerResponse;
-use millrace_net::messages::update_features::UpdateFeaturesResponse;
-use millrace_net::messages::write_txn_markers::{
-    WritableTxnMarkerPartitionResult, WritableTxnMarkerResult, WritableTxnMarkerTopicResult,
-    WriteTxnMarkersRequest, WriteTxnMarkersResponse,
-};
-use millrace_net::{ApiKey, ErrorCode};
+use millrace_net::{ApiKey, ErrorCode, Message as _, messages};
 use millrace_wire::WireError;
 
 use crate::shard::api::Handler;
-use crate::shard::network::Request;
+use crate::shard::api::handlers::acls::{creations_refused, deletions_refused};
+use crate::shard::api::handlers::alter_client_quotas::quotas_response;
+use crate::shard::api::handlers::log_dirs::moves_response;
+use crate::shard::api::handlers::scram_credentials::users_refused;
+use crate::shard::api::handlers::write_txn_markers::markers_response;
+use crate::shard::api::table::Handled;
+use crate::shard::network::{ReplyTo, Request};
 
 const DENIED: i16 = ErrorCode::ClusterAuthorizationFailed.code();
 
-/// Sends a response with a top-level error code.
-macro_rules! refuse {
-    ($handler:ident, $request:ident, $response:ident) => {{
-        let response = $response { error_code: DENIED, ..$response::default() };
-        $handler.network.reply($handler.cx, &$request.to, &response);
-    }};
-}
-
 impl Handler<'_> {
-    /// Rejects an unauthorized request. For most inter-broker APIs this closes the connection.
-    pub(crate) fn refuse_unauthorized(&mut self, request: &Request) -> Result<(), WireError> {
-        #[expect(clippy::wildcard_enum_match_arm, reason = "the other APIs are inter-broker")]
-        match request.to.api {
-            ApiKey::DescribeAcls => refuse!(self, request, DescribeAclsResponse),
-            ApiKey::DescribeUserScramCredentials => {
-                refuse!(self, request, DescribeUserScramCredentialsResponse);
-            }
-            ApiKey::DescribeLogDirs => refuse!(self, request, DescribeLogDirsResponse),
-            ApiKey::DescribeQuorum => refuse!(self, request, DescribeQuorumResponse),
-            ApiKey::ListPartitionReassignments => {
-                refuse!(self, request, ListPartitionReassignmentsResponse);
-            }
-            ApiKey::ElectLeaders => refuse!(self, request, ElectLeadersResponse),
-            ApiKey::AlterPartitionReassignments => {
-                refuse!(self, request, AlterPartitionReassignmentsResponse);
-            }
-            ApiKey::UpdateFeatures => refuse!(self, request, UpdateFeaturesResponse),
-            ApiKey::UnregisterBroker => refuse!(self, request, UnregisterBrokerResponse),
-            // A node that joins with the wrong credentials must learn why it is refused.
-            ApiKey::BrokerRegistration => {
-                refuse!(self, request, BrokerRegistrationResponse);
-            }
-            ApiKey::AddRaftVoter => refuse!(self, request, AddRaftVoterResponse),
-            ApiKey::RemoveRaftVoter => refuse!(self, request, RemoveRaftVoterResponse),
-            ApiKey::UnregisterController => {
-                refuse!(self, request, UnregisterControllerResponse);
-            }
-            ApiKey::ListConfigResources => {
-                refuse!(self, request, ListConfigResourcesResponse);
-            }
-            ApiKey::DescribeClientQuotas => {
-                let response = DescribeClientQuotasResponse {
-                    error_code: DENIED,
-                    entries: None,
-                    ..DescribeClientQuotasResponse::default()
-                };
-                self.network.reply(self.cx, &request.to, &response);
-            }
-            _ => return self.refuse_each(request),
-        }
-        Ok(())
-    }
-
-    /// Rejects an unauthorized request whose response has an error code for each item.
-    fn refuse_each(&mut self, request: &Request) -> Result<(), WireError> {
-        #[expect(clippy::wildcard_enum_match_arm, reason = "the other APIs are inter-broker")]
-        match request.to.api {
-            ApiKey::CreateAcls => {
-                let body: CreateAclsRequest = request.decode()?;
-                let result = AclCreationResult { error_code: DENIED, error_message: None };
-                let results = vec![result; body.creations.len()];
-                let response = CreateAclsResponse { results, ..Default::default() };
-                self.network.reply(self.cx, &request.to, &response);
-            }
-            ApiKey::DeleteAcls => {
-                let body: DeleteAclsRequest = request.decode()?;
-                let result = DeleteAclsFilterResult { error_code: DENIED, ..Default::default() };
-                let filter_results = vec![result; body.filters.len()];
-                let response = DeleteAclsResponse { filter_results, ..Default::default() };
-                self.network.reply(self.cx, &request.to, &response);
-            }
+    /// Rejects an unauthorized request. For most inter-broker APIs this closes the connection. A
+    /// node that joins with the wrong credentials must learn why its registration is refused.
+    pub(crate) fn refuse_unauthorized(&mut self, request: &Request) -> Handled {
+        let (to, denied) = (&request.to, || (DENIED, None));
+        #[expect(clippy::wildcard_enum_match_arm, reason = "the others have one error code")]
+        match to.api {
+            ApiKey::CreateAcls => self.reply(to, &creations_refused(&request.decode()?, denied())),
+            ApiKey::DeleteAcls => self.reply(to, &deletions_refused(&request.decode()?, denied())),
             ApiKey::AlterClientQuotas => {
-                let body: AlterClientQuotasRequest = request.decode()?;
-                let entries = body.entries.into_iter().map(|entry| ResponseEntryData {
-                    error_code: DENIED,
-                    error_message: None,
-                    entity: entry.entity,
-                });
-                let response =
-                    AlterClientQuotasResponse { entries: entries.collect(), ..Default::default() };
-                self.network.reply(self.cx, &request.to, &response);
+                self.reply(to, &quotas_response(request.decode()?, denied));
             }
             ApiKey::AlterUserScramCredentials => {
-                let body: AlterUserScramCredentialsRequest = request.decode()?;
-                let gone = body.deletions.into_iter().map(|it| it.name);
-                let users: std::collections::BTreeSet<String> =
-                    gone.chain(body.upsertions.into_iter().map(|it| it.name)).collect();
-                let results = users.into_iter().map(|user| AlterUserScramCredentialsResult {
-                    user,
-                    error_code: DENIED,
-                    error_message: None,
-                });
-                let response = AlterUserScramCredentialsResponse {
-                    results: results.collect(),
-                    ..Default::default()
-                };
-                self.network.reply(self.cx, &request.to, &response);
+                self.reply(to, &users_refused(&request.decode()?, DENIED));
             }
             ApiKey::AlterReplicaLogDirs => {
-                let response = moves_refused(request.decode()?);
-                self.network.reply(self.cx, &request.to, &response);
+                self.reply(to, &moves_response(request.decode()?, |_, _, _| DENIED));
             }
             ApiKey::WriteTxnMarkers => {
-                let response = markers_refused(request.decode()?);
-                self.network.reply(self.cx, &request.to, &response);
+                self.reply(to, &markers_response(&request.decode()?, |_, _, _| DENIED));
             }
-            _ => {
-                return Err(WireError::Invalid(
-                    "the client is not authorized for inter-broker APIs",
-                ));
+            ApiKey::DescribeClientQuotas => {
+                let response = DescribeClientQuotasResponse { entries: None, ..Default::default() };
+                self.reply(to, &DescribeClientQuotasResponse { error_code: DENIED, ..response });
             }
+            ApiKey::Vote
+            | ApiKey::BeginQuorumEpoch
+            | ApiKey::EndQuorumEpoch
+            | ApiKey::UpdateRaftVoter => {
+                return Err(WireError::Invalid("the client is not a node"));
+            }
+            _ => return self.reply_error(to, DENIED),
         }
         Ok(())
     }
-}
 
-fn moves_refused(body: AlterReplicaLogDirsRequest) -> AlterReplicaLogDirsResponse {
-    let topics = body.dirs.into_iter().flat_map(|dir| dir.topics);
-    let results = topics.map(|topic| AlterReplicaLogDirTopicResult {
-        topic_name: topic.name,
-        partitions: topic
-            .partitions
-            .into_iter()
-            .map(|partition_index| AlterReplicaLogDirPartitionResult {
-                partition_index,
-                error_code: DENIED,
-            })
-            .collect(),
-    });
-    AlterReplicaLogDirsResponse { results: results.collect(), ..Default::default() }
-}
-
-fn markers_refused(body: WriteTxnMarkersRequest) -> WriteTxnMarkersResponse {
-    let partition =
-        |partition_index| WritableTxnMarkerPartitionResult { partition_index, error_code: DENIED };
-    let markers = body.markers.into_iter().map(|marker| WritableTxnMarkerResult {
-        producer_id: marker.producer_id,
-        topics: marker
-            .topics
-            .into_iter()
-            .map(|topic| WritableTxnMarkerTopicResult {
-                name: topic.name,
-                partitions: topic.partition_indexes.into_iter().map(partition).collect(),
-            })
-            .collect(),
-    });
-    WriteTxnMarkersResponse { markers: markers.collect() }
+    /// Sends a response that has only a top-level error code. Fails for an API that is not listed.
+    pub(super) fn reply_error(&mut self, to: &ReplyTo, error_code: i16) -> Handled {
+        macro_rules! reply_with_one_of {
+            ($($api:ident::$response:ident,)*) => {
+                match to.api {
+                    $(messages::$api::$response::KEY => {
+                        self.reply(to, &messages::$api::$response { error_code, ..Default::default() });
+                    })*
+                    _ => return Err(WireError::Invalid("the API has no error response")),
+                }
+            };
+        }
+        reply_with_one_of!(
+            add_raft_voter::AddRaftVoterResponse,
+            alter_partition_reassignments::AlterPartitionReassignmentsResponse,
+            begin_quorum_epoch::BeginQuorumEpochResponse,
+            broker_registration::BrokerRegistrationResponse,
+            describe_acls::DescribeAclsResponse,
+            describe_log_dirs::DescribeLogDirsResponse,
+            describe_quorum::DescribeQuorumResponse,
+            describe_user_scram_credentials::DescribeUserScramCredentialsResponse,
+            elect_leaders::ElectLeadersResponse,
+            end_quorum_epoch::EndQuorumEpochResponse,
+            list_config_resources::ListConfigResourcesResponse,
+            list_partition_reassignments::ListPartitionReassignmentsResponse,
+            remove_raft_voter::RemoveRaftVoterResponse,
+            unregister_broker::UnregisterBrokerResponse,
+            unregister_controller::UnregisterControllerResponse,
+            update_features::UpdateFeaturesResponse,
+            update_raft_voter::UpdateRaftVoterResponse,
+            vote::VoteResponse,
+        );
+        Ok(())
+    }
 }

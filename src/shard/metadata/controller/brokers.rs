@@ -19,9 +19,9 @@ use tracing::warn;
 use crate::config::View;
 use crate::logging::target;
 use crate::setup::Setup;
-use crate::shard::context::{AdminResponse, BrokerRequest, BrokerResponse, MessageBatch, Via};
+use crate::shard::context::{AdminResponse, BrokerRequest, MessageBatch, Via};
 use crate::shard::metadata::controller::{
-    Change, Controller, ControllerAction, Entries, Requester,
+    Change, Controller, ControllerAction, Planned, Requester, items,
 };
 
 /// The controller's state for a cluster of several brokers. Times are monotonic, in ms.
@@ -109,7 +109,7 @@ fn unclean_wait_ms(view: &View<'_>) -> u64 {
 }
 
 impl Controller {
-    fn me(&self) -> BrokerId {
+    pub(super) fn me(&self) -> BrokerId {
         BrokerId(self.setup.node_id)
     }
 
@@ -293,29 +293,29 @@ impl Controller {
         &mut self,
         now: Now,
         query: BrokerRequest,
-    ) -> (Entries, AdminResponse) {
+    ) -> Result<Planned, Refusal> {
         self.begin_brokers(now);
-        let next_offset = self.next_offset();
-        let Some(brokers) = &mut self.brokers else {
-            return (Entries::default(), AdminResponse::LogFailed);
+        let (offset, now_ms) = (self.next_offset(), ms(now));
+        let Some(Brokers { state, heartbeats, heard, .. }) = self.brokers.as_deref_mut() else {
+            return Ok((Vec::new(), AdminResponse::LogFailed));
         };
-        let Brokers { state, heartbeats, heard, .. } = &mut **brokers;
-        let (records, response) = match query {
+        let done = |records| (records, AdminResponse::Done);
+        Ok(match query {
             BrokerRequest::Register(request) => {
-                let done = controller::register(state, heartbeats, &request, next_offset, ms(now));
-                let (response, records) = split(done);
-                (records, BrokerResponse::Registered(response))
+                let (epoch, records) =
+                    controller::register(state, heartbeats, &request, offset, now_ms)?;
+                (records, AdminResponse::Registered(epoch))
             }
             BrokerRequest::Report { broker, epoch, reports } => {
                 state.set_reports(broker, epoch, reports);
-                (Vec::new(), BrokerResponse::Noted)
+                done(Vec::new())
             }
             BrokerRequest::Heartbeat(request, reports, via) => {
                 state.set_reports(request.broker, request.broker_epoch, reports);
                 heard.insert(request.broker, via);
-                let done = controller::heartbeat(state, heartbeats, &request, next_offset, ms(now));
-                let (response, records) = split(done);
-                (records, BrokerResponse::Heartbeat(response))
+                let (outcome, records) =
+                    controller::heartbeat(state, heartbeats, &request, offset, now_ms)?;
+                (records, AdminResponse::Heartbeat(outcome))
             }
             BrokerRequest::Lost(broker, via) => {
                 // The loss of a connection that has since been replaced is ignored.
@@ -323,54 +323,34 @@ impl Controller {
                     heartbeats.on_disconnect(broker, ms(now));
                     self.actions.push(ControllerAction::Watch);
                 }
-                (Vec::new(), BrokerResponse::Noted)
+                done(Vec::new())
             }
             BrokerRequest::AlterPartitions { broker, epoch, changes } => {
-                let done = controller::alter_partitions(state, broker, epoch, &changes);
-                let (response, records) = split(done.map(|it| (it.responses, it.records)));
-                (records, BrokerResponse::AlteredPartitions(response))
+                let decision = controller::alter_partitions(state, broker, epoch, &changes)?;
+                (decision.records, AdminResponse::AlteredPartitions(decision.responses))
             }
             BrokerRequest::AssignReplicas { broker, epoch, replicas } => {
-                let done = controller::assign_replicas(state, broker, epoch, &replicas);
-                let (response, records) = split(done.map(|it| (it.responses, it.records)));
-                (records, BrokerResponse::AssignedReplicas(response))
+                items(controller::assign_replicas(state, broker, epoch, &replicas)?)
             }
             BrokerRequest::ProducerIds { broker, epoch } => {
-                let done = controller::allocate_producer_ids(state.image(), broker, epoch);
-                let (response, records) = split(done);
-                (records, BrokerResponse::ProducerIds(response))
+                let (block, records) =
+                    controller::allocate_producer_ids(state.image(), broker, epoch)?;
+                (records, AdminResponse::ProducerIds(block))
             }
-            BrokerRequest::Unregister(broker) => {
-                whole(controller::unregister_broker(state, broker))
-            }
+            BrokerRequest::Unregister(id) => done(controller::unregister_broker(state, id)?),
             BrokerRequest::RegisterController(record) => {
-                whole(controller::register_controller(state.image(), *record))
+                done(controller::register_controller(state.image(), *record)?)
             }
             BrokerRequest::UnregisterController(id) => {
-                whole(controller::unregister_controller(state.image(), self.setup.node_id, id))
+                done(controller::unregister_controller(state.image(), self.setup.node_id, id)?)
             }
             BrokerRequest::ElectLeaders(kind, partitions) => {
                 let decision = controller::elect_leaders(state, kind, partitions.as_deref());
-                (decision.records, BrokerResponse::Elected(decision.responses))
+                (decision.records, AdminResponse::Elected(decision.responses))
             }
             BrokerRequest::Reassign(requests, factor) => {
-                let decision = controller::alter_reassignments(state, &requests, factor);
-                (decision.records, BrokerResponse::Reassigned(decision.responses))
+                items(controller::alter_reassignments(state, &requests, factor))
             }
-        };
-        (records.into(), AdminResponse::Brokers(response))
-    }
-}
-
-fn whole(done: Result<Vec<Record>, Refusal>) -> (Vec<Record>, BrokerResponse) {
-    let (response, records) = split(done.map(|records| ((), records)));
-    (records, BrokerResponse::Done(response))
-}
-
-/// Splits a result into the response and the records. An error has no records.
-fn split<T>(done: Result<(T, Vec<Record>), Refusal>) -> (Result<T, Refusal>, Vec<Record>) {
-    match done {
-        Ok((response, records)) => (Ok(response), records),
-        Err(refusal) => (Err(refusal), Vec::new()),
+        })
     }
 }

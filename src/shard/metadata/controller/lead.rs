@@ -12,7 +12,7 @@ use millrace_replication::{BrokerId, Image, ImageDraft, Record};
 use millrace_wire::Uuid;
 
 use crate::setup::Setup;
-use crate::shard::context::{AdminRequest, MessageBatch};
+use crate::shard::context::{AdminRequest, AdminResponse, MessageBatch};
 use crate::shard::metadata::controller::{
     Change, Controller, ControllerAction, Entries, Requester, Responded, brokers, encode,
 };
@@ -194,15 +194,14 @@ impl Controller {
     /// Redirects all pending requests after the loss of leadership. The change in flight may or may
     /// not be committed.
     pub(crate) fn give_up(&mut self) -> Vec<ControllerAction> {
+        let redirect = |ticket| ControllerAction::Response((ticket, AdminResponse::Elsewhere, 0));
         let change = std::mem::replace(&mut self.change, Change::None);
         if let Change::Appending { requester, .. } | Change::Applying { requester, .. } = change
             && let Requester::Clients(all) = requester
         {
-            self.actions
-                .extend(all.into_iter().map(|(ticket, ..)| ControllerAction::Elsewhere(ticket)));
+            self.actions.extend(all.into_iter().map(|it| redirect(it.0)));
         }
-        let waiting = self.queue.drain(..).map(|(ticket, ..)| ControllerAction::Elsewhere(ticket));
-        self.actions.extend(waiting);
+        self.actions.extend(self.queue.drain(..).map(|it| redirect(it.0)));
         self.take_actions()
     }
 }

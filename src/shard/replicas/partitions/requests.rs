@@ -13,10 +13,11 @@ use super::Partition;
 use crate::error_map;
 use crate::shard::context::{
     Acks, AppendFailure, Appended, Context, First, FoundOffset, OwnerRequest, OwnerResponse,
-    PartitionRead, ProducerInfo, ReadDone, WaiterRef,
+    PartitionRead, ReadDone, WaiterRef,
 };
 use crate::shard::replicas::leading::Instead;
 use crate::shard::replicas::partitions::refuse;
+use millrace_net::messages::describe_producers::ProducerState;
 
 impl Partition {
     /// Returns an error or a redirect if this replica must not serve the request.
@@ -241,11 +242,11 @@ impl Partition {
         }
     }
 
-    pub(super) fn producers(&self) -> Vec<ProducerInfo> {
+    pub(super) fn producers(&self) -> Vec<ProducerState> {
         self.log
             .producers()
             .iter()
-            .map(|(id, producer)| ProducerInfo {
+            .map(|(id, producer)| ProducerState {
                 producer_id: id.0,
                 producer_epoch: producer.epoch.into(),
                 last_sequence: producer.last_sequence(),

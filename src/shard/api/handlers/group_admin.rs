@@ -1,0 +1,127 @@
+//! ListGroups, DescribeGroups, ConsumerGroupDescribe (KIP-848) and DeleteGroups.
+
+use std::collections::BTreeSet;
+
+use millrace_authorizer::{Operation, ResourceKind};
+use millrace_coordinator::{GroupRequest, GroupResponse, refuse_consumer_describe};
+use millrace_net::ErrorCode;
+use millrace_net::messages::consumer_group_describe::{
+    ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse,
+};
+use millrace_net::messages::delete_groups::{
+    DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse,
+};
+use millrace_net::messages::describe_groups::{DescribeGroupsRequest, DescribeGroupsResponse};
+use millrace_net::messages::list_groups::{ListGroupsRequest, ListGroupsResponse};
+
+use crate::shard::api::Handler;
+use crate::shard::api::handlers::gather::Gather;
+use crate::shard::context::{OwnerRequest, OwnerResponse};
+use crate::shard::coordinators::coordinators;
+use crate::shard::network::ReplyTo;
+
+const HIDDEN: &str =
+    "The group has described topic(s) that the client is not authorized to describe.";
+
+impl Handler<'_> {
+    pub(crate) fn list_groups(&mut self, to: &ReplyTo, body: ListGroupsRequest) {
+        let mut gather = Gather::default();
+        for id in coordinators(self.cx) {
+            if self.network.is_wanted(self.cx, to.client, id) {
+                let (states, types) = (body.states_filter.clone(), body.types_filter.clone());
+                gather.add(id, OwnerRequest::Group(Box::new(GroupRequest::List { states, types })));
+            }
+        }
+        self.gather(to, gather, |handler, to, results| {
+            let mut response = ListGroupsResponse::default();
+            for result in results {
+                let OwnerResponse::Group(result) = result else { continue };
+                let GroupResponse::Listed(listed) = *result else { continue };
+                match listed {
+                    Ok(groups) => response.groups.extend(groups),
+                    Err(error) => response.error_code = error.code(),
+                }
+            }
+            if response.error_code != 0 {
+                // The whole request fails, because a partial list would look complete.
+                response.groups.clear();
+            } else if !handler.network.sees_cluster(to.client, Operation::Describe) {
+                response.groups.retain(|it| {
+                    let group = (ResourceKind::Group, it.group_id.as_str());
+                    handler.network.sees(to.client, Operation::Describe, group)
+                });
+            }
+            handler.reply(to, &response);
+        });
+    }
+
+    pub(crate) fn describe_groups(&mut self, to: &ReplyTo, body: DescribeGroupsRequest) {
+        let describe = |group_id| GroupRequest::Describe { group_id, version: to.version };
+        let requests = body.groups.into_iter().map(describe);
+        self.request_from_groups(to, requests, move |handler, to, results| {
+            let mut response = DescribeGroupsResponse::default();
+            for result in results {
+                let GroupResponse::Described(mut group) = result else { continue };
+                if body.include_authorized_operations && group.error_code == 0 {
+                    group.authorized_operations = handler
+                        .network
+                        .operations(to.client, (ResourceKind::Group, &group.group_id));
+                }
+                response.groups.push(group);
+            }
+            handler.reply(to, &response);
+        });
+    }
+
+    pub(crate) fn consumer_group_describe(
+        &mut self,
+        to: &ReplyTo,
+        body: ConsumerGroupDescribeRequest,
+    ) {
+        let is_served = self.serves_consumer_groups();
+        let (valid, refused): (Vec<_>, Vec<_>) =
+            body.group_ids.into_iter().partition(|id| is_served && !id.is_empty());
+        let error =
+            if is_served { ErrorCode::InvalidGroupId } else { ErrorCode::UnsupportedVersion };
+        let mut response = ConsumerGroupDescribeResponse::default();
+        response.groups.extend(refused.iter().map(|id| refuse_consumer_describe(id, error, None)));
+        let describe = |group_id| GroupRequest::ConsumerDescribe { group_id };
+        self.request_from_groups(
+            to,
+            valid.into_iter().map(describe),
+            move |handler, to, results| {
+                for result in results {
+                    let GroupResponse::ConsumerDescribed(mut group) = result else { continue };
+                    let assigned =
+                        group.members.iter().flat_map(|it| [&it.assignment, &it.target_assignment]);
+                    let sees = |topic| handler.network.sees_topic(to.client, topic);
+                    if !assigned.flat_map(|it| &it.topic_partitions).all(|it| sees(&it.topic_name))
+                    {
+                        let (error, why) = (ErrorCode::TopicAuthorizationFailed, HIDDEN.to_owned());
+                        group = refuse_consumer_describe(&group.group_id, error, Some(why));
+                    } else if body.include_authorized_operations && group.error_code == 0 {
+                        group.authorized_operations = handler
+                            .network
+                            .operations(to.client, (ResourceKind::Group, &group.group_id));
+                    }
+                    response.groups.push(group);
+                }
+                handler.reply(to, &response);
+            },
+        );
+    }
+
+    pub(crate) fn delete_groups(&mut self, to: &ReplyTo, body: DeleteGroupsRequest) {
+        // As in Kafka, a duplicated group gets a single result.
+        let names: BTreeSet<String> = body.groups_names.into_iter().collect();
+        let requests = names.clone().into_iter().map(|group_id| GroupRequest::Delete { group_id });
+        self.request_from_groups(to, requests, |handler, to, results| {
+            let results = names.into_iter().zip(results).map(|(group_id, it)| {
+                let error_code = if let GroupResponse::Deleted(it) = it { it.code() } else { 0 };
+                DeletableGroupResult { group_id, error_code, error_message: None }
+            });
+            let results = results.collect();
+            handler.reply(to, &DeleteGroupsResponse { results, ..Default::default() });
+        });
+    }
+}

@@ -1,0 +1,100 @@
+//! The requests of group members: JoinGroup, SyncGroup, Heartbeat and LeaveGroup in the classic
+//! protocol, and ConsumerGroupHeartbeat (KIP-848).
+
+use millrace_authorizer::{Operation, ResourceKind};
+use millrace_coordinator::{GroupRequest, GroupResponse};
+use millrace_net::ErrorCode;
+use millrace_net::messages::consumer_group_heartbeat::{
+    ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse,
+};
+use millrace_net::messages::heartbeat::HeartbeatRequest;
+use millrace_net::messages::join_group::JoinGroupRequest;
+use millrace_net::messages::leave_group::{LeaveGroupRequest, MemberIdentity};
+use millrace_net::messages::sync_group::{SyncGroupRequest, SyncGroupResponse};
+use millrace_replication::controller::GROUP_VERSION;
+
+use crate::shard::api::Handler;
+use crate::shard::network::ReplyTo;
+
+/// The first version of SyncGroup that requires the protocol type and protocol name.
+const PROTOCOL_FROM: i16 = 5;
+
+/// The first version of LeaveGroup that lists several members, each with its own result.
+const BATCH_FROM: i16 = 3;
+
+impl Handler<'_> {
+    /// Sends the request to the coordinator, which responds once the other members have joined.
+    pub(crate) fn join_group(&mut self, to: &ReplyTo, body: JoinGroupRequest) {
+        let query = GroupRequest::Join(Box::new(body), self.requester(to));
+        self.request_from_group(to, query, |result| {
+            if let GroupResponse::Joined(it) = result { Some(it) } else { None }
+        });
+    }
+
+    /// Sends the request to the coordinator, which responds once it has the leader's assignments.
+    pub(crate) fn sync_group(&mut self, to: &ReplyTo, body: SyncGroupRequest) {
+        let is_nameless = body.protocol_type.is_none() || body.protocol_name.is_none();
+        if to.version >= PROTOCOL_FROM && is_nameless {
+            let error_code = ErrorCode::InconsistentGroupProtocol.code();
+            return self.reply(to, &SyncGroupResponse { error_code, ..Default::default() });
+        }
+        self.request_from_group(to, GroupRequest::Sync(body), |result| {
+            if let GroupResponse::Synced(it) = result { Some(it) } else { None }
+        });
+    }
+
+    pub(crate) fn heartbeat(&mut self, to: &ReplyTo, body: HeartbeatRequest) {
+        self.request_from_group(to, GroupRequest::Heartbeat(body), |result| {
+            if let GroupResponse::Heartbeat(it) = result { Some(it) } else { None }
+        });
+    }
+
+    pub(crate) fn leave_group(&mut self, to: &ReplyTo, mut body: LeaveGroupRequest) {
+        let is_single = to.version < BATCH_FROM;
+        if is_single {
+            let member_id = std::mem::take(&mut body.member_id);
+            body.members = vec![MemberIdentity { member_id, ..Default::default() }];
+        }
+        self.request_from_group(to, GroupRequest::Leave(body), move |result| {
+            let GroupResponse::Left(mut response) = result else { return None };
+            if is_single && response.error_code == 0 {
+                response.error_code = response.members.first().map_or(0, |it| it.error_code);
+            }
+            Some(response)
+        });
+    }
+
+    pub(crate) fn consumer_group_heartbeat(
+        &mut self,
+        to: &ReplyTo,
+        body: ConsumerGroupHeartbeatRequest,
+    ) {
+        let refused = |error: ErrorCode| ConsumerGroupHeartbeatResponse {
+            error_code: error.code(),
+            error_message: Some(error.name().to_owned()),
+            ..Default::default()
+        };
+        if !self.serves_consumer_groups() {
+            return self.reply(to, &refused(ErrorCode::UnsupportedVersion));
+        }
+        let sees = |topic: &String| self.network.may_topic(to.client, Operation::Describe, topic);
+        // A client that is not authorized for the group must not learn anything about the topics.
+        let may_join =
+            self.network.sees(to.client, Operation::Read, (ResourceKind::Group, &body.group_id));
+        if may_join && !body.subscribed_topic_names.iter().flatten().all(sees) {
+            return self.reply(to, &refused(ErrorCode::TopicAuthorizationFailed));
+        }
+        let query = GroupRequest::ConsumerHeartbeat(Box::new(body), self.requester(to));
+        self.request_from_group(to, query, |result| {
+            if let GroupResponse::ConsumerHeartbeat(it) = result { Some(it) } else { None }
+        });
+    }
+
+    /// True if the cluster's features and this broker's configuration allow consumer groups.
+    pub(super) fn serves_consumer_groups(&self) -> bool {
+        let view = self.cx.view();
+        let protocols = view.list("group.coordinator.rebalance.protocols");
+        self.cx.image.feature_level(GROUP_VERSION) > 0
+            && protocols.iter().any(|it| it.eq_ignore_ascii_case("consumer"))
+    }
+}

@@ -1,0 +1,222 @@
+//! The controller's APIs for nodes: the registration of brokers and controllers, broker heartbeats
+//! and blocks of producer ids. Source: KIP-631, KIP-730, KIP-858, KIP-919.
+
+use millrace_net::ErrorCode;
+use millrace_net::messages::allocate_producer_ids::{
+    AllocateProducerIdsRequest, AllocateProducerIdsResponse,
+};
+use millrace_net::messages::broker_heartbeat::{
+    BrokerHeartbeatRequest, BrokerHeartbeatResponse, ReplicaState,
+};
+use millrace_net::messages::broker_registration::{
+    BrokerRegistrationRequest, BrokerRegistrationResponse,
+};
+use millrace_net::messages::controller_registration::{
+    ControllerRegistrationRequest, ControllerRegistrationResponse,
+};
+use millrace_net::messages::unregister_broker::{
+    UnregisterBrokerRequest, UnregisterBrokerResponse,
+};
+use millrace_net::messages::unregister_controller::{
+    UnregisterControllerRequest, UnregisterControllerResponse,
+};
+use millrace_replication::BrokerId;
+use millrace_replication::controller::{
+    self, HeartbeatRequest, Refusal, RefusalKind, RegistrationRequest, unregister_controller,
+};
+use millrace_replication::image::{Endpoint, FeatureRange};
+use millrace_replication::record::RegisterControllerRecord;
+use millrace_replication::report::{Condition, EPOCHS_MAX, LogSummary, ReplicaReport};
+use tracing::warn;
+
+use crate::logging::target;
+use crate::shard::api::Handler;
+use crate::shard::api::handlers::admin::{Outcome, failure};
+use crate::shard::context::{AdminResponse, BrokerRequest, Control};
+use crate::shard::network::ReplyTo;
+
+/// Converts a replica's state from the wire. A condition of a later version is skipped.
+fn report(state: &ReplicaState) -> Option<ReplicaReport> {
+    let epochs = &state.epochs[state.epochs.len().saturating_sub(EPOCHS_MAX)..];
+    Some(ReplicaReport {
+        topic: state.topic_id,
+        partition: state.partition_index,
+        leader_epoch: state.leader_epoch,
+        condition: Condition::from_id(state.condition)?,
+        log: LogSummary {
+            end: state.log_end_offset,
+            high_watermark: state.high_watermark,
+            epochs: epochs.iter().map(|it| (it.epoch, it.start_offset)).collect(),
+        },
+    })
+}
+
+impl Handler<'_> {
+    pub(crate) fn broker_registration(&mut self, to: &ReplyTo, body: BrokerRegistrationRequest) {
+        let response = |error_code, broker_epoch| BrokerRegistrationResponse {
+            error_code,
+            broker_epoch,
+            ..Default::default()
+        };
+        if let Some(error) = self.network.refusal_of_node(self.cx, to, Some(&body.cluster_id)) {
+            return self.reply(to, &response(error.code(), -1));
+        }
+        if let Err(missing) = &self.cx.setup.to_brokers {
+            warn!(
+                target: target::CONTROLLER,
+                "rejected a broker's registration because this node could not connect to it: \
+                 {missing}"
+            );
+            return self.reply(to, &response(ErrorCode::InvalidRegistration.code(), -1));
+        }
+        let endpoints = body.listeners.into_iter().map(|listener| Endpoint {
+            name: listener.name,
+            host: listener.host,
+            port: listener.port,
+            security_protocol: listener.security_protocol,
+        });
+        let features = body.features.into_iter().map(|feature| FeatureRange {
+            name: feature.name,
+            min_supported_version: feature.min_supported_version,
+            max_supported_version: feature.max_supported_version,
+        });
+        let registration = RegistrationRequest {
+            broker: controller::BrokerRegistrationRequest {
+                id: BrokerId(body.broker_id),
+                incarnation_id: body.incarnation_id,
+                endpoints: endpoints.collect(),
+                rack: body.rack,
+                log_dirs: body.log_dirs,
+            },
+            features: features.collect(),
+            cordoned_log_dirs: None,
+            previous_epoch: body.previous_broker_epoch,
+        };
+        let query = BrokerRequest::Register(Box::new(registration));
+        self.request_for_broker(to, query, move |handler, to, result| {
+            // Duplicate registrations are not logged: nodes that join at the same time try the
+            // same ids, and a restarted broker logs the error itself.
+            if let AdminResponse::Refused(Refusal { kind, message }) = &result
+                && *kind != RefusalKind::DuplicateBrokerRegistration
+            {
+                warn!(target: target::CONTROLLER, "rejected a broker's registration: {message}");
+            }
+            let epoch = if let AdminResponse::Registered(epoch) = result { epoch } else { -1 };
+            handler.reply(to, &response(result.outcome().0, epoch));
+        });
+    }
+
+    /// Passes the heartbeat to the controller, which is also notified when the connection closes.
+    pub(crate) fn broker_heartbeat(&mut self, to: &ReplyTo, body: BrokerHeartbeatRequest) {
+        let broker = BrokerId(body.broker_id);
+        if self.cx.control != Control::Elsewhere
+            && let Some(client) = self.network.client_mut(to.client)
+        {
+            client.speaks_for = Some(broker);
+        }
+        let heartbeat = HeartbeatRequest {
+            broker,
+            broker_epoch: body.broker_epoch,
+            applied_offset: body.current_metadata_offset,
+            want_fence: body.want_fence,
+            want_shut_down: body.want_shut_down,
+            offline_log_dirs: body.offline_log_dirs,
+            cordoned_log_dirs: body.cordoned_log_dirs,
+        };
+        let reports = body.replica_states.iter().filter_map(report).collect();
+        let query = BrokerRequest::Heartbeat(heartbeat, reports, (self.cx.id, to.client));
+        self.request_for_broker(to, query, |handler, to, result| {
+            let error_code = result.outcome().0;
+            let mut response = BrokerHeartbeatResponse { error_code, ..Default::default() };
+            if let AdminResponse::Heartbeat(outcome) = result {
+                response.is_caught_up = outcome.is_caught_up;
+                response.is_fenced = outcome.is_fenced;
+                response.should_shut_down = outcome.should_shut_down;
+            }
+            handler.reply(to, &response);
+        });
+    }
+
+    /// Sends the request to the controller. Rejects it locally if it names this running broker, or
+    /// if this is a single node, where no other broker is registered.
+    pub(crate) fn unregister_broker(&mut self, to: &ReplyTo, body: UnregisterBrokerRequest) {
+        fn response((error_code, error_message): Outcome) -> UnregisterBrokerResponse {
+            UnregisterBrokerResponse { error_code, error_message, ..Default::default() }
+        }
+        let id = BrokerId(body.broker_id);
+        if self.cx.has_peers && id.0 != self.cx.setup.node_id {
+            self.request_for_broker(to, BrokerRequest::Unregister(id), |handler, to, result| {
+                handler.reply(to, &response(result.outcome()));
+            });
+        } else if self.cx.image.broker(id).is_some() {
+            let why = "the broker is still running";
+            self.reply(to, &response(failure(ErrorCode::InvalidRequest, why)));
+        } else {
+            let why = format!("Broker ID {id} is not currently registered");
+            self.reply(to, &response(failure(ErrorCode::BrokerIdNotRegistered, why)));
+        }
+    }
+
+    pub(crate) fn controller_registration(
+        &mut self,
+        to: &ReplyTo,
+        body: ControllerRegistrationRequest,
+    ) {
+        let end_points = body.listeners.into_iter().map(|listener| Endpoint {
+            name: listener.name,
+            host: listener.host,
+            port: listener.port,
+            security_protocol: listener.security_protocol,
+        });
+        let features = body.features.into_iter().map(|feature| FeatureRange {
+            name: feature.name,
+            min_supported_version: feature.min_supported_version,
+            max_supported_version: feature.max_supported_version,
+        });
+        let query = BrokerRequest::RegisterController(Box::new(RegisterControllerRecord {
+            controller_id: BrokerId(body.controller_id),
+            incarnation_id: body.incarnation_id,
+            zk_migration_ready: false,
+            end_points: end_points.collect(),
+            features: features.collect(),
+        }));
+        self.request_for_broker(to, query, |handler, to, result| {
+            let mut response = ControllerRegistrationResponse::default();
+            (response.error_code, response.error_message) = result.outcome();
+            handler.reply(to, &response);
+        });
+    }
+
+    /// Sends the request to the controller. A single node validates it first, so that a rejected
+    /// request does not switch the node to cluster mode.
+    pub(crate) fn unregister_controller(
+        &mut self,
+        to: &ReplyTo,
+        body: UnregisterControllerRequest,
+    ) {
+        fn reply(handler: &mut Handler<'_>, to: &ReplyTo, result: AdminResponse) {
+            let mut response = UnregisterControllerResponse::default();
+            (response.error_code, response.error_message) = result.outcome();
+            handler.reply(to, &response);
+        }
+        let id = BrokerId(body.controller_id);
+        match unregister_controller(&self.cx.image, self.cx.setup.node_id, id) {
+            Err(refusal) if !self.cx.has_peers => reply(self, to, AdminResponse::Refused(refusal)),
+            _ => self.request_for_broker(to, BrokerRequest::UnregisterController(id), reply),
+        }
+    }
+
+    pub(crate) fn allocate_producer_ids(&mut self, to: &ReplyTo, body: AllocateProducerIdsRequest) {
+        let (broker, epoch) = (BrokerId(body.broker_id), body.broker_epoch);
+        let query = BrokerRequest::ProducerIds { broker, epoch };
+        self.request_for_broker(to, query, |handler, to, result| {
+            let error_code = result.outcome().0;
+            let mut response = AllocateProducerIdsResponse { error_code, ..Default::default() };
+            if let AdminResponse::ProducerIds(block) = result {
+                response.producer_id_start = block.first;
+                response.producer_id_len = i32::try_from(block.len).unwrap_or(i32::MAX);
+            }
+            handler.reply(to, &response);
+        });
+    }
+}

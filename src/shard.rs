@@ -43,9 +43,9 @@ use crate::shard::context::{
     Message, OwnerResponse, PEERS_OWNER, Phase, QUORUM_OWNER, REPLAY_OWNER, Recipient, SCRUB_OWNER,
     TRANSACTIONS_OWNER,
 };
-use crate::shard::coordinators::Coordinators;
+use crate::shard::coordinators::{Coordinators, CoordinatorsMut};
 use crate::shard::lifecycle::{Lifecycle, LifecycleMessage, Supervisor};
-use crate::shard::metadata::{Metadata, MetadataEvent, MetadataNotice};
+use crate::shard::metadata::{Metadata, MetadataEvent, MetadataMut, MetadataNotice};
 use crate::shard::network::{Channel, Network, NetworkEvent};
 use crate::shard::replicas::{ReplicaEvent, ReplicaNotice, Replicas};
 
@@ -85,6 +85,15 @@ impl Shard {
     const fn handler(&mut self) -> Handler<'_> {
         let Self { api, cx, network, replicas, metadata, coordinators, .. } = self;
         Handler { api, cx, network, replicas, metadata, coordinators }
+    }
+
+    const fn metadata(&mut self) -> MetadataMut<'_> {
+        MetadataMut { state: &mut self.metadata, cx: &mut self.cx, network: &mut self.network }
+    }
+
+    const fn coordinators(&mut self) -> CoordinatorsMut<'_> {
+        let Self { coordinators: state, cx, network, replicas, .. } = self;
+        CoordinatorsMut { state, cx, network, replicas }
     }
 
     const fn supervisor(&mut self) -> Supervisor<'_> {
@@ -146,9 +155,9 @@ impl Shard {
         } else if self.replicas.next_deadline() == at {
             self.replicas.on_timer(&mut self.cx, &mut self.network);
         } else if self.metadata.next_deadline() == at {
-            self.metadata.on_timer(&mut self.cx, &mut self.network);
+            self.metadata().on_timer();
         } else if self.coordinators.next_deadline() == at {
-            self.coordinators.on_timer(&mut self.cx, &mut self.network, &mut self.replicas);
+            self.coordinators().on_timer();
         } else if self.network.next_deadline() == at {
             self.network.on_timer(&mut self.cx);
         } else {
@@ -199,12 +208,7 @@ impl Shard {
             LOGINS_OWNER => self.network.on_token_hashed(&mut self.cx, token, completion),
             PEERS_OWNER => self.network.on_login_step(&mut self.cx, token, completion),
             GROUPS_OWNER | GROUP_TASKS_OWNER | TRANSACTIONS_OWNER => {
-                self.coordinators.on_completion(
-                    &mut self.cx,
-                    &mut self.replicas,
-                    token,
-                    completion,
-                );
+                self.coordinators().on_completion(token, completion);
             }
             METADATA_OWNER | CONTROLLER_OWNER | QUORUM_OWNER => {
                 self.supervisor().on_metadata_completion(token.owner, completion);
@@ -229,14 +233,7 @@ impl Shard {
         match message {
             Message::OwnerRequest { partition, ticket, request } => {
                 if request.is_for_coordinator() {
-                    self.coordinators.serve(
-                        &mut self.cx,
-                        &mut self.network,
-                        &mut self.replicas,
-                        partition,
-                        ticket,
-                        request,
-                    );
+                    self.coordinators().serve(partition, ticket, request);
                 } else {
                     self.replicas.request_locally(&mut self.cx, partition, ticket, request);
                 }
@@ -248,12 +245,7 @@ impl Shard {
                 self.on_admin_response(ticket, response, wait_ms);
             }
             Message::AdminRequest { ticket, request, charge } => {
-                self.metadata.on_admin_request(
-                    &mut self.cx,
-                    &mut self.network,
-                    ticket,
-                    (request, charge),
-                );
+                self.metadata().on_admin_request(ticket, (request, charge));
             }
             Message::Wake(ticket) => self.handler().on_wake(ticket),
             Message::Unwatch(waiter) => self.replicas.unwatch_here(waiter),
@@ -274,9 +266,9 @@ impl Shard {
         let unrouted = Some(message)
             .and_then(route(|it| self.network.on_message(&mut self.cx, from, it)))
             .and_then(route(|it| self.replicas.on_message(&mut self.cx, it)))
-            .and_then(route(|it| self.metadata.on_message(&mut self.cx, &mut self.network, it)))
+            .and_then(route(|it| self.metadata().on_message(it)))
             .and_then(route(|it| {
-                self.coordinators.on_message(&mut self.cx, &self.replicas, from, it);
+                self.coordinators().on_message(from, it);
             }))
             .and_then(route(|it| self.supervisor().on_lifecycle_message(from, it)))
             .and_then(route(|it| self.handler().on_metadata_reply(it)))
@@ -288,17 +280,11 @@ impl Shard {
 
     fn on_replica_notice(&mut self, from: ShardId, notice: ReplicaNotice) {
         match notice {
-            ReplicaNotice::Propose(id, proposal) => {
-                self.metadata.on_propose(&mut self.cx, &mut self.network, from, id, proposal);
-            }
-            ReplicaNotice::Reports(reports) => {
-                self.metadata.on_reports(&mut self.cx, from, reports);
-            }
-            ReplicaNotice::Applied => self.metadata.on_applied(&mut self.cx, &mut self.network),
-            ReplicaNotice::Chosen(id, dir) => {
-                self.metadata.on_directory_chosen(&mut self.cx, (id, dir));
-            }
-            ReplicaNotice::StepAside => self.metadata.on_step_aside(&mut self.cx),
+            ReplicaNotice::Propose(id, proposal) => self.metadata().on_propose(from, id, proposal),
+            ReplicaNotice::Reports(reports) => self.metadata().on_reports(from, reports),
+            ReplicaNotice::Applied => self.metadata().on_applied(),
+            ReplicaNotice::Chosen(id, dir) => self.metadata().on_directory_chosen((id, dir)),
+            ReplicaNotice::StepAside => self.metadata().on_step_aside(),
         }
     }
 
@@ -331,26 +317,11 @@ impl Shard {
             Recipient::Followers => {
                 self.replicas.on_replicated(&mut self.cx, &mut self.network, key);
             }
-            Recipient::Groups => self.coordinators.on_group_log_response(
-                &mut self.cx,
-                &mut self.replicas,
-                key,
-                response,
-            ),
-            Recipient::Transactions => self.coordinators.on_transaction_log_response(
-                &mut self.cx,
-                &mut self.network,
-                &mut self.replicas,
-                key,
-                response,
-            ),
-            Recipient::Coordinators => self.coordinators.on_response(
-                &mut self.cx,
-                &mut self.network,
-                &mut self.replicas,
-                key,
-                response,
-            ),
+            Recipient::Groups => self.coordinators().on_group_log_response(key, response),
+            Recipient::Transactions => {
+                self.coordinators().on_transaction_log_response(key, response);
+            }
+            Recipient::Coordinators => self.coordinators().on_response(key, response),
         }
     }
 
@@ -359,15 +330,9 @@ impl Shard {
         if recipient == Recipient::Api {
             self.handler().on_admin_response(key, response, wait_ms);
         } else if recipient == Recipient::Metadata {
-            self.metadata.on_own_response(&mut self.cx, key, response);
+            self.metadata().on_own_response(key, response);
         } else {
-            self.coordinators.on_transaction_ids(
-                &mut self.cx,
-                &mut self.network,
-                &mut self.replicas,
-                key,
-                &response,
-            );
+            self.coordinators().on_transaction_ids(key, &response);
         }
     }
 
@@ -385,23 +350,12 @@ impl Shard {
     fn deliver_event(&mut self) {
         if let Some(event) = self.replicas.next_event() {
             match event {
-                ReplicaEvent::BecameLeader { id, is_new } => self.coordinators.on_became_leader(
-                    &mut self.cx,
-                    &mut self.network,
-                    &mut self.replicas,
-                    id,
-                    is_new,
-                ),
-                ReplicaEvent::Readable(id) => {
-                    self.coordinators.on_readable(&mut self.cx, &mut self.replicas, id);
+                ReplicaEvent::BecameLeader { id, is_new } => {
+                    self.coordinators().on_became_leader(id, is_new);
                 }
-                ReplicaEvent::Resigned(id) => self.coordinators.on_resigned(
-                    &mut self.cx,
-                    &mut self.network,
-                    &mut self.replicas,
-                    id,
-                ),
-                ReplicaEvent::InTransaction(id) => self.coordinators.note_transaction(&self.cx, id),
+                ReplicaEvent::Readable(id) => self.coordinators().on_readable(id),
+                ReplicaEvent::Resigned(id) => self.coordinators().on_resigned(id),
+                ReplicaEvent::InTransaction(id) => self.coordinators().note_transaction(id),
                 ReplicaEvent::Truncated(id) => self.supervisor().await_checkpoint(id),
                 ReplicaEvent::LogFailed(dir) => self.supervisor().on_log_failed(dir),
                 ReplicaEvent::OutOfSync(count) => {
@@ -418,7 +372,7 @@ impl Shard {
                     self.handler().on_renewed(request, error.as_deref());
                 }
                 NetworkEvent::BrokerGone(broker, client) => {
-                    self.metadata.report_lost(&mut self.cx, broker, client);
+                    self.metadata().report_lost(broker, client);
                 }
                 NetworkEvent::Peer(Channel::Leader(broker), event) => {
                     self.replicas.on_leader_event(&mut self.cx, &mut self.network, broker, event);
@@ -427,11 +381,9 @@ impl Shard {
                     self.replicas.on_repair_event(&mut self.cx, &mut self.network, broker, event);
                 }
                 NetworkEvent::Peer(Channel::Transactions(broker), event) => {
-                    self.coordinators.on_peer_event(&mut self.cx, &mut self.network, broker, event);
+                    self.coordinators().on_peer_event(broker, event);
                 }
-                NetworkEvent::Peer(channel, event) => {
-                    self.metadata.on_peer_event(&mut self.cx, &mut self.network, channel, event);
-                }
+                NetworkEvent::Peer(channel, event) => self.metadata().on_peer_event(channel, event),
             }
         }
     }

@@ -277,7 +277,7 @@ pub struct Replicas {
 }
 
 fn replicas(view: &View<'_>) -> Replicas {
-    let time = |name| u64::try_from(view.number(name)).unwrap_or(0);
+    let time = |name| view.unsigned(name);
     Replicas {
         lag_ms_max: time("replica.lag.time.max.ms"),
         wait_ms_max: view.int("replica.fetch.wait.max.ms"),

@@ -184,7 +184,7 @@ impl Listeners {
         let listeners = self.bound.iter().filter_map(dial).map(|it| (it.listener.clone(), it));
         // No cluster can know a port that the kernel has yet to choose.
         let has_port = self.advertised(&self.inter_broker).is_some_and(|it| it.port.is_some());
-        let wait_ms = u64::try_from(view.number("millrace.discovery.ms")).unwrap_or(0);
+        let wait_ms = view.unsigned("millrace.discovery.ms");
         Discovery {
             wait_ms: if has_port { wait_ms } else { 0 },
             founding_peers: 0,

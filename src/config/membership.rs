@@ -88,7 +88,7 @@ impl Membership {
         Ok(Some(Self {
             controllers,
             to_controllers,
-            heartbeat_ms: u64::try_from(view.number("broker.heartbeat.interval.ms")).unwrap_or(0),
+            heartbeat_ms: view.unsigned("broker.heartbeat.interval.ms"),
             incarnation: None,
             is_joining,
             controller_role: is_controller.then_some(ControllerRole {

@@ -5,6 +5,7 @@ use millrace_replication::image::Overrides;
 
 use super::layers::{Statics, any_key};
 use super::tables::{broker_key, broker_synonyms, topic_key, topic_synonym};
+use millrace_net::quota::WindowConfig;
 
 /// The source of a value. The discriminants are the codes of DescribeConfigs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -155,9 +156,17 @@ impl<'a> View<'a> {
         number(self.text(name), broker_key(name), name)
     }
 
-    /// Returns the effective value as a number, or `None` where Kafka has null.
-    pub fn number_or_null(&self, name: &'a str) -> Option<i64> {
-        self.text(name)?.trim().parse().ok()
+    /// Like [`View::number`], but a negative value counts as 0.
+    pub fn unsigned(&self, name: &'a str) -> u64 {
+        u64::try_from(self.number(name)).unwrap_or(0)
+    }
+
+    /// Returns a quota's window from the settings for its number of samples and their length.
+    pub fn quota_window(&self, samples: &'a str, seconds: &'a str) -> WindowConfig {
+        WindowConfig {
+            samples: u32::try_from(self.unsigned(samples).max(1)).unwrap_or(u32::MAX),
+            sample_ms: self.unsigned(seconds).max(1).saturating_mul(1000),
+        }
     }
 
     /// Like [`View::number`], but clamped to 32 bits.

@@ -35,7 +35,7 @@ use crate::shard::context::{
     ComponentMessage, Context, EndTransaction, GROUPS_OWNER, Message, MessageBatch, OFFSETS_TOPIC,
     OwnerRequest, OwnerResponse, PartitionId, TRANSACTIONS_OWNER, owner_of,
 };
-use crate::shard::coordinators::lag::{LagRounds, report_watermarks};
+use crate::shard::coordinators::lag::LagRounds;
 use crate::shard::coordinators::remote::Remotes;
 use crate::shard::coordinators::runtime::{Instance, Runtime, append_result};
 use crate::shard::coordinators::transactions::{Transactions, txn_config};
@@ -61,7 +61,7 @@ pub(crate) enum CoordinatorMessage {
     /// loaded.
     TransactionsOf(u64, BTreeSet<i64>),
     /// Requests the offsets of the receiver's partitions. The response repeats `number`.
-    RequestWatermarks { from: ShardId, number: u64, partitions: Vec<PartitionId> },
+    RequestWatermarks { number: u64, partitions: Vec<PartitionId> },
     /// The log start offset and the high watermark of each requested partition that exists.
     Watermarks { number: u64, watermarks: Vec<(PartitionId, Range<i64>)> },
 }
@@ -113,255 +113,198 @@ impl Coordinators {
         }
     }
 
+    pub(crate) fn next_deadline(&self) -> Option<Mono> {
+        earliest([self.deadlines.next(), self.groups.next_deadline(), self.txns.next_deadline()])
+    }
+}
+
+/// [`Coordinators`] with the components below it, borrowed for one call.
+pub(crate) struct CoordinatorsMut<'a> {
+    pub state: &'a mut Coordinators,
+    pub cx: &'a mut Context,
+    pub network: &'a mut Network,
+    pub replicas: &'a mut Replicas,
+}
+
+impl CoordinatorsMut<'_> {
     /// Sends a request to the coordinator of a partition, or a marker to the partition's leader.
     /// The receiver may be on this shard, on another shard or on another broker.
     pub(crate) fn request(
         &mut self,
-        cx: &mut Context,
-        network: &mut Network,
-        replicas: &mut Replicas,
         partition: PartitionId,
         ticket: Ticket,
         request: OwnerRequest,
     ) {
-        let Some(request) = self.request_elsewhere(cx, network, partition, ticket, request) else {
+        let Some(request) = self.request_elsewhere(partition, ticket, request) else {
             return;
         };
-        let owner = owner_of(partition, cx.setup.shards);
-        if owner == cx.id {
-            self.serve(cx, network, replicas, partition, ticket, request);
+        let owner = owner_of(partition, self.cx.setup.shards);
+        if owner == self.cx.id {
+            self.serve(partition, ticket, request);
         } else {
-            cx.send(owner, Message::OwnerRequest { partition, ticket, request });
+            self.cx.send(owner, Message::OwnerRequest { partition, ticket, request });
         }
     }
 
     /// Serves a request for one of this shard's partitions that involves a coordinator.
-    pub(crate) fn serve(
-        &mut self,
-        cx: &mut Context,
-        network: &mut Network,
-        replicas: &mut Replicas,
-        id: PartitionId,
-        ticket: Ticket,
-        request: OwnerRequest,
-    ) {
-        if let Some(requests) = replicas.deferred_requests(id) {
+    pub(crate) fn serve(&mut self, id: PartitionId, ticket: Ticket, request: OwnerRequest) {
+        if let Some(requests) = self.replicas.deferred_requests(id) {
             return requests.push((ticket, request));
         }
-        if replicas.admit_request(cx, id, ticket, &request).is_none() {
+        if self.replicas.admit_request(self.cx, id, ticket, &request).is_none() {
             return;
         }
         #[expect(clippy::wildcard_enum_match_arm, reason = "the log serves all other requests")]
         match request {
-            OwnerRequest::Group(request) => {
-                self.run_group_request(cx, replicas, id, ticket, *request);
-            }
+            OwnerRequest::Group(request) => self.run_group_request(id, ticket, *request),
             OwnerRequest::GroupInTransaction { request, producer, verified } => {
-                let partition = replicas.partitions().get(id);
+                let partition = self.replicas.partitions().get(id);
                 match partition.and_then(|it| it.refuses_transaction(producer, None, verified)) {
-                    Some(response) => cx.respond(ticket, response),
-                    None => self.run_group_request(cx, replicas, id, ticket, *request),
+                    Some(response) => self.cx.respond(ticket, response),
+                    None => self.run_group_request(id, ticket, *request),
                 }
             }
             OwnerRequest::Transaction(request) => {
-                self.run_transaction_request(cx, network, replicas, id, ticket, *request);
+                self.run_transaction_request(id, ticket, *request);
             }
-            OwnerRequest::EndTransaction(end) => {
-                self.end_transaction_here(cx, replicas, id, ticket, end);
-            }
-            request => replicas.request_locally(cx, id, ticket, request),
+            OwnerRequest::EndTransaction(end) => self.end_transaction_here(id, ticket, end),
+            request => self.replicas.request_locally(self.cx, id, ticket, request),
         }
     }
 
     /// Creates the coordinator of a partition that this broker now leads, if it has one.
-    pub(crate) fn on_became_leader(
-        &mut self,
-        cx: &mut Context,
-        network: &mut Network,
-        replicas: &mut Replicas,
-        id: PartitionId,
-        is_new: bool,
-    ) {
-        self.on_resigned(cx, network, replicas, id);
-        match cx.image.topic_by_id(id.topic).map(|topic| &*topic.name) {
-            Some(OFFSETS_TOPIC) => self.host_groups(cx, replicas, id, is_new),
-            Some(TRANSACTION_TOPIC) => self.txns.host(id, TxnCoordinator::new(txn_config(cx))),
+    pub(crate) fn on_became_leader(&mut self, id: PartitionId, is_new: bool) {
+        self.on_resigned(id);
+        match self.cx.image.topic_by_id(id.topic).map(|topic| &*topic.name) {
+            Some(OFFSETS_TOPIC) => self.host_groups(id, is_new),
+            Some(TRANSACTION_TOPIC) => {
+                self.state.txns.host(id, TxnCoordinator::new(txn_config(self.cx)));
+            }
             _ => {}
         }
     }
 
     /// Loads the coordinator of a partition, if it has one.
-    pub(crate) fn on_readable(
-        &mut self,
-        cx: &mut Context,
-        replicas: &mut Replicas,
-        id: PartitionId,
-    ) {
-        self.load_groups(cx, replicas, id);
-        self.load_transactions(cx, replicas, id);
+    pub(crate) fn on_readable(&mut self, id: PartitionId) {
+        self.load_groups(id);
+        self.load_transactions(id);
     }
 
     /// Removes the coordinator of a partition. Its waiting requests fail with NOT_COORDINATOR.
-    pub(crate) fn on_resigned(
-        &mut self,
-        cx: &mut Context,
-        network: &mut Network,
-        replicas: &mut Replicas,
-        id: PartitionId,
-    ) {
-        self.drop_groups(cx, replicas, id);
-        self.resign_transactions(cx, network, replicas, id);
-        self.txns.remove(id);
+    pub(crate) fn on_resigned(&mut self, id: PartitionId) {
+        self.drop_groups(id);
+        self.resign_transactions(id);
+        self.state.txns.remove(id);
     }
 
     /// Fails the requests that wait for other clients, which cannot connect during shutdown.
-    pub(crate) fn resign_all(
-        &mut self,
-        cx: &mut Context,
-        network: &mut Network,
-        replicas: &mut Replicas,
-    ) {
-        for id in self.groups.ids() {
-            self.resign_groups(cx, replicas, id);
+    pub(crate) fn resign_all(&mut self) {
+        for id in self.state.groups.ids() {
+            self.with_groups(id, GroupCoordinator::resign);
         }
-        for id in self.txns.ids() {
-            self.resign_transactions(cx, network, replicas, id);
+        for id in self.state.txns.ids() {
+            self.resign_transactions(id);
         }
     }
 
-    pub(crate) fn apply_delta(
-        &mut self,
-        cx: &mut Context,
-        replicas: &mut Replicas,
-        delta: &ImageDelta,
-    ) {
-        self.show_groups_image(cx);
-        self.show_transactions_image(cx);
+    pub(crate) fn apply_delta(&mut self, delta: &ImageDelta) {
+        self.show_groups_image();
+        self.show_transactions_image();
         let deleted = delta.deleted_topics.iter().map(|it| (it.name.as_ref(), it.id));
-        self.drop_offsets_of(cx, replicas, &deleted.collect::<Vec<_>>());
+        let deleted: Vec<_> = deleted.collect();
+        for id in self.state.groups.ids().into_iter().filter(|_| !deleted.is_empty()) {
+            self.with_groups(id, |coordinator, now| coordinator.on_topics_deleted(now, &deleted));
+        }
     }
 
     /// Handles the response to a ticket of `Recipient::Coordinators`.
-    pub(crate) fn on_response(
-        &mut self,
-        cx: &mut Context,
-        network: &mut Network,
-        replicas: &mut Replicas,
-        key: Key,
-        response: OwnerResponse,
-    ) {
-        match self.requests.remove(key) {
+    pub(crate) fn on_response(&mut self, key: Key, response: OwnerResponse) {
+        match self.state.requests.remove(key) {
             Some(Pending::Mark { coordinator, transactional_id, place, partition }) => {
                 let marked = match append_result(response) {
                     Some(Ok(_)) => Marked::Done,
-                    _ if cx.image.topic_by_id(partition.topic).is_none() => Marked::Done,
+                    _ if self.cx.image.topic_by_id(partition.topic).is_none() => Marked::Done,
                     Some(Err(
                         ErrorCode::InvalidProducerEpoch | ErrorCode::TransactionCoordinatorFenced,
                     )) => Marked::Refused,
                     _ => Marked::NotYet,
                 };
-                self.with_transactions(
-                    cx,
-                    network,
-                    replicas,
-                    coordinator,
-                    |coordinator, now, _| {
-                        coordinator.on_marked(now, &transactional_id, &place, marked);
-                    },
-                );
+                self.with_transactions(coordinator, |it, now, _| {
+                    it.on_marked(now, &transactional_id, &place, marked);
+                });
             }
             Some(Pending::Marker { partition, end, requester }) => {
-                self.on_marker_appended(cx, replicas, partition, end, &response);
-                cx.respond(requester, response);
+                self.on_marker_appended(partition, end, &response);
+                self.cx.respond(requester, response);
             }
             _ => {}
         }
     }
 
-    pub(crate) fn on_completion(
-        &mut self,
-        cx: &mut Context,
-        replicas: &mut Replicas,
-        token: Token,
-        completion: Completion<MessageBatch>,
-    ) {
+    pub(crate) fn on_completion(&mut self, token: Token, completion: Completion<MessageBatch>) {
         match token.owner {
-            GROUPS_OWNER => self.groups.on_completion(cx, replicas, completion),
-            TRANSACTIONS_OWNER => self.txns.on_completion(cx, replicas, completion),
-            _ => match self.requests.key_at(token.seq).and_then(|key| self.requests.remove(key)) {
-                Some(Pending::GroupLoad(of)) if self.groups.instance_mut(of).is_some() => {
-                    self.on_snapshot_load_completion(cx, replicas, of.0, completion);
+            GROUPS_OWNER => self.state.groups.on_completion(self.cx, self.replicas, completion),
+            TRANSACTIONS_OWNER => self.state.txns.on_completion(self.cx, self.replicas, completion),
+            _ => match self
+                .state
+                .requests
+                .key_at(token.seq)
+                .and_then(|key| self.state.requests.remove(key))
+            {
+                Some(Pending::GroupLoad(of)) if self.state.groups.instance_mut(of).is_some() => {
+                    self.on_snapshot_load_completion(of.0, completion);
                 }
-                Some(Pending::GroupSnapshot(of)) if self.groups.instance_mut(of).is_some() => {
-                    self.on_snapshot_completion(cx, replicas, of.0, completion);
+                Some(Pending::GroupSnapshot(of))
+                    if self.state.groups.instance_mut(of).is_some() =>
+                {
+                    self.on_snapshot_completion(of.0, completion);
                 }
                 Some(Pending::GroupResolve(of, group)) => {
-                    self.on_groups_resolved(cx, replicas, of, &group, completion);
+                    self.on_groups_resolved(of, &group, completion);
                 }
                 _ => {}
             },
         }
     }
 
-    pub(crate) fn on_message(
-        &mut self,
-        cx: &mut Context,
-        replicas: &Replicas,
-        from: ShardId,
-        message: CoordinatorMessage,
-    ) {
+    pub(crate) fn on_message(&mut self, from: ShardId, message: CoordinatorMessage) {
         match message {
-            CoordinatorMessage::WhoseTransactions(round) => {
-                self.report_transactions(cx, from, round);
-            }
+            CoordinatorMessage::WhoseTransactions(round) => self.report_transactions(from, round),
             CoordinatorMessage::TransactionsOf(round, known) => {
                 self.on_transactions_of(from, round, known);
             }
-            CoordinatorMessage::RequestWatermarks { from, number, partitions } => {
-                report_watermarks(cx, replicas, from, number, &partitions);
+            CoordinatorMessage::RequestWatermarks { number, partitions } => {
+                self.report_watermarks(from, number, &partitions);
             }
             CoordinatorMessage::Watermarks { number, watermarks } => {
-                self.on_watermarks(cx, number, watermarks);
+                self.on_watermarks(number, watermarks);
             }
         }
     }
 
     /// Handles an event of the channel for transaction requests to another broker.
-    pub(crate) fn on_peer_event(
-        &mut self,
-        cx: &mut Context,
-        network: &mut Network,
-        broker: BrokerId,
-        event: PeerEvent,
-    ) {
+    pub(crate) fn on_peer_event(&mut self, broker: BrokerId, event: PeerEvent) {
         match event {
-            PeerEvent::NeedsRoute => network.dial_broker(cx, Channel::Transactions(broker), broker),
-            PeerEvent::Ready => self.request_from_broker(cx, network, broker),
-            PeerEvent::Response(sent, frame) => self.on_broker_response(cx, broker, sent, &frame),
-            PeerEvent::Lost => self.on_broker_lost(cx, network, broker),
+            PeerEvent::NeedsRoute => {
+                self.network.dial_broker(self.cx, Channel::Transactions(broker), broker);
+            }
+            PeerEvent::Ready => self.request_from_broker(broker),
+            PeerEvent::Response(sent, frame) => self.on_broker_response(broker, sent, &frame),
+            PeerEvent::Lost => self.on_broker_lost(broker),
         }
     }
 
-    pub(crate) fn next_deadline(&self) -> Option<Mono> {
-        earliest([self.deadlines.next(), self.groups.next_deadline(), self.txns.next_deadline()])
-    }
-
     /// Runs at least one of the timers that are due.
-    pub(crate) fn on_timer(
-        &mut self,
-        cx: &mut Context,
-        network: &mut Network,
-        replicas: &mut Replicas,
-    ) {
-        if let Some(id) = self.groups.on_timer(cx, replicas) {
-            self.on_groups_due(cx, replicas, id);
-        } else if let Some(id) = self.txns.on_timer(cx, replicas) {
-            self.on_transactions_of_due(cx, network, replicas, id);
-        } else if let Some(timer) = self.deadlines.pop_due(cx.now.mono) {
+    pub(crate) fn on_timer(&mut self) {
+        if let Some(id) = self.state.groups.on_timer(self.cx, self.replicas) {
+            self.with_groups(id, GroupCoordinator::on_timer);
+        } else if let Some(id) = self.state.txns.on_timer(self.cx, self.replicas) {
+            self.on_transactions_of_due(id);
+        } else if let Some(timer) = self.state.deadlines.pop_due(self.cx.now.mono) {
             match timer {
-                Timer::GroupSnapshot(id) => self.on_group_snapshot_due(cx, replicas, id),
-                Timer::GroupLag => self.on_group_lag_due(cx),
-                Timer::Transactions => self.on_transactions_due(cx, network, replicas),
+                Timer::GroupSnapshot(id) => self.on_group_snapshot_due(id),
+                Timer::GroupLag => self.on_group_lag_due(),
+                Timer::Transactions => self.on_transactions_due(),
             }
         }
     }

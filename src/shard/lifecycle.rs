@@ -56,9 +56,9 @@ use crate::shard::context::{
     CONTROLLER_OWNER, ComponentMessage, Context, Known, LIFECYCLE_OWNER, LogOffsets, MessageBatch,
     PartitionId, Phase, QUORUM_OWNER,
 };
-use crate::shard::coordinators::Coordinators;
+use crate::shard::coordinators::{Coordinators, CoordinatorsMut};
 use crate::shard::lifecycle::start::Start;
-use crate::shard::metadata::{Metadata, MetadataNotice, Registration};
+use crate::shard::metadata::{Metadata, MetadataMut, MetadataNotice, Registration};
 use crate::shard::network::Network;
 use crate::shard::replicas::Replicas;
 
@@ -155,6 +155,15 @@ pub(crate) struct Supervisor<'a> {
 }
 
 impl Supervisor<'_> {
+    const fn metadata(&mut self) -> MetadataMut<'_> {
+        MetadataMut { state: self.metadata, cx: self.cx, network: self.network }
+    }
+
+    const fn coordinators(&mut self) -> CoordinatorsMut<'_> {
+        let Self { coordinators: state, cx, network, replicas, .. } = self;
+        CoordinatorsMut { state, cx, network, replicas }
+    }
+
     /// Begins startup in the first turn.
     pub(crate) fn begin_lifecycle(&mut self) {
         if self.cx.phase != Phase::Unborn {
@@ -305,7 +314,7 @@ impl Supervisor<'_> {
         }
         self.lifecycle.shards_left = self.cx.setup.shards;
         let registration = std::mem::take(&mut self.lifecycle.registration);
-        self.metadata.register_broker(self.cx, self.network, registration);
+        self.metadata().register_broker(registration);
     }
 
     fn on_checkpoint_due(&mut self) {
@@ -362,7 +371,7 @@ impl Supervisor<'_> {
             self.network.watch_certificates(self.cx);
             self.begin_offset_files();
         }
-        self.coordinators.begin_transactions(self.cx, self.replicas);
+        self.coordinators().begin_transactions();
     }
 
     /// Handles a completion of the metadata log. Startup owns the log until its last record is
@@ -376,7 +385,7 @@ impl Supervisor<'_> {
         if self.lifecycle.start.is_reading_metadata() && owner != QUORUM_OWNER && !is_stale {
             return self.on_metadata_opening(completion);
         }
-        self.metadata.on_controller_completion(self.cx, self.network, owner, completion);
+        self.metadata().on_controller_completion(owner, completion);
         self.maybe_end_stop();
     }
 

@@ -37,13 +37,14 @@ use crate::shard::context::{
     MetadataLogResponse, PartitionId,
 };
 use crate::shard::metadata::controller::Controller;
-use crate::shard::metadata::local_controller::{LocalClient, Own};
+use crate::shard::metadata::forward::What;
+use crate::shard::metadata::local_controller::{LocalClient, Proposed};
 use crate::shard::metadata::member::Member;
 use crate::shard::metadata::observers::Observers;
 use crate::shard::metadata::probes::Probes;
 use crate::shard::metadata::quorum::QuorumNode;
 use crate::shard::metadata::reports::CollectedReports;
-use crate::shard::network::{Channel, Network, PeerEvent};
+use crate::shard::network::Network;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Timer {
@@ -128,7 +129,7 @@ pub(crate) struct Metadata {
     controller_deadline: Option<Mono>,
     /// The broker's requests to the controller in its own process.
     local: LocalClient,
-    requests: Slab<Own>,
+    requests: Slab<Option<Proposed>>,
     /// The broker's membership state, if a quorum controls the cluster.
     member: Option<Box<Member>>,
     /// This node's Raft state, if it takes part in the quorum.
@@ -183,10 +184,6 @@ impl Metadata {
         self.controller_apis.as_deref()
     }
 
-    fn formatted(&self) -> Option<Vec<Record>> {
-        self.formatted.clone()
-    }
-
     /// Keeps the first bootstrap records that startup finds.
     pub(crate) fn set_formatted(&mut self, records: Option<Vec<Record>>) {
         self.formatted = self.formatted.take().or(records);
@@ -208,57 +205,40 @@ impl Metadata {
     pub(crate) fn next_deadline(&self) -> Option<Mono> {
         self.deadlines.next()
     }
+}
 
-    pub(crate) fn on_message(
-        &mut self,
-        cx: &mut Context,
-        network: &mut Network,
-        message: MetadataMessage,
-    ) {
+/// [`Metadata`] with the components below it, borrowed for one call.
+pub(crate) struct MetadataMut<'a> {
+    pub state: &'a mut Metadata,
+    pub cx: &'a mut Context,
+    pub network: &'a mut Network,
+}
+
+impl MetadataMut<'_> {
+    pub(crate) fn on_message(&mut self, message: MetadataMessage) {
         match message {
             MetadataMessage::Forward { ticket, request } => {
-                self.on_forward(cx, network, ticket, request);
+                self.request_remotely(ticket, What::Client(request));
             }
             MetadataMessage::MetadataLog { ticket, request } => {
-                self.on_metadata_request(cx, network, ticket, request);
+                self.on_metadata_request(ticket, request);
             }
-            MetadataMessage::ActiveController(id) => cx.active_controller = id,
-            MetadataMessage::Controls(apis) => self.controller_apis = Some(apis),
-            MetadataMessage::Identity(identity) => self.identity = identity,
+            MetadataMessage::ActiveController(id) => self.cx.active_controller = id,
+            MetadataMessage::Controls(apis) => self.state.controller_apis = Some(apis),
+            MetadataMessage::Identity(identity) => self.state.identity = identity,
         }
     }
 
     /// Runs the earliest timer, which must be due.
-    pub(crate) fn on_timer(&mut self, cx: &mut Context, network: &mut Network) {
-        let Some(timer) = self.deadlines.pop_due(cx.now.mono) else { return };
+    pub(crate) fn on_timer(&mut self) {
+        let Some(timer) = self.state.deadlines.pop_due(self.cx.now.mono) else { return };
         match timer {
-            Timer::Controller => self.on_controller_due(cx, network),
-            Timer::Quorum => self.on_quorum_due(cx, network),
-            Timer::Probes => self.on_probes_due(cx, network),
-            Timer::Heartbeat => self.on_heartbeat_due(cx, network),
-            Timer::Observers => self.on_observers_due(cx),
-            Timer::Sessions => self.on_sessions_due(cx, network),
-        }
-    }
-
-    /// Handles an event of a channel to a controller or to a probed node.
-    pub(crate) fn on_peer_event(
-        &mut self,
-        cx: &mut Context,
-        network: &mut Network,
-        channel: Channel,
-        event: PeerEvent,
-    ) {
-        match event {
-            PeerEvent::NeedsRoute => {
-                let route = self.route_of(cx, channel);
-                network.dial(cx, channel, route);
-            }
-            PeerEvent::Ready => self.on_channel_ready(cx, network, channel),
-            PeerEvent::Response(sent, frame) => {
-                self.on_channel_response(cx, network, channel, sent, frame);
-            }
-            PeerEvent::Lost => self.on_channel_lost(cx, network, channel),
+            Timer::Controller => self.on_controller_due(),
+            Timer::Quorum => self.on_quorum_due(),
+            Timer::Probes => self.on_probes_due(),
+            Timer::Heartbeat => self.on_heartbeat_due(),
+            Timer::Observers => self.on_observers_due(),
+            Timer::Sessions => self.on_sessions_due(),
         }
     }
 }

@@ -21,10 +21,10 @@ MUTANTS = [
            "if is_conflict &&", "if is_conflict && !@ &&",
            situation=("quorums", "all_are_told_to_join_all")),
     Mutant("clone-votes", "a second process with the same node id starts", "src/shard/metadata/probes.rs",
-           "self.probes.checks_since else { return };",
-           "self.probes.checks_since else { return };"
-           " if @ { self.probes.checks_since = None; self.publish_identity(cx);"
-           " return self.release_quorum(cx, network); }",
+           "self.state.probes.checks_since else { return };",
+           "self.state.probes.checks_since else { return };"
+           " if @ { self.state.probes.checks_since = None; self.publish_identity();"
+           " return self.release_quorum(); }",
            situation=("membership", "a_copy_of_a_running_node_exits")),
     Mutant("early-insync", "/insync ignores the other nodes' replicas", "src/shard/metadata/restart.rs",
            "(count > 0)", "(count > 0 && !@)",

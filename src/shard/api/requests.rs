@@ -13,6 +13,7 @@ use crate::shard::context::{
     AdminResponse, Forwarded, Message, MetadataLogResponse, OwnerRequest, OwnerResponse,
     PartitionId,
 };
+use crate::shard::coordinators::CoordinatorsMut;
 use crate::shard::metadata::{MetadataMessage, MetadataReply};
 use crate::shard::network::{Busy, ReplyTo, Request};
 
@@ -52,14 +53,8 @@ impl Handler<'_> {
         request: OwnerRequest,
     ) {
         if request.is_for_coordinator() {
-            self.coordinators.request(
-                self.cx,
-                self.network,
-                self.replicas,
-                partition,
-                ticket,
-                request,
-            );
+            let Self { coordinators: state, cx, network, replicas, .. } = self;
+            CoordinatorsMut { state, cx, network, replicas }.request(partition, ticket, request);
         } else {
             self.replicas.request(self.cx, partition, ticket, request);
         }

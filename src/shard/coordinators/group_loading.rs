@@ -15,7 +15,7 @@ use crate::shard::context::{Context, GROUP_TASKS_OWNER, MessageBatch, OFFSETS_TO
 use crate::shard::coordinators::group_snapshot::snapshot_path;
 use crate::shard::coordinators::groups::new_coordinator;
 use crate::shard::coordinators::runtime::{LOAD_BYTES, Load, Progress};
-use crate::shard::coordinators::{Coordinators, Pending};
+use crate::shard::coordinators::{CoordinatorsMut, Pending};
 use crate::shard::replicas::Replicas;
 
 /// The most groups that one log line names.
@@ -33,14 +33,8 @@ pub(crate) struct ReadingSnapshot {
     records: u64,
 }
 
-impl Coordinators {
-    fn on_snapshot_opened(
-        &mut self,
-        cx: &mut Context,
-        replicas: &mut Replicas,
-        id: PartitionId,
-        result: Result<(FileRef, u64), IoError>,
-    ) {
+impl CoordinatorsMut<'_> {
+    fn on_snapshot_opened(&mut self, id: PartitionId, result: Result<(FileRef, u64), IoError>) {
         let Some(reading) = self.reading_snapshot(id) else { return };
         match result {
             Ok((file, length)) => match length.checked_sub(TRAILER_BYTES.into()) {
@@ -48,46 +42,34 @@ impl Coordinators {
                     reading.bytes = bytes;
                     reading.file = Some(file.clone());
                     let (position, length) = (bytes, TRAILER_BYTES);
-                    self.load_op(cx, id, |token| Op::Read { token, file, position, length });
+                    self.load_op(id, |token| Op::Read { token, file, position, length });
                 }
-                None => self.ignore_snapshot(cx, replicas, id, "it is too short"),
+                None => self.ignore_snapshot(id, "it is too short"),
             },
-            Err(error) if error.kind == IoErrorKind::NotFound => self.load_log(cx, replicas, id),
-            Err(error) => self.ignore_snapshot(cx, replicas, id, &error.to_string()),
+            Err(error) if error.kind == IoErrorKind::NotFound => self.load_log(id),
+            Err(error) => self.ignore_snapshot(id, &error.to_string()),
         }
     }
 
-    fn on_snapshot_read(
-        &mut self,
-        cx: &mut Context,
-        replicas: &mut Replicas,
-        id: PartitionId,
-        result: Result<Bytes, IoError>,
-    ) {
+    fn on_snapshot_read(&mut self, id: PartitionId, result: Result<Bytes, IoError>) {
         let taken = match result {
-            Ok(bytes) => self.take_snapshot_piece(cx, replicas, id, &bytes),
+            Ok(bytes) => self.take_snapshot_piece(id, &bytes),
             Err(error) => Err(error.to_string()),
         };
         if let Err(why) = taken {
-            self.ignore_snapshot(cx, replicas, id, &why);
+            self.ignore_snapshot(id, &why);
         }
     }
 
     /// Applies the snapshot's trailer or a chunk, then reads the next chunk or the log.
-    fn take_snapshot_piece(
-        &mut self,
-        cx: &mut Context,
-        replicas: &mut Replicas,
-        id: PartitionId,
-        bytes: &Bytes,
-    ) -> Result<(), String> {
-        let Some(hosted) = self.groups.hosted.get_mut(&id) else { return Ok(()) };
+    fn take_snapshot_piece(&mut self, id: PartitionId, bytes: &Bytes) -> Result<(), String> {
+        let Some(hosted) = self.state.groups.hosted.get_mut(&id) else { return Ok(()) };
         let Some(reading) = hosted.snapshots.reading.as_deref_mut() else { return Ok(()) };
         let mut wanted = None;
         if reading.trailer.is_none() {
             let trailer = Trailer::decode(bytes)?;
-            let Some(partition) = replicas.partitions().get(id) else { return Ok(()) };
-            check_snapshot(&partition.log, cx.now.wall, &trailer)?;
+            let Some(partition) = self.replicas.partitions().get(id) else { return Ok(()) };
+            check_snapshot(&partition.log, self.cx.now.wall, &trailer)?;
             reading.trailer = Some(trailer);
         } else {
             let coordinator = &mut hosted.coordinator;
@@ -113,7 +95,7 @@ impl Coordinators {
             let (Some(file), position) = (reading.file.clone(), reading.position) else {
                 return Ok(());
             };
-            self.load_op(cx, id, |token| Op::Read { token, file, position, length });
+            self.load_op(id, |token| Op::Read { token, file, position, length });
             return Ok(());
         }
         let Some(trailer) = reading.trailer else { return Ok(()) };
@@ -121,45 +103,39 @@ impl Coordinators {
             return Err(format!("{} of {} records", reading.records, trailer.records));
         }
         hosted.next_offset = trailer.from;
-        cx.counters.group_records_loaded.add(reading.records);
+        self.cx.counters.group_records_loaded.add(reading.records);
         let bytes = reading.bytes;
         hosted.snapshots.on_loaded(bytes, trailer.at.0);
-        if let Some(log) = replicas.log_mut(id) {
+        if let Some(log) = self.replicas.log_mut(id) {
             log.keep_tombstones_from(Some(Offset(trailer.from)));
         }
-        cx.counters.group_snapshots_loaded.add(1);
-        self.load_log(cx, replicas, id);
+        self.cx.counters.group_snapshots_loaded.add(1);
+        self.load_log(id);
         Ok(())
     }
 
     /// Discards an unusable snapshot and replays the whole log. The file is removed, because it
     /// could appear valid again once the log has grown.
-    fn ignore_snapshot(
-        &mut self,
-        cx: &mut Context,
-        replicas: &Replicas,
-        id: PartitionId,
-        why: &str,
-    ) {
-        cx.counters.group_snapshots_ignored.add(1);
+    fn ignore_snapshot(&mut self, id: PartitionId, why: &str) {
+        self.cx.counters.group_snapshots_ignored.add(1);
         warn!(
             target: target::COORDINATOR,
             partition = %format_args!("{OFFSETS_TOPIC}-{}", id.index),
             "ignoring the group snapshot and replaying the whole log: {why}"
         );
-        let coordinator = new_coordinator(cx);
-        let path = snapshot_path(replicas, id);
-        let Some(hosted) = self.groups.hosted.get_mut(&id) else { return };
+        let coordinator = new_coordinator(self.cx);
+        let path = snapshot_path(self.replicas, id);
+        let Some(hosted) = self.state.groups.hosted.get_mut(&id) else { return };
         hosted.coordinator = coordinator;
 
         if let Some(path) = path {
-            self.load_op(cx, id, |token| Op::Remove { token, path });
+            self.load_op(id, |token| Op::Remove { token, path });
         }
     }
 
     /// Logs the groups of types that only Kafka serves, once all coordinators are loaded.
     fn report_foreign_groups(&mut self) {
-        let hosted = self.groups.hosted.values();
+        let hosted = self.state.groups.hosted.values();
         if !hosted.clone().all(|hosted| hosted.coordinator.is_loaded()) {
             return;
         }
@@ -179,95 +155,78 @@ impl Coordinators {
     }
 
     /// Starts loading a partition's coordinator, unless it is already loading or loaded.
-    pub(super) fn load_groups(
-        &mut self,
-        cx: &mut Context,
-        replicas: &mut Replicas,
-        id: PartitionId,
-    ) {
-        let Some(hosted) = self.groups.hosted.get_mut(&id) else { return };
-        let Some(partition) = replicas.partitions().get(id) else { return };
+    pub(super) fn load_groups(&mut self, id: PartitionId) {
+        let Some(hosted) = self.state.groups.hosted.get_mut(&id) else { return };
+        let Some(partition) = self.replicas.partitions().get(id) else { return };
         if !matches!(hosted.load, Load::NotBegun) || hosted.snapshots.reading.is_some() {
             return;
         }
         hosted.snapshots.reading = Some(Box::default());
-        self.count_loads(cx);
+        self.count_loads();
         // A replicated log may have been truncated and rewritten since its snapshot was taken.
         let log = &partition.log;
         if log.high_watermark() == log.log_start_offset() || partition.replica.is_some() {
-            remove_snapshot(cx, replicas, id);
-            self.load_log(cx, replicas, id);
-        } else if let Some(path) = snapshot_path(replicas, id) {
-            self.load_op(cx, id, |token| Op::Open { token, path, mode: OpenMode::Read });
+            remove_snapshot(self.cx, self.replicas, id);
+            self.load_log(id);
+        } else if let Some(path) = snapshot_path(self.replicas, id) {
+            self.load_op(id, |token| Op::Open { token, path, mode: OpenMode::Read });
         }
     }
 
-    fn load_op(
-        &mut self,
-        cx: &mut Context,
-        id: PartitionId,
-        op: impl FnOnce(Token) -> Op<MessageBatch>,
-    ) {
-        let Some(hosted) = self.groups.hosted.get(&id) else { return };
-        let key = self.requests.insert(Pending::GroupLoad((id, hosted.incarnation)));
-        cx.ops.push(op(Token { owner: GROUP_TASKS_OWNER, seq: key.slot }));
+    fn load_op(&mut self, id: PartitionId, op: impl FnOnce(Token) -> Op<MessageBatch>) {
+        let Some(hosted) = self.state.groups.hosted.get(&id) else { return };
+        let key = self.state.requests.insert(Pending::GroupLoad((id, hosted.incarnation)));
+        self.cx.ops.push(op(Token { owner: GROUP_TASKS_OWNER, seq: key.slot }));
     }
 
     fn reading_snapshot(&mut self, id: PartitionId) -> Option<&mut ReadingSnapshot> {
-        self.groups.hosted.get_mut(&id)?.snapshots.reading.as_deref_mut()
+        self.state.groups.hosted.get_mut(&id)?.snapshots.reading.as_deref_mut()
     }
 
     pub(super) fn on_snapshot_load_completion(
         &mut self,
-        cx: &mut Context,
-        replicas: &mut Replicas,
         id: PartitionId,
         completion: Completion<MessageBatch>,
     ) {
         if let Completion::Opened { result, .. } = completion {
-            self.on_snapshot_opened(cx, replicas, id, result);
+            self.on_snapshot_opened(id, result);
         } else if let Completion::Read { result, .. } = completion {
-            self.on_snapshot_read(cx, replicas, id, result);
+            self.on_snapshot_read(id, result);
         } else {
             // An unusable snapshot was removed. If that failed, the next startup tries again.
-            self.load_log(cx, replicas, id);
+            self.load_log(id);
         }
     }
 
     /// Replays the part of the log that the snapshot does not cover.
-    fn load_log(&mut self, cx: &mut Context, replicas: &mut Replicas, id: PartitionId) {
-        if let Some(hosted) = self.groups.hosted.get_mut(&id) {
+    fn load_log(&mut self, id: PartitionId) {
+        if let Some(hosted) = self.state.groups.hosted.get_mut(&id) {
             hosted.snapshots.reading = None;
-            self.groups.load(cx, replicas, id);
+            self.state.groups.load(self.cx, self.replicas, id);
         }
     }
 
-    pub(super) fn end_load(
-        &mut self,
-        cx: &mut Context,
-        replicas: &mut Replicas,
-        id: PartitionId,
-        progress: Progress,
-    ) {
-        let Some(hosted) = self.groups.hosted.get_mut(&id) else { return };
+    pub(super) fn end_load(&mut self, id: PartitionId, progress: Progress) {
+        let Some(hosted) = self.state.groups.hosted.get_mut(&id) else { return };
         hosted.load = Load::Done;
         hosted.snapshots.tail_bytes += progress.bytes;
-        hosted.coordinator.loaded(cx.now);
-        cx.counters.group_records_loaded.add(progress.records);
-        self.count_loads(cx);
+        hosted.coordinator.loaded(self.cx.now);
+        self.cx.counters.group_records_loaded.add(progress.records);
+        self.count_loads();
         self.report_foreign_groups();
-        self.drain_groups(cx, replicas, id);
-        self.begin_lag_reports(cx);
-        self.maybe_begin_snapshot(cx, replicas, id);
+        self.drain_groups(id);
+        self.begin_lag_reports();
+        self.maybe_begin_snapshot(id);
     }
 
-    pub(super) fn count_loads(&self, cx: &Context) {
+    pub(super) fn count_loads(&self) {
         let loading = self
+            .state
             .groups
             .hosted
             .values()
             .filter(|it| it.snapshots.reading.is_some() || matches!(it.load, Load::Running(_)));
-        cx.counters.group_partitions_loading.set(loading.count() as u64);
+        self.cx.counters.group_partitions_loading.set(loading.count() as u64);
     }
 }
 

@@ -27,9 +27,9 @@ use millrace_io::{Completion, FileRef, IoError, Mono, Op, OpenMode, Token};
 use tracing::warn;
 
 use crate::logging::target;
-use crate::shard::context::{Context, GROUP_TASKS_OWNER, MessageBatch, OFFSETS_TOPIC, PartitionId};
+use crate::shard::context::{GROUP_TASKS_OWNER, MessageBatch, OFFSETS_TOPIC, PartitionId};
 use crate::shard::coordinators::group_loading::ReadingSnapshot;
-use crate::shard::coordinators::{Coordinators, Pending, Timer};
+use crate::shard::coordinators::{CoordinatorsMut, Pending, Timer};
 use crate::shard::replicas::Replicas;
 
 /// The number of records in one chunk.
@@ -97,52 +97,47 @@ impl Snapshots {
     }
 }
 
-impl Coordinators {
+impl CoordinatorsMut<'_> {
     /// Counts the size of a batch that is being appended to a coordinator's log.
     pub(super) fn count_tail(&mut self, id: PartitionId, bytes: usize) {
-        if let Some(hosted) = self.groups.hosted.get_mut(&id) {
+        if let Some(hosted) = self.state.groups.hosted.get_mut(&id) {
             hosted.snapshots.tail_bytes += bytes as u64;
         }
     }
 
     /// Starts a snapshot if the log has grown enough since the last one, or if that one is old.
-    pub(super) fn maybe_begin_snapshot(
-        &mut self,
-        cx: &mut Context,
-        replicas: &mut Replicas,
-        id: PartitionId,
-    ) {
-        if cx.is_stopping() || self.snapshot_of.is_some() {
+    pub(super) fn maybe_begin_snapshot(&mut self, id: PartitionId) {
+        if self.cx.is_stopping() || self.state.snapshot_of.is_some() {
             return;
         }
-        let Some(hosted) = self.groups.hosted.get(&id) else { return };
-        let Some(partition) = replicas.partitions().get(id) else { return };
+        let Some(hosted) = self.state.groups.hosted.get(&id) else { return };
+        let Some(partition) = self.replicas.partitions().get(id) else { return };
         let snapshots = &hosted.snapshots;
         let config = &partition.log.spec().config;
         let retention_ms = config.delete_retention_ms;
         let (bytes, is_old) = match snapshots.stored {
             Some((bytes, at_ms)) => {
-                let age_ms = u64::try_from(cx.now.wall.0.saturating_sub(at_ms)).unwrap_or(0);
+                let age_ms = u64::try_from(self.cx.now.wall.0.saturating_sub(at_ms)).unwrap_or(0);
                 (bytes, age_ms > retention_ms / 2)
             }
             None => (0, false),
         };
-        let is_due = snapshots.tail_bytes >= bytes.max(cx.setup.group_snapshot_bytes)
+        let is_due = snapshots.tail_bytes >= bytes.max(self.cx.setup.group_snapshot_bytes)
             || (is_old && snapshots.tail_bytes > 0);
         let is_possible = hosted.coordinator.is_loaded()
             && retention_ms > 0
             && config.cleanup_compact
             && !partition.log.is_compacting()
-            && cx.now.mono >= snapshots.not_before;
+            && self.cx.now.mono >= snapshots.not_before;
         if is_due && is_possible {
-            self.begin_snapshot(cx, replicas, id);
+            self.begin_snapshot(id);
         }
     }
 
-    fn begin_snapshot(&mut self, cx: &mut Context, replicas: &mut Replicas, id: PartitionId) {
-        let Some(path) = offsets_file(replicas, id, SNAPSHOT_ASIDE) else { return };
-        let Some(log) = replicas.log_mut(id) else { return };
-        let Some(hosted) = self.groups.hosted.get_mut(&id) else { return };
+    fn begin_snapshot(&mut self, id: PartitionId) {
+        let Some(path) = offsets_file(self.replicas, id, SNAPSHOT_ASIDE) else { return };
+        let Some(log) = self.replicas.log_mut(id) else { return };
+        let Some(hosted) = self.state.groups.hosted.get_mut(&id) else { return };
         // Records of open transactions are not in the coordinator's state yet.
         let from = hosted.next_offset.min(log.last_stable_offset().0);
         if hosted.snapshots.stored.is_none() {
@@ -154,7 +149,7 @@ impl Coordinators {
                 from,
                 until: from,
                 log_start: log.log_start_offset().0,
-                at: cx.now.wall,
+                at: self.cx.now.wall,
                 records: 0,
             },
             stage: Stage::Opening,
@@ -165,31 +160,25 @@ impl Coordinators {
             begun: 0,
             is_decided: false,
         }));
-        self.snapshot_of = Some(id);
-        self.snapshot_op(cx, id, |token| Op::Open { token, path, mode: OpenMode::Create });
+        self.state.snapshot_of = Some(id);
+        self.snapshot_op(id, |token| Op::Open { token, path, mode: OpenMode::Create });
     }
 
-    fn snapshot_op(
-        &mut self,
-        cx: &mut Context,
-        id: PartitionId,
-        op: impl FnOnce(Token) -> Op<MessageBatch>,
-    ) {
-        let Some(hosted) = self.groups.hosted.get(&id) else { return };
-        let key = self.requests.insert(Pending::GroupSnapshot((id, hosted.incarnation)));
-        cx.ops.push(op(Token { owner: GROUP_TASKS_OWNER, seq: key.slot }));
+    fn snapshot_op(&mut self, id: PartitionId, op: impl FnOnce(Token) -> Op<MessageBatch>) {
+        let Some(hosted) = self.state.groups.hosted.get(&id) else { return };
+        let key = self.state.requests.insert(Pending::GroupSnapshot((id, hosted.incarnation)));
+        self.cx.ops.push(op(Token { owner: GROUP_TASKS_OWNER, seq: key.slot }));
     }
 
     /// Handles the completion of a snapshot's file operation.
     pub(super) fn on_snapshot_completion(
         &mut self,
-        cx: &mut Context,
-        replicas: &mut Replicas,
         id: PartitionId,
         completion: Completion<MessageBatch>,
     ) {
-        let Some(hosted) = self.groups.hosted.get_mut(&id) else { return };
+        let Some(hosted) = self.state.groups.hosted.get_mut(&id) else { return };
         let Some(taking) = &mut hosted.snapshots.taking else { return };
+        #[expect(clippy::wildcard_enum_match_arm, reason = "a snapshot has no other operations")]
         let result = match completion {
             Completion::Opened { result, .. } => result.map(|(file, length)| {
                 taking.file = Some(file);
@@ -198,80 +187,64 @@ impl Coordinators {
                 }
             }),
             Completion::Wrote { result, .. } | Completion::Done { result, .. } => result,
-            Completion::Read { .. }
-            | Completion::Listed { .. }
-            | Completion::Computed { .. }
-            | Completion::Connected { .. }
-            | Completion::Accepted { .. }
-            | Completion::Received { .. }
-            | Completion::Filled { .. }
-            | Completion::Sent { .. }
-            | Completion::Closed { .. }
-            | Completion::MessageBatch { .. }
-            | Completion::Stop => return,
+            _ => return,
         };
         match result {
-            Ok(()) => self.go_on_with_snapshot(cx, replicas, id),
-            Err(error) => self.give_up_snapshot(cx, replicas, id, Trouble::Io(error)),
+            Ok(()) => self.go_on_with_snapshot(id),
+            Err(error) => self.give_up_snapshot(id, Trouble::Io(error)),
         }
     }
 
-    fn go_on_with_snapshot(&mut self, cx: &mut Context, replicas: &mut Replicas, id: PartitionId) {
-        if cx.is_stopping() {
-            self.give_up_snapshot(cx, replicas, id, Trouble::Gone);
+    fn go_on_with_snapshot(&mut self, id: PartitionId) {
+        if self.cx.is_stopping() {
+            self.give_up_snapshot(id, Trouble::Gone);
             return;
         }
-        let Some(hosted) = self.groups.hosted.get_mut(&id) else { return };
+        let Some(hosted) = self.state.groups.hosted.get_mut(&id) else { return };
         let Some(taking) = &mut hosted.snapshots.taking else { return };
         let Some(file) = taking.file.clone() else { return };
         match taking.stage {
             Stage::Opening => {
                 taking.stage = Stage::Emptying;
-                self.snapshot_op(cx, id, |token| Op::Truncate { token, file, length: 0 });
+                self.snapshot_op(id, |token| Op::Truncate { token, file, length: 0 });
             }
-            Stage::Emptying | Stage::Writing => self.write_next_piece(cx, replicas, id, file),
-            Stage::Settling => self.settle_snapshot(cx, replicas, id),
+            Stage::Emptying | Stage::Writing => self.write_next_piece(id, file),
+            Stage::Settling => self.settle_snapshot(id),
             Stage::Closing => {
                 taking.stage = Stage::Syncing;
-                self.snapshot_op(cx, id, |token| Op::Sync { token, file });
+                self.snapshot_op(id, |token| Op::Sync { token, file });
             }
             Stage::Syncing => {
                 taking.stage = Stage::Naming;
-                let paths =
-                    offsets_file(replicas, id, SNAPSHOT_ASIDE).zip(snapshot_path(replicas, id));
+                let paths = offsets_file(self.replicas, id, SNAPSHOT_ASIDE)
+                    .zip(snapshot_path(self.replicas, id));
                 let Some((from, to)) = paths else { return };
-                self.snapshot_op(cx, id, |token| Op::Rename { token, from, to });
+                self.snapshot_op(id, |token| Op::Rename { token, from, to });
             }
             Stage::Naming => {
                 taking.stage = Stage::Committing;
-                let Some(path) = offsets_file(replicas, id, "") else { return };
-                self.snapshot_op(cx, id, |token| Op::SyncDir { token, path });
+                let Some(path) = offsets_file(self.replicas, id, "") else { return };
+                self.snapshot_op(id, |token| Op::SyncDir { token, path });
             }
             Stage::Committing => {
                 let Trailer { from, at, .. } = taking.trailer;
                 hosted.snapshots.stored = Some((taking.bytes, at.0));
                 hosted.snapshots.taking = None;
-                if let Some(log) = replicas.log_mut(id) {
+                if let Some(log) = self.replicas.log_mut(id) {
                     log.keep_tombstones_from(Some(Offset(from)));
                 }
-                cx.counters.group_snapshots.add(1);
-                self.begin_next_snapshot(cx, replicas);
+                self.cx.counters.group_snapshots.add(1);
+                self.begin_next_snapshot();
             }
         }
     }
 
     /// Writes the next chunk, or moves on to the next stage after the last one.
-    fn write_next_piece(
-        &mut self,
-        cx: &mut Context,
-        replicas: &mut Replicas,
-        id: PartitionId,
-        file: FileRef,
-    ) {
-        let Some(hosted) = self.groups.hosted.get_mut(&id) else { return };
+    fn write_next_piece(&mut self, id: PartitionId, file: FileRef) {
+        let Some(hosted) = self.state.groups.hosted.get_mut(&id) else { return };
         let Some(taking) = &mut hosted.snapshots.taking else { return };
         let mut piece = Piece::new(taking.trailer.records);
-        let now = cx.now.wall;
+        let now = self.cx.now.wall;
         let add = |key: &[u8], value: &[u8]| piece.add(now, key, value);
         let has_more = hosted.coordinator.snapshot_piece(&mut taking.walk, PIECE_RECORDS, add);
         taking.stage = Stage::Writing;
@@ -280,70 +253,59 @@ impl Coordinators {
             taking.begun = hosted.coordinator.appends_begun();
         }
         let Some((bytes, records)) = piece.finish() else {
-            self.settle_snapshot(cx, replicas, id);
+            self.settle_snapshot(id);
             return;
         };
         taking.trailer.records += records;
-        self.write_snapshot(cx, id, file, bytes);
+        self.write_snapshot(id, file, bytes);
     }
 
-    fn write_snapshot(&mut self, cx: &mut Context, id: PartitionId, file: FileRef, bytes: Bytes) {
-        let Some(hosted) = self.groups.hosted.get_mut(&id) else { return };
+    fn write_snapshot(&mut self, id: PartitionId, file: FileRef, bytes: Bytes) {
+        let Some(hosted) = self.state.groups.hosted.get_mut(&id) else { return };
         let Some(taking) = &mut hosted.snapshots.taking else { return };
         let position = taking.bytes;
         taking.bytes += bytes.len() as u64;
         let chunks = vec![bytes];
         let write = |token| Op::WriteBehind { token, file, position, chunks };
-        self.snapshot_op(cx, id, write);
+        self.snapshot_op(id, write);
     }
 
     /// Writes the trailer once the appends that overlapped the snapshot have completed and the log
     /// is durable up to them.
-    fn settle_snapshot(&mut self, cx: &mut Context, replicas: &mut Replicas, id: PartitionId) {
-        let Some(hosted) = self.groups.hosted.get_mut(&id) else { return };
+    fn settle_snapshot(&mut self, id: PartitionId) {
+        let Some(hosted) = self.state.groups.hosted.get_mut(&id) else { return };
         let Some(taking) = &mut hosted.snapshots.taking else { return };
         let Some(file) = taking.file.clone() else { return };
         if hosted.coordinator.appends_failed() != taking.failed {
             // The snapshot may have missed a group whose deletion was then rolled back.
-            self.give_up_snapshot(cx, replicas, id, Trouble::Gone);
+            self.give_up_snapshot(id, Trouble::Gone);
             return;
         }
         if !taking.is_decided && hosted.coordinator.has_decided(taking.begun) {
             taking.is_decided = true;
             taking.trailer.until = hosted.next_offset;
         }
-        let durable = replicas.partitions().get(id).map_or(0, |it| it.log.safe_offset().0);
+        let durable = self.replicas.partitions().get(id).map_or(0, |it| it.log.safe_offset().0);
         if !taking.is_decided || durable < taking.trailer.until {
-            let at = cx.now.mono.plus_ms(SETTLE_MS);
-            self.deadlines.add(at, Timer::GroupSnapshot(id));
+            let at = self.cx.now.mono.plus_ms(SETTLE_MS);
+            self.state.deadlines.add(at, Timer::GroupSnapshot(id));
             return;
         }
         taking.stage = Stage::Closing;
         let trailer = taking.trailer.encode();
-        self.write_snapshot(cx, id, file, trailer);
+        self.write_snapshot(id, file, trailer);
     }
 
     /// Rechecks a snapshot that waits for its log to become durable.
-    pub(super) fn on_group_snapshot_due(
-        &mut self,
-        cx: &mut Context,
-        replicas: &mut Replicas,
-        id: PartitionId,
-    ) {
-        let hosted = self.groups.hosted.get(&id);
+    pub(super) fn on_group_snapshot_due(&mut self, id: PartitionId) {
+        let hosted = self.state.groups.hosted.get(&id);
         let taking = hosted.and_then(|hosted| hosted.snapshots.taking.as_ref());
         if taking.is_some_and(|taking| taking.stage == Stage::Settling) {
-            self.go_on_with_snapshot(cx, replicas, id);
+            self.go_on_with_snapshot(id);
         }
     }
 
-    fn give_up_snapshot(
-        &mut self,
-        cx: &mut Context,
-        replicas: &mut Replicas,
-        id: PartitionId,
-        why: Trouble,
-    ) {
+    fn give_up_snapshot(&mut self, id: PartitionId, why: Trouble) {
         if let Trouble::Io(error) = why {
             warn!(
                 target: target::COORDINATOR,
@@ -351,23 +313,23 @@ impl Coordinators {
                 "cannot write a group snapshot: {error}"
             );
         }
-        if let Some(hosted) = self.groups.hosted.get_mut(&id) {
+        if let Some(hosted) = self.state.groups.hosted.get_mut(&id) {
             hosted.snapshots.taking = None;
-            hosted.snapshots.tail_bytes += cx.setup.group_snapshot_bytes;
-            hosted.snapshots.not_before = cx.now.mono.plus_ms(PAUSE_MS);
+            hosted.snapshots.tail_bytes += self.cx.setup.group_snapshot_bytes;
+            hosted.snapshots.not_before = self.cx.now.mono.plus_ms(PAUSE_MS);
         }
-        if let Some(path) = offsets_file(replicas, id, SNAPSHOT_ASIDE) {
+        if let Some(path) = offsets_file(self.replicas, id, SNAPSHOT_ASIDE) {
             // The result is ignored, because the next snapshot overwrites the file.
             let token = Token { owner: GROUP_TASKS_OWNER, seq: u32::MAX };
-            cx.ops.push(Op::Remove { token, path });
+            self.cx.ops.push(Op::Remove { token, path });
         }
-        self.begin_next_snapshot(cx, replicas);
+        self.begin_next_snapshot();
     }
 
-    pub(super) fn begin_next_snapshot(&mut self, cx: &mut Context, replicas: &mut Replicas) {
-        self.snapshot_of = None;
-        for id in self.groups.ids() {
-            self.maybe_begin_snapshot(cx, replicas, id);
+    pub(super) fn begin_next_snapshot(&mut self) {
+        self.state.snapshot_of = None;
+        for id in self.state.groups.ids() {
+            self.maybe_begin_snapshot(id);
         }
     }
 }

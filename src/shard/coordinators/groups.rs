@@ -12,9 +12,8 @@ use millrace_io::slab::Key;
 use millrace_io::ticket::Ticket;
 use millrace_io::{Completion, Computed, Mono, Now, Op, Token, Work};
 use millrace_net::ErrorCode;
-use millrace_wire::{Uuid, WireError};
+use millrace_wire::WireError;
 
-use crate::config::topic_config;
 use crate::metrics::counters::Counters;
 use crate::shard::context::{
     Context, GROUP_TASKS_OWNER, GROUPS_OWNER, MessageBatch, OFFSETS_TOPIC, OwnerResponse,
@@ -24,7 +23,7 @@ use crate::shard::coordinators::group_loading::remove_snapshot;
 use crate::shard::coordinators::group_snapshot::Snapshots;
 use crate::shard::coordinators::offsets_topic::{self, Entry};
 use crate::shard::coordinators::runtime::{Event, Hosted, Instance, Progress, StateMachine};
-use crate::shard::coordinators::{Coordinators, Pending};
+use crate::shard::coordinators::{Coordinators, CoordinatorsMut, Pending};
 use crate::shard::network::led_here;
 use crate::shard::replicas::Replicas;
 
@@ -72,76 +71,6 @@ impl StateMachine for GroupCoordinator {
 }
 
 impl Coordinators {
-    /// Creates a partition's coordinator. With a new log there is nothing to load, and the client
-    /// that caused the topic to be created is about to send a request.
-    pub(super) fn host_groups(
-        &mut self,
-        cx: &mut Context,
-        replicas: &mut Replicas,
-        id: PartitionId,
-        is_new: bool,
-    ) {
-        let coordinator = new_coordinator(cx);
-        self.groups.host(id, coordinator);
-        if is_new {
-            remove_snapshot(cx, replicas, id);
-            self.end_load(cx, replicas, id, Progress::default());
-        }
-    }
-
-    pub(super) fn drop_groups(
-        &mut self,
-        cx: &mut Context,
-        replicas: &mut Replicas,
-        id: PartitionId,
-    ) {
-        self.resign_groups(cx, replicas, id);
-        let Some((mut coordinator, appends)) = self.groups.remove(id) else { return };
-        for append in appends {
-            coordinator.on_append_failed(cx.now, append, ErrorCode::NotLeaderOrFollower);
-        }
-        // Appends that these failures cause are dropped, because the coordinator is gone.
-        for output in coordinator.take_outputs() {
-            if let Output::Reply { ticket, response } = output {
-                cx.respond(ticket, OwnerResponse::Group(Box::new(response)));
-            }
-        }
-        if self.snapshot_of == Some(id) {
-            self.begin_next_snapshot(cx, replicas);
-        }
-        self.count_loads(cx);
-    }
-
-    /// Handles the response to a read or an append of a group coordinator.
-    pub(crate) fn on_group_log_response(
-        &mut self,
-        cx: &mut Context,
-        replicas: &mut Replicas,
-        key: Key,
-        response: OwnerResponse,
-    ) {
-        let Some((id, event)) = self.groups.on_response(cx, key, response) else { return };
-        let (append, result) = match event {
-            Event::Loaded(progress) => return self.end_load(cx, replicas, id, progress),
-            Event::Appended(append, result) => (append, result),
-        };
-        if result.is_err() && replicas.partitions().get(id).is_some_and(|it| it.has_failed) {
-            // Waiting requests must not be served from state that the log may not have.
-            self.resign_groups(cx, replicas, id);
-        }
-        let Some(hosted) = self.groups.hosted.get_mut(&id) else { return };
-        match result {
-            Ok(base_offset) => {
-                let records = hosted.coordinator.on_committed(cx.now, append);
-                let next = base_offset + i64::try_from(records).unwrap_or(i64::MAX);
-                hosted.next_offset = hosted.next_offset.max(next);
-            }
-            Err(error) => hosted.coordinator.on_append_failed(cx.now, append, error),
-        }
-        self.drain_groups(cx, replicas, id);
-        self.maybe_begin_snapshot(cx, replicas, id);
-    }
-
     pub(crate) fn loaded_groups(&self) -> usize {
         self.groups.hosted.values().filter(|hosted| hosted.coordinator.is_loaded()).count()
     }
@@ -165,107 +94,127 @@ impl Coordinators {
         };
         self.groups.hosted.iter().filter_map(state).collect()
     }
+}
 
-    /// Gives the group coordinators a new image. They use its topics for subscriptions, and its
-    /// broker and group settings apply from their next request.
-    pub(super) fn show_groups_image(&mut self, cx: &Context) {
-        let view = topic_config::view(&cx.setup, &cx.image);
-        let config = offsets_topic::group_config(&view);
-        for hosted in self.groups.hosted.values_mut() {
-            hosted.coordinator.set_config(config.clone());
-            hosted.coordinator.set_image(Arc::clone(&cx.image));
+impl CoordinatorsMut<'_> {
+    /// Creates a partition's coordinator. With a new log there is nothing to load, and the client
+    /// that caused the topic to be created is about to send a request.
+    pub(super) fn host_groups(&mut self, id: PartitionId, is_new: bool) {
+        let coordinator = new_coordinator(self.cx);
+        self.state.groups.host(id, coordinator);
+        if is_new {
+            remove_snapshot(self.cx, self.replicas, id);
+            self.end_load(id, Progress::default());
         }
     }
 
-    pub(super) fn resign_groups(
+    pub(super) fn drop_groups(&mut self, id: PartitionId) {
+        self.with_groups(id, GroupCoordinator::resign);
+        let Some((mut coordinator, appends)) = self.state.groups.remove(id) else { return };
+        for append in appends {
+            coordinator.on_append_failed(self.cx.now, append, ErrorCode::NotLeaderOrFollower);
+        }
+        // Appends that these failures cause are dropped, because the coordinator is gone.
+        for output in coordinator.take_outputs() {
+            if let Output::Reply { ticket, response } = output {
+                self.cx.respond(ticket, OwnerResponse::Group(Box::new(response)));
+            }
+        }
+        if self.state.snapshot_of == Some(id) {
+            self.begin_next_snapshot();
+        }
+        self.count_loads();
+    }
+
+    /// Handles the response to a read or an append of a group coordinator.
+    pub(crate) fn on_group_log_response(&mut self, key: Key, response: OwnerResponse) {
+        let Some((id, event)) = self.state.groups.on_response(self.cx, key, response) else {
+            return;
+        };
+        let (append, result) = match event {
+            Event::Loaded(progress) => return self.end_load(id, progress),
+            Event::Appended(append, result) => (append, result),
+        };
+        if result.is_err() && self.replicas.partitions().get(id).is_some_and(|it| it.has_failed) {
+            // Waiting requests must not be served from state that the log may not have.
+            self.with_groups(id, GroupCoordinator::resign);
+        }
+        let Some(hosted) = self.state.groups.hosted.get_mut(&id) else { return };
+        match result {
+            Ok(base_offset) => {
+                let records = hosted.coordinator.on_committed(self.cx.now, append);
+                let next = base_offset + i64::try_from(records).unwrap_or(i64::MAX);
+                hosted.next_offset = hosted.next_offset.max(next);
+            }
+            Err(error) => hosted.coordinator.on_append_failed(self.cx.now, append, error),
+        }
+        self.drain_groups(id);
+        self.maybe_begin_snapshot(id);
+    }
+
+    /// Gives the group coordinators a new image. They use its topics for subscriptions, and its
+    /// broker and group settings apply from their next request.
+    pub(super) fn show_groups_image(&mut self) {
+        let view = self.cx.view();
+        let config = offsets_topic::group_config(&view);
+        for hosted in self.state.groups.hosted.values_mut() {
+            hosted.coordinator.set_config(config.clone());
+            hosted.coordinator.set_image(Arc::clone(&self.cx.image));
+        }
+    }
+
+    /// Passes an input to a partition's group coordinator, if it has one, and executes its outputs.
+    pub(super) fn with_groups(
         &mut self,
-        cx: &mut Context,
-        replicas: &mut Replicas,
         id: PartitionId,
+        step: impl FnOnce(&mut GroupCoordinator, Now),
     ) {
-        if let Some(hosted) = self.groups.hosted.get_mut(&id) {
-            hosted.coordinator.resign(cx.now);
-            self.drain_groups(cx, replicas, id);
+        if let Some(hosted) = self.state.groups.hosted.get_mut(&id) {
+            step(&mut hosted.coordinator, self.cx.now);
+            self.drain_groups(id);
         }
     }
 
     /// Passes a request to a group coordinator of this shard.
     pub(super) fn run_group_request(
         &mut self,
-        cx: &mut Context,
-        replicas: &mut Replicas,
         id: PartitionId,
         ticket: Ticket,
         request: GroupRequest,
     ) {
-        match self.groups.hosted.get_mut(&id) {
+        match self.state.groups.hosted.get_mut(&id) {
             Some(hosted) => {
-                hosted.coordinator.on_request(cx.now, ticket, request);
-                self.drain_groups(cx, replicas, id);
+                hosted.coordinator.on_request(self.cx.now, ticket, request);
+                self.drain_groups(id);
             }
             None => {
                 let response = request.refuse(ErrorCode::NotCoordinator);
-                cx.respond(ticket, OwnerResponse::Group(Box::new(response)));
-            }
-        }
-    }
-
-    pub(super) fn on_groups_due(
-        &mut self,
-        cx: &mut Context,
-        replicas: &mut Replicas,
-        id: PartitionId,
-    ) {
-        if let Some(hosted) = self.groups.hosted.get_mut(&id) {
-            hosted.coordinator.on_timer(cx.now);
-            self.drain_groups(cx, replicas, id);
-        }
-    }
-
-    /// Deletes the committed offsets of deleted topics.
-    pub(super) fn drop_offsets_of(
-        &mut self,
-        cx: &mut Context,
-        replicas: &mut Replicas,
-        topics: &[(&str, Uuid)],
-    ) {
-        if topics.is_empty() {
-            return;
-        }
-        for id in self.groups.ids() {
-            if let Some(hosted) = self.groups.hosted.get_mut(&id) {
-                hosted.coordinator.on_topics_deleted(cx.now, topics);
-                self.drain_groups(cx, replicas, id);
+                self.cx.respond(ticket, OwnerResponse::Group(Box::new(response)));
             }
         }
     }
 
     /// Executes a group coordinator's pending outputs.
-    pub(super) fn drain_groups(
-        &mut self,
-        cx: &mut Context,
-        replicas: &mut Replicas,
-        id: PartitionId,
-    ) {
-        let Some(hosted) = self.groups.hosted.get_mut(&id) else { return };
+    pub(super) fn drain_groups(&mut self, id: PartitionId) {
+        let Some(hosted) = self.state.groups.hosted.get_mut(&id) else { return };
         let outputs = hosted.coordinator.take_outputs();
         let instance = (id, hosted.incarnation);
-        self.groups.schedule(id);
+        self.state.groups.schedule(id);
         for output in outputs {
             match output {
                 Output::Append { id: append, records, producer } => {
-                    let batch = offsets_topic::encode(cx.now, &records, producer);
+                    let batch = offsets_topic::encode(self.cx.now, &records, producer);
                     self.count_tail(id, batch.bytes.len());
-                    self.groups.append(cx, replicas, id, append, batch);
+                    self.state.groups.append(self.cx, self.replicas, id, append, batch);
                 }
                 Output::Resolve { group, requested } => {
-                    let key = self.requests.insert(Pending::GroupResolve(instance, group));
+                    let key = self.state.requests.insert(Pending::GroupResolve(instance, group));
                     let token = Token { owner: GROUP_TASKS_OWNER, seq: key.slot };
                     let work = Work::new(requested, resolve);
-                    cx.ops.push(Op::Compute { token, work });
+                    self.cx.ops.push(Op::Compute { token, work });
                 }
                 Output::Reply { ticket, response } => {
-                    cx.respond(ticket, OwnerResponse::Group(Box::new(response)));
+                    self.cx.respond(ticket, OwnerResponse::Group(Box::new(response)));
                 }
             }
         }
@@ -274,17 +223,15 @@ impl Coordinators {
     /// Passes a coordinator the topics that match a group's regular expressions.
     pub(super) fn on_groups_resolved(
         &mut self,
-        cx: &mut Context,
-        replicas: &mut Replicas,
         instance: Instance,
         group: &Arc<str>,
         completion: Completion<MessageBatch>,
     ) {
         let Completion::Computed { result, .. } = completion else { return };
         let resolved: Option<Resolved> = result.ok().and_then(Computed::take);
-        if let Some(hosted) = self.groups.instance_mut(instance) {
-            hosted.coordinator.on_resolved(cx.now, group, resolved.as_ref());
-            self.drain_groups(cx, replicas, instance.0);
+        if let Some(hosted) = self.state.groups.instance_mut(instance) {
+            hosted.coordinator.on_resolved(self.cx.now, group, resolved.as_ref());
+            self.drain_groups(instance.0);
         }
     }
 }
@@ -301,7 +248,7 @@ pub(crate) fn coordinators(cx: &Context) -> Vec<PartitionId> {
 
 /// Creates an empty group coordinator.
 pub(super) fn new_coordinator(cx: &mut Context) -> GroupCoordinator {
-    let view = topic_config::view(&cx.setup, &cx.image);
+    let view = cx.view();
     let config = offsets_topic::group_config(&view);
     let mut coordinator = GroupCoordinator::new(config, cx.random.u64());
     coordinator.set_image(Arc::clone(&cx.image));

@@ -12,11 +12,9 @@ use std::sync::Arc;
 use millrace_coordinator::GroupReport;
 use millrace_io::{Mono, ShardId};
 
-use crate::config::topic_config;
 use crate::metrics::group_lag::{GroupLag, GroupLags};
 use crate::shard::context::{Context, PartitionId, owner_of};
-use crate::shard::coordinators::{CoordinatorMessage, Coordinators, Timer};
-use crate::shard::replicas::Replicas;
+use crate::shard::coordinators::{CoordinatorMessage, CoordinatorsMut, Timer};
 
 /// A lag computation that waits for watermarks from other shards.
 #[derive(Debug)]
@@ -36,74 +34,81 @@ pub(crate) struct LagRounds {
     deadline: Option<Mono>,
 }
 
-impl Coordinators {
+impl CoordinatorsMut<'_> {
     /// Starts the periodic computation when the first coordinator has loaded.
-    pub(super) fn begin_lag_reports(&mut self, cx: &Context) {
-        if self.lag.deadline.is_none() {
-            self.set_lag_deadline(cx.now.mono);
+    pub(super) fn begin_lag_reports(&mut self) {
+        if self.state.lag.deadline.is_none() {
+            self.set_lag_deadline(self.cx.now.mono);
         }
     }
 
     fn set_lag_deadline(&mut self, at: Mono) {
-        self.lag.deadline = Some(at);
-        self.deadlines.add(at, Timer::GroupLag);
+        self.state.lag.deadline = Some(at);
+        self.state.deadlines.add(at, Timer::GroupLag);
     }
 
-    pub(super) fn on_group_lag_due(&mut self, cx: &mut Context) {
-        let view = topic_config::view(&cx.setup, &cx.image);
-        let number = |name| u64::try_from(view.number(name)).unwrap_or(0);
+    pub(super) fn on_group_lag_due(&mut self) {
+        let view = self.cx.view();
+        let number = |name| view.unsigned(name);
         let interval_ms = number("millrace.group.metrics.interval.ms");
-        let series_max = number("millrace.group.metrics.max").div_ceil(cx.setup.shards.into());
+        let series_max = number("millrace.group.metrics.max").div_ceil(self.cx.setup.shards.into());
         let series_max = usize::try_from(series_max).unwrap_or(0);
-        if cx.is_stopping() {
+        if self.cx.is_stopping() {
             return;
         }
-        self.set_lag_deadline(cx.now.mono.plus_ms(interval_ms));
+        self.set_lag_deadline(self.cx.now.mono.plus_ms(interval_ms));
         let (mut series_left, mut reports, mut left_out) = (series_max, Vec::new(), 0);
         if series_max > 0 {
-            for coordinator in self.groups.all() {
+            for coordinator in self.state.groups.all() {
                 left_out += coordinator.report(&mut series_left, &mut reports);
             }
         }
-        let requests = lag_requests(cx, &reports);
-        self.lag.number += 1;
-        let number = self.lag.number;
+        let requests = lag_requests(self.cx, &reports);
+        self.state.lag.number += 1;
+        let number = self.state.lag.number;
         let owners_left = requests.len();
-        self.lag.round =
+        self.state.lag.round =
             Some(Round { number, reports, left_out, watermarks: BTreeMap::new(), owners_left });
         if owners_left == 0 {
-            self.publish_lag(cx);
+            self.publish_lag();
         }
         for (owner, partitions) in requests {
-            cx.send(
-                owner,
-                CoordinatorMessage::RequestWatermarks { from: cx.id, number, partitions },
-            );
+            self.cx.send(owner, CoordinatorMessage::RequestWatermarks { number, partitions });
         }
     }
 
     /// Records one shard's watermarks, and publishes the lag after the last shard has responded.
     pub(super) fn on_watermarks(
         &mut self,
-        cx: &Context,
         number: u64,
         watermarks: Vec<(PartitionId, Range<i64>)>,
     ) {
-        let Some(round) = self.lag.round.as_mut().filter(|round| round.number == number) else {
+        let Some(round) = self.state.lag.round.as_mut().filter(|round| round.number == number)
+        else {
             return;
         };
         round.watermarks.extend(watermarks);
         round.owners_left -= 1;
         if round.owners_left == 0 {
-            self.publish_lag(cx);
+            self.publish_lag();
         }
     }
 
-    fn publish_lag(&mut self, cx: &Context) {
-        let Some(round) = self.lag.round.take() else { return };
+    /// Sends another shard the log start offsets and high watermarks that it requested.
+    pub(super) fn report_watermarks(&mut self, to: ShardId, number: u64, ids: &[PartitionId]) {
+        let watermark = |id: &PartitionId| {
+            let log = &self.replicas.partitions().get(*id).filter(|it| it.is_ready)?.log;
+            Some((*id, log.log_start_offset().0..log.high_watermark().0))
+        };
+        let watermarks = ids.iter().filter_map(watermark).collect();
+        self.cx.send(to, CoordinatorMessage::Watermarks { number, watermarks });
+    }
+
+    fn publish_lag(&mut self) {
+        let Some(round) = self.state.lag.round.take() else { return };
         let lag = |report: GroupReport| {
             let lags = report.offsets.iter().map(|(topic, index, offset)| {
-                let readable = round.watermarks.get(&partition_id(cx, topic, *index)?)?;
+                let readable = round.watermarks.get(&self.cx.partition_id(topic, *index).ok()?)?;
                 // Deleted records do not count as lag. The offset and the end are sampled at
                 // different times, so the offset may be past the end.
                 Some((readable.end - readable.start.max(*offset)).max(0))
@@ -113,36 +118,15 @@ impl Coordinators {
         let groups = round.reports.into_iter().map(lag).collect();
         let lags = GroupLags { groups, left_out: round.left_out };
         // If a reader holds the lock right now, the next round publishes the lag.
-        let _ = cx.counters.group_lags.publish(Arc::new(lags));
+        let _ = self.cx.counters.group_lags.publish(Arc::new(lags));
     }
-}
-
-pub(crate) fn partition_id(cx: &Context, topic: &str, index: i32) -> Option<PartitionId> {
-    let topic = cx.image.topic(topic)?;
-    topic.partition(index).map(|_| PartitionId { topic: topic.id, index })
-}
-
-/// Sends another shard the log start offsets and high watermarks that it requested.
-pub(super) fn report_watermarks(
-    cx: &mut Context,
-    replicas: &Replicas,
-    to: ShardId,
-    number: u64,
-    requested: &[PartitionId],
-) {
-    let watermark = |id: &PartitionId| {
-        let log = &replicas.partitions().get(*id).filter(|it| it.is_ready)?.log;
-        Some((*id, log.log_start_offset().0..log.high_watermark().0))
-    };
-    let watermarks = requested.iter().filter_map(watermark).collect();
-    cx.send(to, CoordinatorMessage::Watermarks { number, watermarks });
 }
 
 /// Returns the distinct partitions with committed offsets, grouped by owning shard.
 fn lag_requests(cx: &Context, reports: &[GroupReport]) -> BTreeMap<ShardId, Vec<PartitionId>> {
     let mut requests: BTreeMap<ShardId, Vec<PartitionId>> = BTreeMap::new();
     for (topic, index, _) in reports.iter().flat_map(|report| &report.offsets) {
-        if let Some(id) = partition_id(cx, topic, *index) {
+        if let Ok(id) = cx.partition_id(topic, *index) {
             requests.entry(owner_of(id, cx.setup.shards)).or_default().push(id);
         }
     }

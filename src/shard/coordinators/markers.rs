@@ -8,10 +8,9 @@ use millrace_io::ticket::Ticket;
 use millrace_transactions::{Decision, Protocol};
 
 use crate::shard::context::{
-    Acks, Context, EndTransaction, OwnerRequest, OwnerResponse, PartitionId, Recipient,
+    Acks, EndTransaction, OwnerRequest, OwnerResponse, PartitionId, Recipient,
 };
-use crate::shard::coordinators::{Coordinators, Pending};
-use crate::shard::replicas::Replicas;
+use crate::shard::coordinators::{CoordinatorsMut, Pending};
 
 pub(crate) fn marker(now: Now, end: EndTransaction) -> ValidatedBatch {
     let EndTransaction { producer, decision, protocol, coordinator_epoch } = end;
@@ -29,45 +28,41 @@ pub(crate) fn marker(now: Now, end: EndTransaction) -> ValidatedBatch {
     ValidatedBatch::own(end_txn_batch(stamp, marker), rules)
 }
 
-impl Coordinators {
+impl CoordinatorsMut<'_> {
     /// Ends a transaction in a partition of this shard. If the partition has a group coordinator,
     /// it applies the marker before the response is sent, so that the committed offsets are
     /// visible.
     pub(super) fn end_transaction_here(
         &mut self,
-        cx: &mut Context,
-        replicas: &mut Replicas,
         partition: PartitionId,
         requester: Ticket,
         end: EndTransaction,
     ) {
-        let ticket = if self.groups.hosted.contains_key(&partition) {
-            let key = self.requests.insert(Pending::Marker { partition, end, requester });
-            cx.ticket(key, Recipient::Coordinators.item())
+        let ticket = if self.state.groups.hosted.contains_key(&partition) {
+            let key = self.state.requests.insert(Pending::Marker { partition, end, requester });
+            self.cx.ticket(key, Recipient::Coordinators.item())
         } else {
             requester
         };
-        let request = OwnerRequest::Append { batch: marker(cx.now, end), acks: Acks::All };
-        replicas.request_locally(cx, partition, ticket, request);
+        let request = OwnerRequest::Append { batch: marker(self.cx.now, end), acks: Acks::All };
+        self.replicas.request_locally(self.cx, partition, ticket, request);
     }
 
     pub(super) fn on_marker_appended(
         &mut self,
-        cx: &mut Context,
-        replicas: &mut Replicas,
         partition: PartitionId,
         end: EndTransaction,
         response: &OwnerResponse,
     ) {
         if let OwnerResponse::Appended(Ok(appended)) = response
-            && let Some(hosted) = self.groups.hosted.get_mut(&partition)
+            && let Some(hosted) = self.state.groups.hosted.get_mut(&partition)
             // A coordinator that is still loading reads the marker from the log.
             && hosted.coordinator.is_loaded()
         {
             hosted.next_offset = hosted.next_offset.max(appended.base_offset + 1);
             let is_committed = end.decision == Decision::Commit;
-            hosted.coordinator.on_transaction_ended(cx.now, end.producer.id, is_committed);
-            self.drain_groups(cx, replicas, partition);
+            hosted.coordinator.on_transaction_ended(self.cx.now, end.producer.id, is_committed);
+            self.drain_groups(partition);
         }
     }
 }

@@ -62,7 +62,7 @@ pub(crate) fn internal_topic(
 /// Returns the group coordinator's settings.
 pub(super) fn group_config(view: &View<'_>) -> GroupConfig {
     let count = |name| usize::try_from(view.number(name)).unwrap_or(0);
-    let time = |name| u64::try_from(view.number(name)).unwrap_or(0);
+    let time = |name| view.unsigned(name);
     GroupConfig {
         size_max: count("group.max.size"),
         session_timeout_ms_min: view.int("group.min.session.timeout.ms"),
@@ -76,7 +76,7 @@ pub(super) fn group_config(view: &View<'_>) -> GroupConfig {
 }
 
 fn consumer_config(view: &View<'_>) -> ConsumerConfig {
-    let time = |name| u64::try_from(view.number(name)).unwrap_or(0);
+    let time = |name| view.unsigned(name);
     let bounds = |min, max| (time(min), time(max));
     let names = view.list("group.consumer.assignors");
     ConsumerConfig {

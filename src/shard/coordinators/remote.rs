@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use millrace_io::ticket::Ticket;
-use millrace_net::header::read_response;
 use millrace_net::messages::add_partitions_to_txn::{
     AddPartitionsToTxnRequest, AddPartitionsToTxnTopic, AddPartitionsToTxnTransaction,
 };
@@ -21,7 +20,7 @@ use millrace_replication::BrokerId;
 use millrace_transactions::{Decision, Protocol, TxnRequest, TxnResponse};
 
 use crate::shard::context::{Appended, Context, OwnerRequest, OwnerResponse, PartitionId};
-use crate::shard::coordinators::Coordinators;
+use crate::shard::coordinators::CoordinatorsMut;
 use crate::shard::network::{Channel, Network, Sent};
 use crate::shard::replicas::refuse;
 
@@ -44,88 +43,64 @@ pub(crate) struct Remotes {
     begun: u64,
 }
 
-impl Coordinators {
+impl CoordinatorsMut<'_> {
     /// Sends an inter-broker request to the partition's leader if that is another broker. Otherwise
     /// it returns the request to be served locally.
     pub(super) fn request_elsewhere(
         &mut self,
-        cx: &mut Context,
-        network: &mut Network,
         partition: PartitionId,
         ticket: Ticket,
         request: OwnerRequest,
     ) -> Option<OwnerRequest> {
-        if !cx.has_peers {
+        if !self.cx.has_peers {
             return Some(request);
         }
-        let is_requested = match &request {
-            OwnerRequest::EndTransaction(_) => true,
-            OwnerRequest::Transaction(request) => {
-                matches!(**request, TxnRequest::Add { .. } | TxnRequest::Verify { .. })
-            }
-            OwnerRequest::Append { .. }
-            | OwnerRequest::AppendInTransaction { .. }
-            | OwnerRequest::Read(_)
-            | OwnerRequest::Offset { .. }
-            | OwnerRequest::EpochEnd { .. }
-            | OwnerRequest::DeleteRecords { .. }
-            | OwnerRequest::Producers
-            | OwnerRequest::Size
-            | OwnerRequest::Group(_)
-            | OwnerRequest::GroupInTransaction { .. } => false,
+        let is_requested = if let OwnerRequest::Transaction(request) = &request {
+            matches!(**request, TxnRequest::Add { .. } | TxnRequest::Verify { .. })
+        } else {
+            matches!(request, OwnerRequest::EndTransaction(_))
         };
-        let topic = cx.image.topic_by_id(partition.topic);
+        let topic = self.cx.image.topic_by_id(partition.topic);
         let leader = topic.and_then(|it| it.partition(partition.index)).map(|it| it.leader);
-        let me = BrokerId(cx.setup.node_id);
+        let me = BrokerId(self.cx.setup.node_id);
         let Some(leader) = leader.filter(|id| is_requested && *id != me && *id != BrokerId::NONE)
         else {
             return Some(request);
         };
-        self.remotes.begun += 1;
+        self.state.remotes.begun += 1;
         let remote = Remote { ticket, partition, request, is_sent: false };
-        let requests = self.remotes.by_broker.entry(leader).or_default();
-        requests.insert(self.remotes.begun, remote);
-        network.open_channel(cx, Channel::Transactions(leader));
-        self.request_from_broker(cx, network, leader);
+        let requests = self.state.remotes.by_broker.entry(leader).or_default();
+        requests.insert(self.state.remotes.begun, remote);
+        self.network.open_channel(self.cx, Channel::Transactions(leader));
+        self.request_from_broker(leader);
         None
     }
 
     /// Sends all unsent requests for a broker.
-    pub(super) fn request_from_broker(
-        &mut self,
-        cx: &mut Context,
-        network: &mut Network,
-        broker: BrokerId,
-    ) {
-        if !network.peers().is_ready(Channel::Transactions(broker)) {
+    pub(super) fn request_from_broker(&mut self, broker: BrokerId) {
+        if !self.network.peers().is_ready(Channel::Transactions(broker)) {
             return;
         }
-        let Some(requests) = self.remotes.by_broker.get_mut(&broker) else { return };
+        let Some(requests) = self.state.remotes.by_broker.get_mut(&broker) else { return };
         requests.retain(|number, remote| {
             if std::mem::replace(&mut remote.is_sent, true) {
                 return true;
             }
-            let Some(topic) = cx.image.topic_by_id(remote.partition.topic).cloned() else {
+            let Some(topic) = self.cx.image.topic_by_id(remote.partition.topic).cloned() else {
                 // The topic was deleted while the channel was connecting.
-                cx.respond(
+                self.cx.respond(
                     remote.ticket,
                     refuse(&remote.request, ErrorCode::UnknownTopicOrPartition),
                 );
                 return false;
             };
-            send_remote(cx, network, (broker, *number), &topic.name, remote);
+            send_remote(self.cx, self.network, (broker, *number), &topic.name, remote);
             true
         });
     }
 
-    pub(super) fn on_broker_response(
-        &mut self,
-        cx: &mut Context,
-        broker: BrokerId,
-        sent: Sent,
-        frame: &Bytes,
-    ) {
-        let requests = self.remotes.by_broker.get_mut(&broker);
+    pub(super) fn on_broker_response(&mut self, broker: BrokerId, sent: Sent, frame: &Bytes) {
+        let requests = self.state.remotes.by_broker.get_mut(&broker);
         let Some(remote) = requests.and_then(|requests| requests.remove(&sent.number)) else {
             return;
         };
@@ -136,25 +111,20 @@ impl Coordinators {
         };
         let response =
             response.unwrap_or_else(|| refuse(&remote.request, ErrorCode::NotLeaderOrFollower));
-        cx.respond(remote.ticket, response);
+        self.cx.respond(remote.ticket, response);
     }
 
     /// Fails the pending requests to an unreachable broker. Their outcome is unknown.
-    pub(super) fn on_broker_lost(
-        &mut self,
-        cx: &mut Context,
-        network: &mut Network,
-        broker: BrokerId,
-    ) {
-        for (_, remote) in self.remotes.by_broker.remove(&broker).unwrap_or_default() {
-            cx.respond(remote.ticket, refuse(&remote.request, ErrorCode::NotLeaderOrFollower));
+    pub(super) fn on_broker_lost(&mut self, broker: BrokerId) {
+        for (_, remote) in self.state.remotes.by_broker.remove(&broker).unwrap_or_default() {
+            self.cx.respond(remote.ticket, refuse(&remote.request, ErrorCode::NotLeaderOrFollower));
         }
-        network.close_channel(cx, Channel::Transactions(broker));
+        self.network.close_channel(self.cx, Channel::Transactions(broker));
     }
 }
 
 fn marker_response(remote: &Remote, sent: Sent, frame: &Bytes) -> Option<OwnerResponse> {
-    let (_, response) = read_response::<WriteTxnMarkersRequest>(frame, sent.version).ok()?;
+    let response = sent.response::<WriteTxnMarkersRequest>(frame)?;
     let code = response.markers.first()?.topics.first()?.partitions.first()?.error_code;
     let error = ErrorCode::from_code(code)?;
     if error != ErrorCode::None {
@@ -165,13 +135,11 @@ fn marker_response(remote: &Remote, sent: Sent, frame: &Bytes) -> Option<OwnerRe
 }
 
 fn membership_response(remote: &Remote, sent: Sent, frame: &Bytes) -> Option<OwnerResponse> {
-    let (_, response) = read_response::<AddPartitionsToTxnRequest>(frame, sent.version).ok()?;
+    let response = sent.response::<AddPartitionsToTxnRequest>(frame)?;
     let OwnerRequest::Transaction(request) = &remote.request else { return None };
-    let codes =
-        response.results_by_transaction.iter().flat_map(|it| &it.topic_results).flat_map(|it| {
-            it.results_by_partition.iter().map(|one| (it.name.clone(), one.partition_index, one))
-        });
-    let failed: Vec<_> = codes.filter(|(.., one)| one.partition_error_code != 0).collect();
+    let topics = response.results_by_transaction.iter().flat_map(|it| &it.topic_results);
+    let all = topics.flat_map(|it| std::iter::repeat(&it.name).zip(&it.results_by_partition));
+    let failed: Vec<_> = all.filter(|(_, one)| one.partition_error_code != 0).collect();
     let error = ErrorCode::from_code(response.error_code).filter(|error| *error != ErrorCode::None);
     let first = failed.first().and_then(|(.., one)| ErrorCode::from_code(one.partition_error_code));
     let response = match (&**request, error.or(first)) {
@@ -180,10 +148,8 @@ fn membership_response(remote: &Remote, sent: Sent, frame: &Bytes) -> Option<Own
         // A partition that is not in the transaction is a valid result, not a failure.
         (_, None) => TxnResponse::Missing(Ok(Vec::new())),
         (_, Some(ErrorCode::InvalidTxnState | ErrorCode::TransactionAbortable)) => {
-            TxnResponse::Missing(Ok(failed
-                .into_iter()
-                .map(|(name, index, _)| (name, index))
-                .collect()))
+            let missing = failed.into_iter().map(|(name, one)| (name.clone(), one.partition_index));
+            TxnResponse::Missing(Ok(missing.collect()))
         }
         (_, Some(error)) => TxnResponse::Missing(Err(error)),
     };
@@ -213,19 +179,10 @@ fn send_remote(
             transaction_version: if end.protocol == Protocol::V2 { 2 } else { 1 },
         };
         network.call(cx, channel, &WriteTxnMarkersRequest { markers: vec![marker] }, number);
-    } else if let OwnerRequest::Transaction(query) = &remote.request {
-        let (transactional_id, producer, partitions, verify_only) = match &**query {
-            TxnRequest::Add { transactional_id, producer, partitions, .. } => {
-                (transactional_id, producer, partitions, false)
-            }
-            TxnRequest::Verify { transactional_id, producer, partitions } => {
-                (transactional_id, producer, partitions, true)
-            }
-            TxnRequest::Init { .. }
-            | TxnRequest::End { .. }
-            | TxnRequest::Describe { .. }
-            | TxnRequest::List { .. } => return,
-        };
+    } else if let OwnerRequest::Transaction(query) = &remote.request
+        && let TxnRequest::Add { transactional_id, producer, partitions, .. }
+        | TxnRequest::Verify { transactional_id, producer, partitions } = &**query
+    {
         let topics = partitions.iter().map(|(name, index)| AddPartitionsToTxnTopic {
             name: name.clone(),
             partitions: vec![*index],
@@ -234,7 +191,7 @@ fn send_remote(
             transactional_id: transactional_id.clone(),
             producer_id: producer.id,
             producer_epoch: producer.epoch,
-            verify_only,
+            verify_only: matches!(**query, TxnRequest::Verify { .. }),
             topics: topics.collect(),
         };
         let request = AddPartitionsToTxnRequest {

@@ -26,9 +26,7 @@ use crate::shard::context::{
 };
 use crate::shard::coordinators::offsets_topic::{self, Entry};
 use crate::shard::coordinators::runtime::{Event, Hosted, Instance, StateMachine};
-use crate::shard::coordinators::{Coordinators, Pending, transactions_topic};
-use crate::shard::network::Network;
-use crate::shard::replicas::Replicas;
+use crate::shard::coordinators::{CoordinatorsMut, Pending, transactions_topic};
 
 /// The next block of producer ids is requested when fewer than this many are left.
 const IDS_MIN: i64 = 100;
@@ -70,134 +68,109 @@ impl StateMachine for TxnCoordinator {
     }
 }
 
-impl Coordinators {
-    pub(super) fn resign_transactions(
-        &mut self,
-        cx: &mut Context,
-        network: &mut Network,
-        replicas: &mut Replicas,
-        id: PartitionId,
-    ) {
-        if let Some(hosted) = self.txns.hosted.get_mut(&id) {
+impl CoordinatorsMut<'_> {
+    pub(super) fn resign_transactions(&mut self, id: PartitionId) {
+        if let Some(hosted) = self.state.txns.hosted.get_mut(&id) {
             hosted.coordinator.resign();
-            self.drain_transactions(cx, network, replicas, id);
+            self.drain_transactions(id);
         }
     }
 
     /// Gives the transaction coordinators new settings, which apply from their next request.
-    pub(super) fn show_transactions_image(&mut self, cx: &Context) {
-        if self.txns.hosted.is_empty() {
+    pub(super) fn show_transactions_image(&mut self) {
+        if self.state.txns.hosted.is_empty() {
             return;
         }
-        let config = txn_config(cx);
-        for hosted in self.txns.hosted.values_mut() {
+        let config = txn_config(self.cx);
+        for hosted in self.state.txns.hosted.values_mut() {
             hosted.coordinator.set_config(config);
         }
     }
 
     /// Loads the coordinators and finds open transactions, once the shard serves clients.
-    pub(crate) fn begin_transactions(&mut self, cx: &mut Context, replicas: &mut Replicas) {
-        self.transactions.since = cx.now.wall;
-        self.transactions.is_begun = true;
-        let open = replicas.partitions().iter().filter(|partition| {
+    pub(crate) fn begin_transactions(&mut self) {
+        self.state.transactions.since = self.cx.now.wall;
+        self.state.transactions.is_begun = true;
+        let open = self.replicas.partitions().iter().filter(|partition| {
             !partition.has_failed && partition.log.producers().first_undecided_offset().is_some()
         });
-        self.transactions.open = open.map(|partition| partition.id).collect();
-        for id in self.txns.ids() {
-            self.load_transactions(cx, replicas, id);
+        self.state.transactions.open = open.map(|partition| partition.id).collect();
+        for id in self.state.txns.ids() {
+            self.load_transactions(id);
         }
-        self.set_stray_timer(cx, cx.now);
+        self.set_stray_timer(self.cx.now);
     }
 
     /// Passes a request to a transaction coordinator of this shard.
     pub(super) fn run_transaction_request(
         &mut self,
-        cx: &mut Context,
-        network: &mut Network,
-        replicas: &mut Replicas,
         id: PartitionId,
         ticket: Ticket,
         request: TxnRequest,
     ) {
-        self.replenish_ids(cx);
-        let transactions = &mut self.transactions;
-        if let Some(hosted) = self.txns.hosted.get_mut(&id) {
-            hosted.coordinator.on_request(cx.now, &mut transactions.ids, ticket, request);
-            self.drain_transactions(cx, network, replicas, id);
+        self.replenish_ids();
+        let transactions = &mut self.state.transactions;
+        if let Some(hosted) = self.state.txns.hosted.get_mut(&id) {
+            hosted.coordinator.on_request(self.cx.now, &mut transactions.ids, ticket, request);
+            self.drain_transactions(id);
         } else {
             let response = Box::new(request.refuse(ErrorCode::NotCoordinator));
-            cx.respond(ticket, OwnerResponse::Transaction(response));
+            self.cx.respond(ticket, OwnerResponse::Transaction(response));
         }
     }
 
     /// Requests the next block of producer ids before the current one runs out.
-    fn replenish_ids(&mut self, cx: &mut Context) {
-        let transactions = &mut self.transactions;
+    fn replenish_ids(&mut self) {
+        let transactions = &mut self.state.transactions;
         if transactions.ids.is_empty() {
             transactions.ids = std::mem::take(&mut transactions.ids_next);
         }
         let left = transactions.ids.end - transactions.ids.start;
         if left < IDS_MIN && transactions.ids_next.is_empty() && !transactions.is_requesting_ids {
             transactions.is_requesting_ids = true;
-            let key = self.requests.insert(Pending::Ids);
-            let ticket = cx.ticket(key, Recipient::Coordinators.item());
-            cx.request_from_controller(ticket, AdminRequest::ProducerIds, None);
+            let key = self.state.requests.insert(Pending::Ids);
+            let ticket = self.cx.ticket(key, Recipient::Coordinators.item());
+            self.cx.request_from_controller(ticket, AdminRequest::ProducerIds, None);
         }
     }
 
     /// Handles the controller's response to a request for producer ids.
-    pub(crate) fn on_transaction_ids(
-        &mut self,
-        cx: &mut Context,
-        network: &mut Network,
-        replicas: &mut Replicas,
-        key: Key,
-        response: &AdminResponse,
-    ) {
-        self.requests.remove(key);
-        self.transactions.is_requesting_ids = false;
+    pub(crate) fn on_transaction_ids(&mut self, key: Key, response: &AdminResponse) {
+        self.state.requests.remove(key);
+        self.state.transactions.is_requesting_ids = false;
         let AdminResponse::ProducerIds(block) = response else { return };
-        self.transactions.ids_next = block.first..block.first + block.len;
-        self.replenish_ids(cx);
-        let hosted = self.txns.hosted.iter().map(|(id, hosted)| (*id, hosted.incarnation));
+        self.state.transactions.ids_next = block.first..block.first + block.len;
+        self.replenish_ids();
+        let hosted = self.state.txns.hosted.iter().map(|(id, hosted)| (*id, hosted.incarnation));
         for instance in hosted.collect::<Vec<_>>() {
-            self.with_transactions(cx, network, replicas, instance, TxnCoordinator::on_ids);
+            self.with_transactions(instance, TxnCoordinator::on_ids);
         }
     }
 
     /// Executes a transaction coordinator's pending effects.
-    fn drain_transactions(
-        &mut self,
-        cx: &mut Context,
-        network: &mut Network,
-        replicas: &mut Replicas,
-        id: PartitionId,
-    ) {
-        let Some(hosted) = self.txns.hosted.get_mut(&id) else { return };
+    fn drain_transactions(&mut self, id: PartitionId) {
+        let Some(hosted) = self.state.txns.hosted.get_mut(&id) else { return };
         let effects = hosted.coordinator.take_effects();
         let instance = (id, hosted.incarnation);
-        self.txns.schedule(id);
+        self.state.txns.schedule(id);
         for effect in effects {
             match effect {
                 Effect::Append { transactional_id, key, value } => {
-                    self.maybe_demand_sync(cx, replicas, id, &transactional_id);
-                    let batch = transactions_topic::encode(cx.now, &key, value.as_deref());
-                    self.txns.append(cx, replicas, id, transactional_id, batch);
+                    self.maybe_demand_sync(id, &transactional_id);
+                    let batch = transactions_topic::encode(self.cx.now, &key, value.as_deref());
+                    self.state.txns.append(self.cx, self.replicas, id, transactional_id, batch);
                 }
                 Effect::Mark { transactional_id, place, producer, decision, protocol } => {
-                    let end = EndTransaction {
-                        producer,
-                        decision,
-                        protocol,
-                        coordinator_epoch: epoch_of(replicas, id),
-                    };
-                    self.mark(cx, network, replicas, instance, (transactional_id, place), end);
+                    let own = self.replicas.partitions().get(id);
+                    let coordinator_epoch = own.map_or(0, |it| it.log.spec().leader_epoch.0);
+                    let end = EndTransaction { producer, decision, protocol, coordinator_epoch };
+                    self.mark(instance, transactional_id, place, end);
                 }
                 Effect::Reply { ticket, response } => {
-                    cx.respond(ticket, OwnerResponse::Transaction(Box::new(response)));
+                    self.cx.respond(ticket, OwnerResponse::Transaction(Box::new(response)));
                 }
                 Effect::TimedOut { transactional_id } => {
-                    cx.counters.transactions_timed_out.add(1);
+                    self.cx.counters.transactions_timed_out.add(1);
                     info!(
                         target: target::COORDINATOR,
                         %transactional_id,
@@ -207,35 +180,31 @@ impl Coordinators {
             }
         }
         let open: usize =
-            self.txns.hosted.values().map(|hosted| hosted.coordinator.counts().1).sum();
-        cx.counters.transactions_open.set(open as u64);
+            self.state.txns.hosted.values().map(|hosted| hosted.coordinator.counts().1).sum();
+        self.cx.counters.transactions_open.set(open as u64);
     }
 
     /// Fsyncs a transaction's state if the transaction includes a topic that is fsynced. Otherwise
     /// a power failure could keep its records and lose their commit, or replay an earlier commit
     /// over them. A new producer's state is fsynced too: its topics are not known yet, and its
     /// epoch must not be issued twice.
-    fn maybe_demand_sync(
-        &mut self,
-        cx: &mut Context,
-        replicas: &mut Replicas,
-        id: PartitionId,
-        transactional_id: &str,
-    ) {
-        let Some(Hosted { coordinator, .. }) = self.txns.hosted.get(&id) else { return };
+    fn maybe_demand_sync(&mut self, id: PartitionId, transactional_id: &str) {
+        let Some(Hosted { coordinator, .. }) = self.state.txns.hosted.get(&id) else { return };
         let is_synced = |name: &str| {
-            let topic = cx.topics.by_name(&cx.setup, &cx.image, name);
+            let topic = self.cx.topics.by_name(&self.cx.setup, &self.cx.image, name);
             topic.is_some_and(|topic| topic.log_config.contract() != Durability::PageCache)
         };
         let mut named = coordinator.topics_in_change(transactional_id).peekable();
         let is_wanted = if named.peek().is_some() {
             named.any(is_synced)
         } else {
-            let all = cx.image.topics().map(|topic| &*topic.name);
+            let all = self.cx.image.topics().map(|topic| &*topic.name);
             coordinator.is_producer_in_change(transactional_id)
-                && all.filter(|name| topic_config::sets_contract(&cx.image, name)).any(is_synced)
+                && all
+                    .filter(|name| topic_config::sets_contract(&self.cx.image, name))
+                    .any(is_synced)
         };
-        if is_wanted && let Some(log) = replicas.log_mut(id) {
+        if is_wanted && let Some(log) = self.replicas.log_mut(id) {
             log.demand_sync();
         }
     }
@@ -243,108 +212,72 @@ impl Coordinators {
     /// Writes a transaction marker to a partition. A deleted topic needs none.
     fn mark(
         &mut self,
-        cx: &mut Context,
-        network: &mut Network,
-        replicas: &mut Replicas,
         instance: Instance,
-        (transactional_id, place): (Arc<str>, Place),
+        transactional_id: Arc<str>,
+        place: Place,
         end: EndTransaction,
     ) {
-        let topic = cx.image.topic(&place.0).filter(|topic| topic.partition(place.1).is_some());
-        let Some(topic) = topic.map(|topic| topic.id) else {
-            self.with_transactions(cx, network, replicas, instance, |coordinator, now, _| {
+        let Ok(partition) = self.cx.partition_id(&place.0, place.1) else {
+            self.with_transactions(instance, |coordinator, now, _| {
                 coordinator.on_marked(now, &transactional_id, &place, Marked::Done);
             });
             return;
         };
-        let partition = PartitionId { topic, index: place.1 };
         let pending = Pending::Mark { coordinator: instance, transactional_id, place, partition };
-        self.request_for_transaction(
-            cx,
-            network,
-            replicas,
-            partition,
-            pending,
-            OwnerRequest::EndTransaction(end),
-        );
+        self.send_marker(partition, pending, end);
     }
 
     /// Begins to load a partition's coordinator, once the shard serves clients and the high
     /// watermark covers all committed records.
-    pub(super) fn load_transactions(
-        &mut self,
-        cx: &mut Context,
-        replicas: &mut Replicas,
-        id: PartitionId,
-    ) {
-        let is_readable = replicas
+    pub(super) fn load_transactions(&mut self, id: PartitionId) {
+        let is_readable = self
+            .replicas
             .partitions()
             .get(id)
             .is_some_and(|it| it.replica.as_ref().is_none_or(|replica| replica.is_settled));
-        if self.transactions.is_begun && is_readable && self.txns.hosted.contains_key(&id) {
-            self.replenish_ids(cx);
-            self.txns.load(cx, replicas, id);
+        if self.state.transactions.is_begun
+            && is_readable
+            && self.state.txns.hosted.contains_key(&id)
+        {
+            self.replenish_ids();
+            self.state.txns.load(self.cx, self.replicas, id);
         }
     }
 
-    fn request_for_transaction(
-        &mut self,
-        cx: &mut Context,
-        network: &mut Network,
-        replicas: &mut Replicas,
-        partition: PartitionId,
-        pending: Pending,
-        request: OwnerRequest,
-    ) {
-        let key = self.requests.insert(pending);
-        let ticket = cx.ticket(key, Recipient::Coordinators.item());
-        self.request(cx, network, replicas, partition, ticket, request);
+    fn send_marker(&mut self, partition: PartitionId, pending: Pending, end: EndTransaction) {
+        let key = self.state.requests.insert(pending);
+        let ticket = self.cx.ticket(key, Recipient::Coordinators.item());
+        self.request(partition, ticket, OwnerRequest::EndTransaction(end));
     }
 
     /// Handles the response to a read or an append of a transaction coordinator.
-    pub(crate) fn on_transaction_log_response(
-        &mut self,
-        cx: &mut Context,
-        network: &mut Network,
-        replicas: &mut Replicas,
-        key: Key,
-        response: OwnerResponse,
-    ) {
-        let Some((id, event)) = self.txns.on_response(cx, key, response) else { return };
-        let Some(Hosted { coordinator, .. }) = self.txns.hosted.get_mut(&id) else { return };
+    pub(crate) fn on_transaction_log_response(&mut self, key: Key, response: OwnerResponse) {
+        let Some((id, event)) = self.state.txns.on_response(self.cx, key, response) else { return };
+        let Some(Hosted { coordinator, .. }) = self.state.txns.hosted.get_mut(&id) else { return };
         match event {
-            Event::Loaded(_) => coordinator.loaded(cx.now, &mut self.transactions.ids),
+            Event::Loaded(_) => coordinator.loaded(self.cx.now, &mut self.state.transactions.ids),
             Event::Appended(name, result) => {
-                coordinator.on_appended(cx.now, &name, result.map(|_| ()));
+                coordinator.on_appended(self.cx.now, &name, result.map(|_| ()));
             }
         }
-        self.drain_transactions(cx, network, replicas, id);
+        self.drain_transactions(id);
     }
 
-    pub(super) fn on_transactions_of_due(
-        &mut self,
-        cx: &mut Context,
-        network: &mut Network,
-        replicas: &mut Replicas,
-        id: PartitionId,
-    ) {
-        self.replenish_ids(cx);
-        let Some(hosted) = self.txns.hosted.get_mut(&id) else { return };
-        hosted.coordinator.on_timer(cx.now, &mut self.transactions.ids);
-        self.drain_transactions(cx, network, replicas, id);
+    pub(super) fn on_transactions_of_due(&mut self, id: PartitionId) {
+        self.replenish_ids();
+        let Some(hosted) = self.state.txns.hosted.get_mut(&id) else { return };
+        hosted.coordinator.on_timer(self.cx.now, &mut self.state.transactions.ids);
+        self.drain_transactions(id);
     }
 
     pub(super) fn with_transactions(
         &mut self,
-        cx: &mut Context,
-        network: &mut Network,
-        replicas: &mut Replicas,
         instance: Instance,
         step: impl FnOnce(&mut TxnCoordinator, Now, &mut Range<i64>),
     ) {
-        if let Some(hosted) = self.txns.instance_mut(instance) {
-            step(&mut hosted.coordinator, cx.now, &mut self.transactions.ids);
-            self.drain_transactions(cx, network, replicas, instance.0);
+        if let Some(hosted) = self.state.txns.instance_mut(instance) {
+            step(&mut hosted.coordinator, self.cx.now, &mut self.state.transactions.ids);
+            self.drain_transactions(instance.0);
         }
     }
 }
@@ -358,10 +291,6 @@ pub(crate) fn transaction_coordinator_of(
 }
 
 pub(super) fn txn_config(cx: &Context) -> TxnConfig {
-    let view = topic_config::view(&cx.setup, &cx.image);
+    let view = cx.view();
     transactions_topic::config(&view, &cx.image)
-}
-
-pub(crate) fn epoch_of(replicas: &Replicas, id: PartitionId) -> i32 {
-    replicas.partitions().get(id).map_or(0, |it| it.log.spec().leader_epoch.0)
 }

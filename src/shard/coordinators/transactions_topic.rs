@@ -32,7 +32,7 @@ pub(crate) fn new_topic(view: &View<'_>, image: &Image) -> NewTopic {
 
 /// Returns the transaction coordinator's settings.
 pub(crate) fn config(view: &View<'_>, image: &Image) -> TxnConfig {
-    let time = |name| u64::try_from(view.number(name)).unwrap_or(0);
+    let time = |name| view.unsigned(name);
     TxnConfig {
         timeout_ms_max: view.int("transaction.max.timeout.ms"),
         check_ms: time("transaction.abort.timed.out.transaction.cleanup.interval.ms"),

@@ -116,7 +116,7 @@ impl Supervisor<'_> {
         if !self.metadata.has_quorum() {
             self.on_probed_while_alone(caller);
         } else if *caller.cluster_id == *self.cx.cluster_id {
-            self.metadata.probe_back(self.cx, self.network, caller);
+            self.metadata().probe_back(caller);
         }
     }
 }

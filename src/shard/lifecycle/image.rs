@@ -65,7 +65,7 @@ impl Supervisor<'_> {
         if delta.quotas_changed || is_broker_changed && self.cx.has_peers {
             self.update_quotas();
         }
-        self.coordinators.apply_delta(self.cx, self.replicas, delta);
+        self.coordinators().apply_delta(delta);
         self.replicas.apply_delta(self.cx, self.network, delta);
         self.replicas.maybe_report_applied(self.cx);
     }
@@ -73,6 +73,6 @@ impl Supervisor<'_> {
     fn update_quotas(&mut self) {
         self.network.apply_quotas(self.cx, self.cx.now.mono);
         self.replicas.update_throttles(self.cx);
-        self.metadata.update_mutation_quotas(self.cx);
+        self.metadata().update_mutation_quotas();
     }
 }

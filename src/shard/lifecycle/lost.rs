@@ -51,7 +51,7 @@ impl Supervisor<'_> {
              disk and restart the broker"
         );
         self.register_log_dirs();
-        self.metadata.report_lost_dir(self.cx, id);
+        self.metadata().report_lost_dir(id);
     }
 
     /// Keeps new partitions out of read-only log directories, unless all of them are read-only.
@@ -83,7 +83,7 @@ impl Supervisor<'_> {
     fn register_log_dirs(&mut self) {
         let taking = self.cx.used_log_dirs().filter(|dir| !self.lifecycle.avoided.contains(dir));
         let ids = taking.filter_map(|dir| self.cx.directory_ids[dir]).collect();
-        self.metadata.register_again(ids);
+        self.metadata().register_again(ids);
     }
 
     /// Takes a log directory offline after one of its logs failed, so that other brokers lead its

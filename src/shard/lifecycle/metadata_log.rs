@@ -195,7 +195,7 @@ impl Supervisor<'_> {
             // Some of these records may be uncommitted, which only the quorum can determine.
             let log = start.log.take();
             let directory = self.plan_directory_id();
-            return self.metadata.start_in_quorum(self.cx, directory, &image, log);
+            return self.metadata().start_in_quorum(directory, &image, log);
         }
         if self.cx.setup.membership.is_some() {
             // The node was standalone so far. The controllers confirm that the cluster matches.

@@ -351,7 +351,7 @@ impl Supervisor<'_> {
                 let draft = self.lifecycle.start.draft.take();
                 let known = draft.map_or_else(Image::empty, |draft| draft.image().clone());
                 let directory = self.plan_directory_id();
-                return self.metadata.start_in_quorum(self.cx, directory, &known, None);
+                return self.metadata().start_in_quorum(directory, &known, None);
             }
             Stage::Metadata => {
                 let start = &self.lifecycle.start;
@@ -403,7 +403,7 @@ impl Supervisor<'_> {
     /// Starts fetching the metadata from the controllers.
     pub(super) fn learn(&mut self) {
         let directory = self.directory_id(self.cx.metadata_dir);
-        self.metadata.learn_cluster(self.cx, self.network, directory);
+        self.metadata().learn_cluster(directory);
     }
 
     /// Returns the id that the metadata directory has or will get.
@@ -526,7 +526,7 @@ impl Supervisor<'_> {
         let known = Arc::new(std::mem::take(&mut start.known));
         let metadata_epoch = log.as_ref().map_or(LeaderEpoch(0), |log| log.spec().leader_epoch);
         if let Some(log) = log {
-            self.metadata.begin_controller(log, Arc::clone(&image));
+            self.metadata().begin_controller(log, Arc::clone(&image));
         }
         let cluster_id = Arc::clone(&self.cx.cluster_id);
         self.cx.send_all(|| LifecycleMessage::Open {

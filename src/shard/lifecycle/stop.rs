@@ -35,7 +35,7 @@ pub(super) struct Stop {
 impl Supervisor<'_> {
     /// Handles a request to stop the process.
     pub(crate) fn begin_stop(&mut self) {
-        if self.cx.is_stopping() || self.metadata.request_shutdown(self.cx, self.network) {
+        if self.cx.is_stopping() || self.metadata().request_shutdown() {
             return;
         }
         let was_serving = self.cx.phase == Phase::Serving;
@@ -49,7 +49,7 @@ impl Supervisor<'_> {
             return;
         }
         self.network.drain_clients();
-        self.coordinators.resign_all(self.cx, self.network, self.replicas);
+        self.coordinators().resign_all();
         let deadline = self.cx.now.mono.plus_ms(self.cx.setup.stop_grace_ms);
         self.lifecycle.deadlines.add(deadline, Timer::Stop);
     }
@@ -130,7 +130,7 @@ impl Supervisor<'_> {
             return;
         }
         self.lifecycle.stop.metadata_closing = true;
-        self.metadata.close_metadata_log(self.cx);
+        self.metadata().close_metadata_log();
         self.maybe_end_stop();
     }
 

@@ -29,7 +29,7 @@ use millrace_engine::{
 };
 use millrace_io::ticket::Ticket;
 use millrace_io::{Completion, IoError, IoErrorKind, Now, Op, Token, WallMs};
-use millrace_net::quota::{Buckets, Holder, Overdrawn, Rules, Spent, WindowConfig};
+use millrace_net::quota::{Buckets, Holder, Overdrawn, Rules, Spent};
 use millrace_replication::control::ControlRecord;
 use millrace_replication::controller::{
     self, Context, METADATA_VERSION, Refusal, TokenChange, TokenRefused,
@@ -84,6 +84,8 @@ pub(crate) enum ControllerAction {
 
 /// A request's ticket, its response and its throttle time in ms.
 type Responded = (Ticket, AdminResponse, u64);
+
+type Ops = Vec<Op<MessageBatch>>;
 
 /// The originator of the change in flight.
 #[derive(Debug)]
@@ -179,7 +181,10 @@ impl Controller {
             lead: None,
             brokers: None,
             queue: VecDeque::new(),
-            buckets: Buckets::new(quota_window(setup)),
+            buckets: Buckets::new(View::of(&setup.statics).quota_window(
+                "controller.quota.window.num",
+                "controller.quota.window.size.seconds",
+            )),
             change: Change::None,
             random: Random::new(seed),
             actions: Vec::new(),
@@ -212,12 +217,7 @@ impl Controller {
 
     /// Registers this broker. In a new cluster, the bootstrap records are appended first: those
     /// from `kafka-storage format`, or this broker's defaults.
-    pub(crate) fn register(
-        &mut self,
-        now: Now,
-        ops: &mut Vec<Op<MessageBatch>>,
-        own: Registration,
-    ) {
+    pub(crate) fn register(&mut self, now: Now, ops: &mut Ops, own: Registration) {
         let Some(log) = &self.log else { return };
         self.directory = own.metadata;
         self.unregistered = Some(own);
@@ -234,13 +234,7 @@ impl Controller {
     }
 
     /// Handles the read of a file that may hold the bootstrap records.
-    fn on_bootstrap(
-        &mut self,
-        now: Now,
-        ops: &mut Vec<Op<MessageBatch>>,
-        seq: u32,
-        result: Result<Bytes, IoError>,
-    ) {
+    fn on_bootstrap(&mut self, now: Now, ops: &mut Ops, seq: u32, result: Result<Bytes, IoError>) {
         let Some(log) = &self.log else { return };
         let read = match result {
             Ok(bytes) => snapshot::read_bootstrap(&bytes),
@@ -271,12 +265,7 @@ impl Controller {
         }
     }
 
-    fn append_registration(
-        &mut self,
-        now: Now,
-        ops: &mut Vec<Op<MessageBatch>>,
-        formatted: Option<Vec<Record>>,
-    ) {
+    fn append_registration(&mut self, now: Now, ops: &mut Ops, formatted: Option<Vec<Record>>) {
         let (Some(log), Some(own)) = (&self.log, self.unregistered.clone()) else { return };
         let is_new = self.image.feature_level(METADATA_VERSION) == 0;
         let mut entries = Entries::default();
@@ -333,7 +322,7 @@ impl Controller {
     pub(crate) fn request(
         &mut self,
         now: Now,
-        ops: &mut Vec<Op<MessageBatch>>,
+        ops: &mut Ops,
         ticket: Ticket,
         (request, charge): (AdminRequest, Option<Charge>),
     ) {
@@ -341,7 +330,7 @@ impl Controller {
         self.pump(now, ops);
     }
 
-    fn pump(&mut self, now: Now, ops: &mut Vec<Op<MessageBatch>>) {
+    fn pump(&mut self, now: Now, ops: &mut Ops) {
         if self.has_space_again
             && matches!(self.change, Change::None)
             && let Some(own) = self.unregistered.take()
@@ -477,13 +466,7 @@ impl Controller {
     }
 
     /// Appends a change. Control records go first, and the rest follow once those are committed.
-    fn append(
-        &mut self,
-        now: Now,
-        ops: &mut Vec<Op<MessageBatch>>,
-        requester: Requester,
-        entries: Entries,
-    ) {
+    fn append(&mut self, now: Now, ops: &mut Ops, requester: Requester, entries: Entries) {
         let batch = if entries.controls.is_empty() {
             // A batch that sets `metadata.version` is already encoded with the new version.
             let version = entries.records.iter().rev().find_map(snapshot::metadata_version_in);
@@ -531,7 +514,7 @@ impl Controller {
         &mut self,
         now: Now,
         completion: Completion<MessageBatch>,
-        ops: &mut Vec<Op<MessageBatch>>,
+        ops: &mut Ops,
     ) {
         if let Completion::Done { token, result } = &completion
             && token.owner == CONTROLLER_OWNER
@@ -554,7 +537,7 @@ impl Controller {
     }
 
     /// Runs the metadata log's timer.
-    pub(crate) fn on_timer(&mut self, now: Now, ops: &mut Vec<Op<MessageBatch>>) {
+    pub(crate) fn on_timer(&mut self, now: Now, ops: &mut Ops) {
         let Some(log) = &mut self.log else { return };
         log.on_timer(now, ops);
         let mut events = Vec::new();
@@ -562,7 +545,7 @@ impl Controller {
         self.on_events(now, ops, events);
     }
 
-    fn on_events(&mut self, now: Now, ops: &mut Vec<Op<MessageBatch>>, events: Vec<LogEvent>) {
+    fn on_events(&mut self, now: Now, ops: &mut Ops, events: Vec<LogEvent>) {
         for event in events {
             self.on_event(now, ops, event);
         }
@@ -571,7 +554,7 @@ impl Controller {
     }
 
     /// Writes a snapshot once enough bytes have been appended since the last one.
-    fn maybe_snapshot(&mut self, now: Now, ops: &mut Vec<Op<MessageBatch>>) {
+    fn maybe_snapshot(&mut self, now: Now, ops: &mut Ops) {
         let is_due = self.bytes_since_snapshot >= self.setup.metadata_snapshot_bytes;
         if !is_due || self.snapshot.is_some() || !matches!(self.change, Change::Applying { .. }) {
             return;
@@ -587,7 +570,7 @@ impl Controller {
     }
 
     /// Deletes the log below a written snapshot. If the write failed, the log is kept.
-    fn on_snapshot(&mut self, now: Now, ops: &mut Vec<Op<MessageBatch>>, is_written: bool) {
+    fn on_snapshot(&mut self, now: Now, ops: &mut Ops, is_written: bool) {
         let Some(end) = self.snapshot.take().filter(|_| is_written) else { return };
         if let Some(log) = &mut self.log {
             // Only whole segments are deleted. The rest is deleted after the next snapshot.
@@ -596,7 +579,7 @@ impl Controller {
         }
     }
 
-    fn on_event(&mut self, now: Now, ops: &mut Vec<Op<MessageBatch>>, event: LogEvent) {
+    fn on_event(&mut self, now: Now, ops: &mut Ops, event: LogEvent) {
         match event {
             LogEvent::Appended { base_offset, .. } => self.apply(now, ops, base_offset.0),
             LogEvent::AppendFailed { .. } => {
@@ -636,7 +619,7 @@ impl Controller {
     }
 
     /// Replays the committed records of the change in flight into the next image.
-    fn apply(&mut self, now: Now, ops: &mut Vec<Op<MessageBatch>>, base_offset: i64) {
+    fn apply(&mut self, now: Now, ops: &mut Ops, base_offset: i64) {
         let Change::Appending { requester, mut entries } =
             std::mem::replace(&mut self.change, Change::None)
         else {
@@ -679,7 +662,7 @@ impl Controller {
     }
 
     /// Counts a shard that has applied the latest image, and responds after the last one.
-    pub(crate) fn on_applied(&mut self, now: Now, ops: &mut Vec<Op<MessageBatch>>) {
+    pub(crate) fn on_applied(&mut self, now: Now, ops: &mut Ops) {
         let Change::Applying { shards_left, .. } = &mut self.change else { return };
         *shards_left -= 1;
         if *shards_left > 0 {
@@ -719,16 +702,6 @@ fn items<T>(decision: controller::Decision<T>) -> Planned {
 fn read_bootstrap(seq: u32, path: PathBuf) -> Op<MessageBatch> {
     let token = Token { owner: CONTROLLER_OWNER, seq };
     Op::ReadWhole { token, path, length_max: BOOTSTRAP_BYTES_MAX }
-}
-
-/// Returns the measurement window of the controller mutation quota.
-fn quota_window(setup: &Setup) -> WindowConfig {
-    let view = View::of(&setup.statics);
-    let number = |name| u64::try_from(view.number(name)).unwrap_or(1).max(1);
-    WindowConfig {
-        samples: u32::try_from(number("controller.quota.window.num")).unwrap_or(u32::MAX),
-        sample_ms: number("controller.quota.window.size.seconds").saturating_mul(1000),
-    }
 }
 
 /// Encodes metadata records as one batch.

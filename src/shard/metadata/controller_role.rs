@@ -14,27 +14,23 @@ use millrace_replication::controller::{
 use millrace_wire::Uuid;
 
 use crate::setup::Setup;
-use crate::shard::context::{AdminRequest, AdminResponse, Context};
-use crate::shard::metadata::Metadata;
+use crate::shard::context::{AdminRequest, AdminResponse};
+use crate::shard::metadata::MetadataMut;
 use crate::shard::metadata::quorum::QuorumNode;
 use crate::shard::metadata::registration::TIMEOUT_MS;
-use crate::shard::network::{Channel, Network};
+use crate::shard::network::Channel;
 
-impl Metadata {
+impl MetadataMut<'_> {
     /// Registers this controller with the active one, once. Returns true if it sent a request.
-    pub(super) fn maybe_register_controller(
-        &mut self,
-        cx: &mut Context,
-        network: &mut Network,
-    ) -> bool {
-        let Some(member) = &self.member else { return false };
-        if cx.setup.controller_role().is_none()
+    pub(super) fn maybe_register_controller(&mut self) -> bool {
+        let Some(member) = &self.state.member else { return false };
+        if self.cx.setup.controller_role().is_none()
             || member.is_controller_registered
             || member.observer.image().feature_level(METADATA_VERSION) < CONTROLLERS_SINCE
         {
             return false;
         }
-        let listeners = cx.setup.controller_endpoints.iter().map(|endpoint| Listener {
+        let listeners = self.cx.setup.controller_endpoints.iter().map(|endpoint| Listener {
             name: endpoint.name.clone(),
             host: endpoint.host.clone(),
             port: endpoint.port,
@@ -46,40 +42,38 @@ impl Metadata {
             max_supported_version: feature.max_supported_version,
         });
         let request = ControllerRegistrationRequest {
-            controller_id: cx.setup.node_id,
+            controller_id: self.cx.setup.node_id,
             incarnation_id: member.incarnation,
             zk_migration_ready: false,
             listeners: listeners.collect(),
             features: features.collect(),
         };
-        network.call(cx, Channel::Controller, &request, (0, TIMEOUT_MS))
+        self.network.call(self.cx, Channel::Controller, &request, (0, TIMEOUT_MS))
     }
 
     /// Moves the voter set into the log if `request` raises `kraft.version`, a feature that Raft
     /// manages itself. If that fails, it responds with an error and returns false.
     pub(super) fn maybe_raise_kraft_version(
         &mut self,
-        cx: &mut Context,
-        network: &mut Network,
         ticket: Ticket,
         request: &AdminRequest,
     ) -> bool {
-        let log = self.quorum.as_deref_mut().and_then(QuorumNode::log);
+        let log = self.state.quorum.as_deref_mut().and_then(QuorumNode::log);
         let Some(log) = log.filter(|log| log.quorum().voters().kraft_version == 0) else {
             return true;
         };
-        if !self.controller.as_ref().is_some_and(|it| it.raises_kraft_version(request)) {
+        if !self.state.controller.as_ref().is_some_and(|it| it.raises_kraft_version(request)) {
             return true;
         }
-        let is_raised = log.raise_kraft_version(cx.now, &mut cx.ops).is_ok();
-        self.settle_quorum(cx, network);
+        let is_raised = log.raise_kraft_version(self.cx.now, &mut self.cx.ops).is_ok();
+        self.settle_quorum();
         if !is_raised {
             let message =
                 "Invalid update version 1 for feature kraft.version. Not all voters have \
                            said that they support it; start them all, and try again."
                     .to_owned();
             let refusal = Refusal { kind: RefusalKind::InvalidUpdateVersion, message };
-            cx.respond_admin(ticket, AdminResponse::Refused(refusal), 0);
+            self.cx.respond_admin(ticket, AdminResponse::Refused(refusal), 0);
         }
         is_raised
     }

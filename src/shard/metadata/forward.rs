@@ -9,7 +9,6 @@ use bytes::Bytes;
 use millrace_io::Mono;
 use millrace_io::ticket::Ticket;
 use millrace_net::ErrorCode;
-use millrace_net::header::read_response;
 use millrace_net::messages::allocate_producer_ids::AllocateProducerIdsRequest;
 use millrace_net::messages::create_topics::{
     CreatableTopic, CreatableTopicConfig, CreateTopicsRequest, CreateTopicsResponse,
@@ -22,7 +21,7 @@ use millrace_replication::controller::{
 use millrace_wire::Writer;
 
 use crate::shard::context::{AdminRequest, AdminResponse, Context, Forwarded};
-use crate::shard::metadata::{Metadata, MetadataReply};
+use crate::shard::metadata::{MetadataMut, MetadataReply};
 use crate::shard::network::{Channel, Network, Sent};
 
 /// How long a request is retried. It matches the `request.timeout.ms` of Kafka's brokers.
@@ -48,110 +47,83 @@ pub(crate) enum What {
     Created(Vec<Result<CreatedTopic, Refusal>>),
 }
 
-impl Metadata {
-    /// Forwards a client's request that a shard has passed to shard 0.
-    pub(super) fn on_forward(
-        &mut self,
-        cx: &mut Context,
-        network: &mut Network,
-        ticket: Ticket,
-        request: Forwarded,
-    ) {
-        self.request_remotely(cx, network, ticket, What::Client(request));
-    }
-
+impl MetadataMut<'_> {
     /// Sends one of the broker's own requests to a remote controller.
-    pub(super) fn on_own_request(
-        &mut self,
-        cx: &mut Context,
-        network: &mut Network,
-        ticket: Ticket,
-        request: AdminRequest,
-    ) {
+    pub(super) fn on_own_request(&mut self, ticket: Ticket, request: AdminRequest) {
         if matches!(request, AdminRequest::ProducerIds) {
-            self.request_remotely(cx, network, ticket, What::ProducerIds);
+            self.request_remotely(ticket, What::ProducerIds);
         } else if let AdminRequest::CreateTopics(topics, mode) = request
             && topics.iter().all(|topic| topic.assignments.is_empty())
         {
-            self.request_remotely(cx, network, ticket, What::Topics(topics, mode));
+            self.request_remotely(ticket, What::Topics(topics, mode));
         } else {
             // The request was accepted while this node was still the active controller.
-            cx.respond_admin(ticket, AdminResponse::Elsewhere, 0);
+            self.cx.respond_admin(ticket, AdminResponse::Elsewhere, 0);
         }
     }
 
-    fn request_remotely(
-        &mut self,
-        cx: &mut Context,
-        network: &mut Network,
-        ticket: Ticket,
-        what: What,
-    ) {
-        let until = cx.now.mono.plus_ms(TIMEOUT_MS);
-        let Some(member) = &mut self.member else { return };
+    pub(super) fn request_remotely(&mut self, ticket: Ticket, what: What) {
+        let until = self.cx.now.mono.plus_ms(TIMEOUT_MS);
+        let Some(member) = &mut self.state.member else { return };
         member.requests_begun += 1;
-        member.requests.insert(
-            member.requests_begun,
-            ForwardedRequest { ticket, what, until, is_sent: false },
-        );
+        let request = ForwardedRequest { ticket, what, until, is_sent: false };
+        member.requests.insert(member.requests_begun, request);
         // Clients retry implicit topic creation for as long as there is no controller.
         let expired = member.requests.extract_if(.., |_, request| {
-            matches!(request.what, What::Topics(..)) && request.until <= cx.now.mono
+            matches!(request.what, What::Topics(..)) && request.until <= self.cx.now.mono
         });
         for (_, request) in expired.collect::<Vec<_>>() {
-            cx.respond_admin(request.ticket, AdminResponse::Elsewhere, 0);
+            self.cx.respond_admin(request.ticket, AdminResponse::Elsewhere, 0);
         }
-        self.forward_unsent(cx, network);
+        self.forward_unsent();
     }
 
     /// Resends all unanswered requests after a reconnect to the controller.
-    pub(super) fn forward_all(&mut self, cx: &mut Context, network: &mut Network) {
-        for request in self.member.iter_mut().flat_map(|member| member.requests.values_mut()) {
+    pub(super) fn forward_all(&mut self) {
+        for request in self.state.member.iter_mut().flat_map(|member| member.requests.values_mut())
+        {
             request.is_sent = false;
         }
-        self.forward_unsent(cx, network);
+        self.forward_unsent();
     }
 
-    fn forward_unsent(&mut self, cx: &mut Context, network: &mut Network) {
-        if !network.peers().is_ready(Channel::Forwarding) {
+    fn forward_unsent(&mut self) {
+        if !self.network.peers().is_ready(Channel::Forwarding) {
             return;
         }
-        let Some(mut member) = self.member.take() else { return };
+        let Some(member) = &mut self.state.member else { return };
         for (number, request) in &mut member.requests {
             if !std::mem::replace(&mut request.is_sent, true) {
-                send_forwarded(cx, network, (*number, TIMEOUT_MS), &request.what, member.epoch);
+                send_forwarded(
+                    self.cx,
+                    self.network,
+                    (*number, TIMEOUT_MS),
+                    &request.what,
+                    member.epoch,
+                );
             }
         }
-        self.member = Some(member);
     }
 
     /// Handles the controller's response to a forwarded request.
-    pub(super) fn on_forwarded(
-        &mut self,
-        cx: &mut Context,
-        network: &mut Network,
-        sent: Sent,
-        frame: &Bytes,
-    ) {
-        let Some(member) = &mut self.member else { return };
+    pub(super) fn on_forwarded(&mut self, sent: Sent, frame: &Bytes) {
+        let Some(member) = &mut self.state.member else { return };
         let Some(request) = member.requests.remove(&sent.number) else { return };
         let (response, is_elsewhere) = match &request.what {
             What::Client(_) => {
-                let response = read_response::<EnvelopeRequest>(frame, sent.version);
-                let response =
-                    response.map(|(_, response)| (response.error_code, response.response_data));
-                let (error, data) = response.unwrap_or((-1, None));
+                let response = sent.response::<EnvelopeRequest>(frame);
+                let (error, data) =
+                    response.map_or((-1, None), |it| (it.error_code, it.response_data));
                 (Reply::Client(data.filter(|_| error == 0)), is_elsewhere(error))
             }
             What::Topics(..) => {
-                let response = read_response::<CreateTopicsRequest>(frame, sent.version);
-                let response = response.map(|(_, response)| response).unwrap_or_default();
+                let response = sent.response::<CreateTopicsRequest>(frame).unwrap_or_default();
                 let is_elsewhere = response.topics.iter().any(|it| is_elsewhere(it.error_code));
                 (Reply::Created(created(response)), is_elsewhere)
             }
             What::ProducerIds => {
-                let response = read_response::<AllocateProducerIdsRequest>(frame, sent.version);
-                let response = response.map(|(_, response)| response).unwrap_or_default();
+                let response =
+                    sent.response::<AllocateProducerIdsRequest>(frame).unwrap_or_default();
                 let block = ProducerIdBlock {
                     first: response.producer_id_start,
                     len: response.producer_id_len.into(),
@@ -162,43 +134,43 @@ impl Metadata {
             }
             What::Created(_) => return,
         };
-        if is_elsewhere && cx.now.mono < request.until {
+        if is_elsewhere && self.cx.now.mono < request.until {
             member.requests.insert(sent.number, ForwardedRequest { is_sent: false, ..request });
             self.forget_controller();
-            return network.lose_channel(cx, Channel::Forwarding);
+            return self.network.lose_channel(self.cx, Channel::Forwarding);
         }
         let ticket = request.ticket;
         match response {
             Reply::Client(response) => {
-                cx.send(ticket.origin, MetadataReply::Forwarded(ticket, response));
+                self.cx.send(ticket.origin, MetadataReply::Forwarded(ticket, response));
             }
-            Reply::Own(response) => cx.respond_admin(ticket, response, 0),
+            Reply::Own(response) => self.cx.respond_admin(ticket, response, 0),
             Reply::Created(responses) => {
-                let until = cx.now.mono.plus_ms(KNOWN_MS_MAX);
+                let until = self.cx.now.mono.plus_ms(KNOWN_MS_MAX);
                 let request = ForwardedRequest { what: What::Created(responses), until, ..request };
                 member.requests.insert(sent.number, request);
-                self.settle_controller_requests(cx);
+                self.settle_controller_requests();
             }
         }
     }
 
     /// Responds to topic creations once all shards have the topics or the wait has timed out.
-    pub(super) fn settle_controller_requests(&mut self, cx: &mut Context) {
-        let Some(member) = &mut self.member else { return };
-        let image = &cx.image;
+    pub(super) fn settle_controller_requests(&mut self) {
+        let Some(member) = &mut self.state.member else { return };
+        let image = &self.cx.image;
         let is_known = |response: &Result<CreatedTopic, Refusal>| {
             response.as_ref().is_ok_and(|topic| image.topic(&topic.name).is_some())
                 || response.is_err()
         };
         let settled = member.requests.extract_if(.., |_, request| match &request.what {
             What::Created(responses) => {
-                responses.iter().all(is_known) || request.until <= cx.now.mono
+                responses.iter().all(is_known) || request.until <= self.cx.now.mono
             }
             What::Client(_) | What::Topics(..) | What::ProducerIds => false,
         });
         for (_, request) in settled.collect::<Vec<_>>() {
             if let What::Created(responses) = request.what {
-                cx.respond_admin(request.ticket, AdminResponse::CreatedTopics(responses), 0);
+                self.cx.respond_admin(request.ticket, AdminResponse::CreatedTopics(responses), 0);
             }
         }
     }
@@ -206,7 +178,7 @@ impl Metadata {
     /// Forgets the active controller, so that the metadata fetch discovers the new one. A member of
     /// the quorum learns it from Raft instead.
     pub(super) fn forget_controller(&mut self) {
-        if let Some(member) = self.member.as_mut().filter(|_| self.quorum.is_none()) {
+        if let Some(member) = self.state.member.as_mut().filter(|_| self.state.quorum.is_none()) {
             member.observer.leader = None;
         }
     }

@@ -14,16 +14,13 @@ use tracing::warn;
 
 use crate::logging::target;
 use crate::shard::context::{
-    AdminRequest, AdminResponse, BrokerRequest, Context, Decided, PartitionId, Recipient,
+    AdminRequest, AdminResponse, BrokerRequest, Decided, PartitionId, Recipient,
 };
-use crate::shard::metadata::{Metadata, MetadataEvent, Timer};
-use crate::shard::network::Network;
-
-/// How long a controlled shutdown waits for other brokers to take over. Kafka uses the same value.
-const LEAVE_MS_MAX: u64 = 300_000;
+use crate::shard::metadata::registration::LEAVE_MS_MAX;
+use crate::shard::metadata::{MetadataEvent, MetadataMut, Timer};
 
 /// Proposed ISR changes, with the shard that proposed each one.
-type Proposed = BTreeMap<PartitionId, (ShardId, Proposal)>;
+pub(super) type Proposed = BTreeMap<PartitionId, (ShardId, Proposal)>;
 
 /// The state of this broker's requests to the local controller (shard 0 only).
 #[derive(Debug, Default)]
@@ -32,46 +29,30 @@ pub(crate) struct LocalClient {
     is_proposing: bool,
     /// When the controller's session timer fires next.
     watch_at: Option<Mono>,
-    is_leaving: bool,
+    /// Whether a controlled shutdown has begun.
+    pub is_leaving: bool,
     /// The deadline of the controlled shutdown.
     leave_by: Option<Mono>,
 }
 
-/// A pending request from this broker to the local controller.
-#[derive(Debug)]
-pub(crate) enum Own {
-    /// An AlterPartition request with these ISR changes.
-    Proposals(Proposed),
-    /// A request whose response is ignored.
-    Nothing,
-}
-
-impl LocalClient {
-    /// Whether a controlled shutdown has begun.
-    pub(super) const fn is_leaving(&self) -> bool {
-        self.is_leaving
-    }
-}
-
-impl Metadata {
+impl MetadataMut<'_> {
     /// Queues a shard's ISR change for the local controller.
     pub(super) fn propose_here(
         &mut self,
-        cx: &mut Context,
         from: ShardId,
         partition: PartitionId,
         proposal: Proposal,
     ) {
-        self.local.proposed.insert(partition, (from, proposal));
-        self.propose_gathered(cx);
+        self.state.local.proposed.insert(partition, (from, proposal));
+        self.propose_gathered();
     }
 
-    fn propose_gathered(&mut self, cx: &mut Context) {
-        if self.local.is_proposing || self.local.proposed.is_empty() {
+    fn propose_gathered(&mut self) {
+        if self.state.local.is_proposing || self.state.local.proposed.is_empty() {
             return;
         }
-        self.local.is_proposing = true;
-        let proposed = std::mem::take(&mut self.local.proposed);
+        self.state.local.is_proposing = true;
+        let proposed = std::mem::take(&mut self.state.local.proposed);
         let change = |(id, (_, proposal)): (&PartitionId, &(ShardId, Proposal))| IsrChange {
             topic: id.topic,
             partition: id.index,
@@ -81,105 +62,98 @@ impl Metadata {
             leader_recovery_state: 0,
         };
         let request = BrokerRequest::AlterPartitions {
-            broker: BrokerId(cx.setup.node_id),
-            epoch: cx.broker_epoch(),
+            broker: BrokerId(self.cx.setup.node_id),
+            epoch: self.cx.broker_epoch(),
             changes: proposed.iter().map(change).collect(),
         };
-        self.request_from_local_controller(cx, request, Own::Proposals(proposed));
+        self.request_from_local_controller(request, Some(proposed));
     }
 
     /// Starts a controlled shutdown. Returns false if one was already requested, in which case the
     /// process stops immediately.
-    pub(super) fn request_local_shutdown(
-        &mut self,
-        cx: &mut Context,
-        network: &mut Network,
-    ) -> bool {
-        if self.local.is_leaving || self.is_leaving {
+    pub(super) fn request_local_shutdown(&mut self) -> bool {
+        if self.state.local.is_leaving || self.state.is_leaving {
             return false;
         }
-        self.local.is_leaving = true;
-        let controller = self.controller.as_mut();
-        if controller.is_some_and(|controller| controller.begin_leaving(cx.now, &mut cx.ops)) {
-            self.local.leave_by = Some(cx.now.mono.plus_ms(LEAVE_MS_MAX));
-            self.watch_sessions(cx);
-            self.execute_actions(cx, network);
+        self.state.local.is_leaving = true;
+        let controller = self.state.controller.as_mut();
+        if controller
+            .is_some_and(|controller| controller.begin_leaving(self.cx.now, &mut self.cx.ops))
+        {
+            self.state.local.leave_by = Some(self.cx.now.mono.plus_ms(LEAVE_MS_MAX));
+            self.watch_sessions();
+            self.execute_actions();
         } else {
-            self.leave(cx, network);
+            self.leave();
         }
         true
     }
 
     /// Schedules the controller's session check to run right away.
-    pub(super) fn watch_sessions(&mut self, cx: &Context) {
-        let at = cx.now.mono.plus_ms(1);
-        self.deadlines.reset(&mut self.local.watch_at, Some(at), Timer::Sessions);
+    pub(super) fn watch_sessions(&mut self) {
+        let at = self.cx.now.mono.plus_ms(1);
+        self.state.deadlines.reset(&mut self.state.local.watch_at, Some(at), Timer::Sessions);
     }
 
     /// Runs the controller's session check and the timeout of a controlled shutdown.
-    pub(super) fn on_sessions_due(&mut self, cx: &mut Context, network: &mut Network) {
-        self.local.watch_at = None;
-        if cx.is_stopping() {
+    pub(super) fn on_sessions_due(&mut self) {
+        self.state.local.watch_at = None;
+        if self.cx.is_stopping() {
             return;
         }
-        if self.local.leave_by.is_some_and(|leave_by| leave_by <= cx.now.mono) {
+        if self.state.local.leave_by.is_some_and(|leave_by| leave_by <= self.cx.now.mono) {
             warn!(
                 target: target::CLUSTER,
                 "controlled shutdown timed out while moving leadership; stopping anyway"
             );
-            return self.leave(cx, network);
+            return self.leave();
         }
-        let Some(controller) = &mut self.controller else { return };
-        let wait_ms = controller.on_time(cx.now, &mut cx.ops);
-        self.execute_actions(cx, network);
-        if self.local.watch_at.is_none() {
-            let at = cx.now.mono.plus_ms(wait_ms);
-            self.deadlines.reset(&mut self.local.watch_at, Some(at), Timer::Sessions);
+        let Some(controller) = &mut self.state.controller else { return };
+        let wait_ms = controller.on_time(self.cx.now, &mut self.cx.ops);
+        self.execute_actions();
+        if self.state.local.watch_at.is_none() {
+            let at = self.cx.now.mono.plus_ms(wait_ms);
+            self.state.deadlines.reset(&mut self.state.local.watch_at, Some(at), Timer::Sessions);
         }
     }
 
     /// Notifies the controller that the connection with a broker's heartbeats has closed.
-    pub(crate) fn report_lost(&mut self, cx: &mut Context, broker: BrokerId, connection: Key) {
-        if !cx.is_stopping() {
-            let request = BrokerRequest::Lost(broker, (cx.id, connection));
-            self.request_from_local_controller(cx, request, Own::Nothing);
+    pub(crate) fn report_lost(&mut self, broker: BrokerId, connection: Key) {
+        if !self.cx.is_stopping() {
+            let request = BrokerRequest::Lost(broker, (self.cx.id, connection));
+            self.request_from_local_controller(request, None);
         }
     }
 
+    /// Sends a request. Its response is ignored unless the request has `proposed` ISR changes.
     pub(super) fn request_from_local_controller(
         &mut self,
-        cx: &mut Context,
         request: BrokerRequest,
-        own: Own,
+        proposed: Option<Proposed>,
     ) {
-        let key = self.requests.insert(own);
-        let ticket = cx.ticket(key, Recipient::Metadata.item());
-        cx.request_from_controller(ticket, AdminRequest::Brokers(request), None);
+        let key = self.state.requests.insert(proposed);
+        let ticket = self.cx.ticket(key, Recipient::Metadata.item());
+        self.cx.request_from_controller(ticket, AdminRequest::Brokers(request), None);
     }
 
     /// Reports the log directory of a new partition to the local controller.
-    pub(super) fn assign_here(
-        &mut self,
-        cx: &mut Context,
-        partition: PartitionId,
-        directory: Uuid,
-    ) {
+    pub(super) fn assign_here(&mut self, partition: PartitionId, directory: Uuid) {
         let request = BrokerRequest::AssignReplicas {
-            broker: BrokerId(cx.setup.node_id),
-            epoch: cx.broker_epoch(),
+            broker: BrokerId(self.cx.setup.node_id),
+            epoch: self.cx.broker_epoch(),
             replicas: vec![FoundReplica {
                 directory,
                 topic: partition.topic,
                 partition: partition.index,
             }],
         };
-        self.request_from_local_controller(cx, request, Own::Nothing);
+        self.request_from_local_controller(request, None);
     }
 
     /// Handles the local controller's response to this broker.
-    pub(crate) fn on_own_response(&mut self, cx: &mut Context, key: Key, response: AdminResponse) {
-        let Some(Own::Proposals(proposed)) = self.requests.remove(key) else { return };
-        self.local.is_proposing = false;
+    pub(crate) fn on_own_response(&mut self, key: Key, response: AdminResponse) {
+        let Some(Some(proposed)) = self.state.requests.remove(key) else { return };
+        self.state.local.is_proposing = false;
         // On failure the broker is re-registering or the log rejects writes. Leaders retry later.
         let responses =
             if let AdminResponse::AlteredPartitions(it) = response { it } else { Vec::new() };
@@ -193,8 +167,8 @@ impl Metadata {
                 }
                 None => Decided::refused(&proposal, ErrorCode::NotController),
             };
-            cx.send(shard, MetadataEvent::Decided(partition, decided));
+            self.cx.send(shard, MetadataEvent::Decided(partition, decided));
         }
-        self.propose_gathered(cx);
+        self.propose_gathered();
     }
 }

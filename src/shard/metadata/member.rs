@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use millrace_io::Mono;
 use millrace_net::ErrorCode;
 use millrace_net::messages::api_versions::ApiVersion;
@@ -12,16 +11,16 @@ use millrace_replication::{BrokerId, Image};
 use millrace_wire::Uuid;
 
 use crate::setup::Setup;
-use crate::shard::context::{Context, PartitionId};
+use crate::shard::context::PartitionId;
 use crate::shard::metadata::controller::Registration;
 use crate::shard::metadata::identity::own_route;
 use crate::shard::metadata::observer::Observer;
 use crate::shard::metadata::registration::Phase;
-use crate::shard::metadata::{Metadata, MetadataMessage, forward, proposals};
-use crate::shard::network::{Channel, Network, Route, Sent, can_dial};
+use crate::shard::metadata::{Metadata, MetadataMessage, MetadataMut, forward, proposals};
+use crate::shard::network::{Channel, PeerEvent, Route, can_dial};
 
 /// This broker's cluster membership, which shard 0 keeps.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Member {
     pub(super) observer: Observer,
     pub(super) phase: Phase,
@@ -60,29 +59,7 @@ pub(crate) struct Member {
 
 impl Member {
     pub(crate) fn new() -> Self {
-        Self {
-            observer: Observer::new(),
-            phase: Phase::Learning,
-            has_begun: false,
-            is_controller_registered: false,
-            steps_aside: false,
-            incarnation: Uuid::ZERO,
-            directory: Uuid::ZERO,
-            own: Registration::default(),
-            is_assigning: Vec::new(),
-            lost_dirs: Vec::new(),
-            epoch: -1,
-            heartbeat: None,
-            leave_by: None,
-            heard: Mono(0),
-            shards_left: 0,
-            applying: -1,
-            applied: -1,
-            refused_for: None,
-            requests: BTreeMap::new(),
-            requests_begun: 0,
-            proposals: proposals::Proposals::default(),
-        }
+        Self { epoch: -1, applying: -1, applied: -1, ..Self::default() }
     }
 
     /// Creates the state of a running broker that used the local controller until now. `directory`
@@ -126,112 +103,78 @@ impl Metadata {
         let observed = self.member.as_ref().map(|member| member.observer.image());
         observed.or_else(|| self.controller.as_ref().map(|controller| &*controller.image))
     }
+}
 
+impl MetadataMut<'_> {
     /// Starts fetching the cluster's metadata. Startup continues once it has caught up. `directory`
     /// is the id of the metadata directory, if it has one.
-    pub(crate) fn learn_cluster(
-        &mut self,
-        cx: &Context,
-        network: &mut Network,
-        directory: Option<Uuid>,
-    ) {
-        if let Some(member) = &mut self.member {
+    pub(crate) fn learn_cluster(&mut self, directory: Option<Uuid>) {
+        if let Some(member) = &mut self.state.member {
             member.directory = directory.unwrap_or(Uuid::ZERO);
-            network.open_channel(cx, Channel::Metadata);
+            self.network.open_channel(self.cx, Channel::Metadata);
         }
     }
 
     /// Returns the address to dial for a channel, if it is known.
-    pub(super) fn route_of(&mut self, cx: &Context, channel: Channel) -> Option<Route> {
+    pub(super) fn route_of(&mut self, channel: Channel) -> Option<Route> {
         let (node, (host, port)) = match channel {
-            Channel::Probe(number) => return self.probes.target(number),
-            Channel::Metadata => (None, self.metadata_address(cx)?),
+            Channel::Probe(number) => return self.state.probes.target(number),
+            Channel::Metadata => (None, self.metadata_address()?),
             Channel::Server(_) => (None, self.quorum_address(channel)?),
             Channel::Voter(id) => (Some(id), self.quorum_address(channel)?),
             Channel::Controller | Channel::Forwarding | Channel::Isr => {
-                let (id, host, port) = self.member.as_ref()?.observer.leader.as_ref()?;
+                let (id, host, port) = self.state.member.as_ref()?.observer.leader.as_ref()?;
                 (Some(*id), (host.clone(), *port))
             }
             Channel::Leader(_) | Channel::Transactions(_) | Channel::Repair(_) => return None,
         };
         // The recorded address of this node may be one that it no longer has.
-        let is_own = node == Some(BrokerId(cx.setup.node_id));
-        let reported = own_route(cx).filter(|_| is_own);
-        let reported = reported.or_else(|| self.probes.route_to(node?, (&host, port)));
-        let listener = cx.setup.quorum_listener().to_owned();
-        Some(reported.filter(|it| can_dial(cx, &it.listener)).unwrap_or(Route {
-            listener,
-            host,
-            port,
-        }))
+        let is_own = node == Some(BrokerId(self.cx.setup.node_id));
+        let reported = own_route(self.cx).filter(|_| is_own);
+        let reported = reported.or_else(|| self.state.probes.route_to(node?, (&host, port)));
+        let listener = self.cx.setup.quorum_listener().to_owned();
+        let recorded = Route { listener, host, port };
+        Some(reported.filter(|it| can_dial(self.cx, &it.listener)).unwrap_or(recorded))
     }
 
-    pub(super) fn on_channel_ready(
-        &mut self,
-        cx: &mut Context,
-        network: &mut Network,
-        channel: Channel,
-    ) {
-        match channel {
-            Channel::Metadata => self.begin_metadata(cx, network),
-            Channel::Probe(number) => self.send_probe(cx, network, number),
-            Channel::Voter(_) | Channel::Server(_) => self.send_requested(cx, network, channel),
-            Channel::Controller => self.notify_controller(cx, network),
-            Channel::Forwarding => {
-                let apis: Arc<[ApiVersion]> = network.peers().versions(channel).into();
-                cx.send_all(|| MetadataMessage::Controls(Arc::clone(&apis)));
-                self.forward_all(cx, network);
+    /// Handles an event of a channel to a controller or to a probed node.
+    pub(crate) fn on_peer_event(&mut self, channel: Channel, event: PeerEvent) {
+        use Channel::{Controller, Forwarding, Isr, Probe, Server, Voter};
+        use PeerEvent::{Lost, NeedsRoute, Ready, Response};
+        match (channel, event) {
+            (_, NeedsRoute) => {
+                let route = self.route_of(channel);
+                self.network.dial(self.cx, channel, route);
             }
-            Channel::Isr => self.propose_all(cx, network),
-            Channel::Leader(_) | Channel::Transactions(_) | Channel::Repair(_) => {}
-        }
-    }
-
-    pub(super) fn on_channel_response(
-        &mut self,
-        cx: &mut Context,
-        network: &mut Network,
-        channel: Channel,
-        sent: Sent,
-        frame: Bytes,
-    ) {
-        match channel {
-            Channel::Metadata => self.on_metadata_response(cx, network, sent, &frame),
-            Channel::Probe(number) => self.on_probe_reply(cx, network, number, sent, &frame),
-            Channel::Voter(_) | Channel::Server(_) => {
-                self.on_node_response(cx, network, channel, (sent, &frame));
-            }
-            Channel::Controller => self.on_controller_response(cx, network, sent, &frame),
-            Channel::Forwarding => self.on_forwarded(cx, network, sent, &frame),
-            Channel::Isr => self.on_proposals_response(cx, network, sent, &frame),
-            Channel::Leader(_) | Channel::Transactions(_) | Channel::Repair(_) => {}
-        }
-    }
-
-    /// Handles the loss of a channel and of the requests in flight on it.
-    pub(super) fn on_channel_lost(
-        &mut self,
-        cx: &mut Context,
-        network: &mut Network,
-        channel: Channel,
-    ) {
-        match channel {
-            Channel::Metadata => {
-                if let Some(member) = &mut self.member {
+            (Channel::Metadata, Ready) => self.begin_metadata(),
+            (Channel::Metadata, Response(sent, frame)) => self.on_metadata_response(sent, &frame),
+            (Channel::Metadata, Lost) => {
+                if let Some(member) = &mut self.state.member {
                     member.observer.on_lost();
                 }
             }
-            Channel::Voter(_) | Channel::Server(_) => self.on_node_lost(cx, network, channel),
-            Channel::Controller => {
-                if let Some(member) = &mut self.member {
-                    let assigned = std::mem::take(&mut member.is_assigning);
-                    member.own.assigned.extend(assigned);
-                }
+            (Probe(number), Ready) => self.send_probe(number),
+            (Probe(number), Response(sent, frame)) => self.on_probe_reply(number, sent, &frame),
+            (Probe(number), Lost) => self.set_probe_outcome(number, None),
+            (Voter(_) | Server(_), Ready) => self.send_requested(channel),
+            (Voter(_) | Server(_), Response(sent, frame)) => {
+                self.on_node_response(channel, (sent, &frame));
             }
-            Channel::Forwarding => {}
-            Channel::Probe(number) => self.set_probe_outcome(cx, network, number, None),
-            Channel::Isr => self.propose_again(),
-            Channel::Leader(_) | Channel::Transactions(_) | Channel::Repair(_) => {}
+            (Voter(_) | Server(_), Lost) => self.on_node_lost(channel),
+            (Controller, Ready) => self.notify_controller(),
+            (Controller, Response(sent, frame)) => self.on_controller_response(sent, &frame),
+            (Controller, Lost) => self.on_directories_assigned(false),
+            (Forwarding, Ready) => {
+                let apis: Arc<[ApiVersion]> = self.network.peers().versions(channel).into();
+                self.cx.send_all(|| MetadataMessage::Controls(Arc::clone(&apis)));
+                self.forward_all();
+            }
+            (Forwarding, Response(sent, frame)) => self.on_forwarded(sent, &frame),
+            (Isr, Ready) => self.propose_all(),
+            (Isr, Response(sent, frame)) => self.on_proposals_response(sent, &frame),
+            (Isr, Lost) => self.propose_again(),
+            (Forwarding, Lost) => {}
+            (Channel::Leader(_) | Channel::Transactions(_) | Channel::Repair(_), _) => {}
         }
     }
 }

@@ -16,7 +16,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use millrace_engine::BatchIter;
-use millrace_net::header::read_response;
 use millrace_net::messages::describe_cluster::DescribeClusterRequest;
 use millrace_net::messages::fetch::{
     FetchPartition, FetchRequest, FetchResponse, FetchTopic, PartitionData, ReplicaState,
@@ -33,7 +32,7 @@ use millrace_replication::{BrokerId, Image, ImageDraft};
 use crate::shard::context::Context;
 use crate::shard::metadata::controller::{replay, snapshot};
 use crate::shard::metadata::registration::Phase;
-use crate::shard::metadata::{Metadata, MetadataEvent};
+use crate::shard::metadata::{MetadataEvent, MetadataMut};
 use crate::shard::network::{Channel, Network, Sent};
 
 /// The endpoint types of DescribeCluster.
@@ -83,8 +82,8 @@ pub(super) struct Observer {
     pub(super) is_caught_up: bool,
 }
 
-impl Observer {
-    pub(super) fn new() -> Self {
+impl Default for Observer {
+    fn default() -> Self {
         Self {
             next_server: 0,
             leader: None,
@@ -100,17 +99,14 @@ impl Observer {
             is_caught_up: false,
         }
     }
+}
 
+impl Observer {
     /// Creates an observer that starts from `image`.
     pub(super) fn of(image: &Image) -> Self {
         let end = (image.offset() + 1, 0);
-        Self {
-            end,
-            replayed: end,
-            draft: ImageDraft::new(image),
-            is_caught_up: true,
-            ..Self::new()
-        }
+        let draft = ImageDraft::new(image);
+        Self { end, replayed: end, draft, is_caught_up: true, ..Self::default() }
     }
 
     /// Replays a committed batch of the local log. `end` is its end offset and epoch.
@@ -194,10 +190,10 @@ impl Observer {
     }
 }
 
-impl Metadata {
+impl MetadataMut<'_> {
     /// Returns the id, epoch and address of the active controller, as far as they are known.
     pub(super) fn known_controller(&self) -> ((i32, i32), Option<(String, u16)>) {
-        let observer = self.member.as_ref().map(|member| &member.observer);
+        let observer = self.state.member.as_ref().map(|member| &member.observer);
         let epoch = observer.map_or(-1, |observer| observer.epoch);
         match observer.and_then(|observer| observer.leader.clone()) {
             Some((id, host, port)) => ((id.0, epoch), Some((host, port))),
@@ -206,9 +202,9 @@ impl Metadata {
     }
 
     /// Returns the address to fetch from: the known leader, or else the next bootstrap server.
-    pub(super) fn metadata_address(&mut self, cx: &Context) -> Option<(String, u16)> {
-        let servers = &cx.setup.membership.as_ref()?.controllers;
-        let observer = &mut self.member.as_mut()?.observer;
+    pub(super) fn metadata_address(&mut self) -> Option<(String, u16)> {
+        let servers = &self.cx.setup.membership.as_ref()?.controllers;
+        let observer = &mut self.state.member.as_mut()?.observer;
         let known = observer.leader.as_ref().map(|(_, host, port)| (host.clone(), *port));
         observer.requested = known.or_else(|| {
             observer.next_server = observer.next_server.wrapping_add(1);
@@ -218,19 +214,19 @@ impl Metadata {
     }
 
     /// Starts fetching on a new connection, after asking for the cluster id if it is unknown.
-    pub(super) fn begin_metadata(&mut self, cx: &mut Context, network: &mut Network) {
+    pub(super) fn begin_metadata(&mut self) {
         // A joining node must also learn whether the peers are Kafka controllers or Millrace nodes.
-        if formatted_cluster(cx).is_some() && !is_joining(cx) {
-            return self.fetch_metadata(cx, network);
+        if formatted_cluster(self.cx).is_some() && !is_joining(self.cx) {
+            return self.fetch_metadata();
         }
-        request_for_cluster(cx, network, CONTROLLERS);
+        request_for_cluster(self.cx, self.network, CONTROLLERS);
     }
 
     /// Requests the next batches, or the next chunk of a snapshot.
-    pub(crate) fn fetch_metadata(&mut self, cx: &mut Context, network: &mut Network) {
-        let replica_id = cx.setup.node_id;
-        let cluster_id = formatted_cluster(cx);
-        let Some(member) = &self.member else { return };
+    pub(crate) fn fetch_metadata(&mut self) {
+        let replica_id = self.cx.setup.node_id;
+        let cluster_id = formatted_cluster(self.cx);
+        let Some(member) = &self.state.member else { return };
         let observer = &member.observer;
         if let Some(Reading { end, epoch, bytes }) = &observer.reading {
             let partition = PartitionSnapshot {
@@ -249,7 +245,7 @@ impl Metadata {
                     partitions: vec![partition],
                 }],
             };
-            network.call(cx, Channel::Metadata, &request, (0, TIMEOUT_MS));
+            self.network.call(self.cx, Channel::Metadata, &request, (0, TIMEOUT_MS));
             return;
         }
         let partition = FetchPartition {
@@ -277,97 +273,83 @@ impl Metadata {
             }],
             ..FetchRequest::default()
         };
-        network.call(cx, Channel::Metadata, &request, (0, TIMEOUT_MS));
+        self.network.call(self.cx, Channel::Metadata, &request, (0, TIMEOUT_MS));
     }
 
     /// Handles a DescribeCluster, Fetch or FetchSnapshot response.
-    pub(super) fn on_metadata_response(
-        &mut self,
-        cx: &mut Context,
-        network: &mut Network,
-        sent: Sent,
-        frame: &Bytes,
-    ) {
+    pub(super) fn on_metadata_response(&mut self, sent: Sent, frame: &Bytes) {
         if sent.key == ApiKey::DescribeCluster {
-            let response = read_response::<DescribeClusterRequest>(frame, sent.version);
+            let response = sent.response::<DescribeClusterRequest>(frame);
             // A controller may share its listener with a broker.
             let wrong = ErrorCode::MismatchedEndpointType.code();
-            if response.as_ref().is_ok_and(|(_, response)| response.error_code == wrong)
+            if response.as_ref().is_some_and(|response| response.error_code == wrong)
                 && sent.number != u64::from(BROKERS.unsigned_abs())
             {
-                return request_for_cluster(cx, network, BROKERS);
+                return request_for_cluster(self.cx, self.network, BROKERS);
             }
-            let Some((_, response)) =
-                response.ok().filter(|(_, response)| response.error_code == 0)
-            else {
-                return network.lose_channel(cx, Channel::Metadata);
+            let Some(response) = response.filter(|response| response.error_code == 0) else {
+                return self.network.lose_channel(self.cx, Channel::Metadata);
             };
-            if formatted_cluster(cx).is_some_and(|id| id != response.cluster_id) {
-                return cx.fail(of_another_cluster(cx));
+            if formatted_cluster(self.cx).is_some_and(|id| id != response.cluster_id) {
+                return self.cx.fail(of_another_cluster(self.cx));
             }
-            cx.cluster_id = Arc::from(&*response.cluster_id);
-            if is_joining(cx) && sent.number == u64::from(BROKERS.unsigned_abs()) {
-                if network.version_for::<VoteRequest>(Channel::Metadata).is_none() {
-                    return cx.fail("the address in --join does not offer the controller APIs to this node. It must be \
+            self.cx.cluster_id = Arc::from(&*response.cluster_id);
+            if is_joining(self.cx) && sent.number == u64::from(BROKERS.unsigned_abs()) {
+                if self.network.version_for::<VoteRequest>(Channel::Metadata).is_none() {
+                    return self.cx.fail("the address in --join does not offer the controller APIs to this node. It must be \
                          an inter-broker listener; with a certificate of its own, this node must be in \
                          millrace.node.principals of the others. If the controllers have listeners of their \
                          own, set process.roles, controller.quorum.bootstrap.servers and \
                          controller.listener.names instead of --join".to_owned());
                 }
-                network.close_channel(cx, Channel::Metadata);
-                return self.events.push_back(MetadataEvent::Joined);
+                self.network.close_channel(self.cx, Channel::Metadata);
+                return self.state.events.push_back(MetadataEvent::Joined);
             }
-            return self.fetch_metadata(cx, network);
+            return self.fetch_metadata();
         }
         let result = if sent.key == ApiKey::FetchSnapshot {
-            match read_response::<FetchSnapshotRequest>(frame, sent.version) {
-                Ok((_, mut response)) => {
-                    let nodes = response.node_endpoints.iter();
-                    let nodes = nodes.map(|it| (it.node_id, it.host.clone(), it.port)).collect();
-                    let topic = response.topics.pop();
-                    let part = topic.and_then(|mut topic| topic.partitions.pop());
-                    self.on_snapshot_piece(response.error_code, part, nodes)
-                }
-                Err(_) => Next::Elsewhere,
-            }
+            sent.response::<FetchSnapshotRequest>(frame).map(|mut response| {
+                let nodes = response.node_endpoints.iter();
+                let nodes = nodes.map(|it| (it.node_id, it.host.clone(), it.port)).collect();
+                let topic = response.topics.pop();
+                let part = topic.and_then(|mut topic| topic.partitions.pop());
+                self.on_snapshot_piece(response.error_code, part, nodes)
+            })
         } else {
-            match read_response::<FetchRequest>(frame, sent.version) {
-                Ok((_, response)) => self.on_metadata_batches(cx, response),
-                Err(_) => Next::Elsewhere,
-            }
+            sent.response::<FetchRequest>(frame).map(|it| self.on_metadata_batches(it))
         };
-        match result {
-            Next::More => self.fetch_metadata(cx, network),
-            Next::Elsewhere => network.lose_channel(cx, Channel::Metadata),
-            Next::End(reason) => cx.fail(reason),
+        match result.unwrap_or(Next::Elsewhere) {
+            Next::More => self.fetch_metadata(),
+            Next::Elsewhere => self.network.lose_channel(self.cx, Channel::Metadata),
+            Next::End(reason) => self.cx.fail(reason),
         }
-        self.publish_metadata(cx);
+        self.publish_metadata();
         self.maybe_end_learning();
     }
 
     /// Lets startup continue once the metadata has caught up.
     pub(super) fn maybe_end_learning(&mut self) {
-        let is_caught_up = self.quorum_log().is_some_and(|log| log.quorum().is_caught_up());
-        let Some(member) = &mut self.member else { return };
+        let is_caught_up = self.state.quorum_log().is_some_and(|log| log.quorum().is_caught_up());
+        let Some(member) = &mut self.state.member else { return };
         member.observer.is_caught_up |= is_caught_up;
         // A new quorum elects a leader before the bootstrap records are written.
         let is_founded = member.observer.image().feature_level(METADATA_VERSION) > 0;
         if member.phase == Phase::Learning
             && member.observer.is_caught_up
             && is_founded
-            && !self.probes.is_checking()
+            && !self.state.probes.is_checking()
             && !member.has_begun
         {
             member.has_begun = true;
             let (image, _) = member.observer.take_image();
             member.applied = member.observer.offset();
-            self.events.push_back(MetadataEvent::CaughtUp(image));
+            self.state.events.push_back(MetadataEvent::CaughtUp(image));
         }
     }
 
-    fn on_metadata_batches(&mut self, cx: &Context, mut response: FetchResponse) -> Next {
+    fn on_metadata_batches(&mut self, mut response: FetchResponse) -> Next {
         if response.error_code == ErrorCode::InconsistentClusterId.code() {
-            return Next::End(of_another_cluster(cx));
+            return Next::End(of_another_cluster(self.cx));
         }
         let nodes = response.node_endpoints.iter();
         let nodes: Nodes = nodes
@@ -378,7 +360,7 @@ impl Metadata {
             return Next::Elsewhere;
         };
         let leader = (data.current_leader.leader_id, data.current_leader.leader_epoch);
-        let Some(observer) = self.member.as_mut().map(|member| &mut member.observer) else {
+        let Some(observer) = self.state.member.as_mut().map(|member| &mut member.observer) else {
             return Next::Elsewhere;
         };
         if response.error_code != 0 || data.error_code != 0 {
@@ -412,7 +394,7 @@ impl Metadata {
         part: Option<ResponsePartitionSnapshot>,
         nodes: Nodes,
     ) -> Next {
-        let observer = self.member.as_mut().map(|member| &mut member.observer);
+        let observer = self.state.member.as_mut().map(|member| &mut member.observer);
         let (Some(observer), Some(part)) = (observer, part) else { return Next::Elsewhere };
         let Some(mut reading) = observer.reading.take() else { return Next::More };
         let gone = [ErrorCode::SnapshotNotFound.code(), ErrorCode::PositionOutOfRange.code()];

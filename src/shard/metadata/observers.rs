@@ -23,8 +23,7 @@ use crate::shard::context::{
 };
 use crate::shard::metadata::controller::{Controller, snapshot};
 use crate::shard::metadata::quorum::refuse_node;
-use crate::shard::metadata::{Metadata, MetadataReply, Timer};
-use crate::shard::network::Network;
+use crate::shard::metadata::{Metadata, MetadataMut, MetadataReply, Timer};
 
 /// A snapshot that has not been read for this long is dropped.
 const SNAPSHOT_MS_MAX: u64 = 60_000;
@@ -60,35 +59,40 @@ pub(super) struct Observers {
 }
 
 impl Metadata {
+    /// Whether this node is about to become a voter that the quorum needs before another may stop:
+    /// it replaces the voter of its lost disk, or completes a pair.
+    pub(super) fn is_vote_due(&self, cx: &Context) -> bool {
+        self.quorum_log().filter(|log| log.quorum().wants_vote()).is_some_and(|log| {
+            let voters = log.quorum().voters();
+            voters.by_id(BrokerId(cx.setup.node_id)).is_some() || adds_voter(voters.all.len(), 1)
+        })
+    }
+}
+
+impl MetadataMut<'_> {
     /// Handles another node's request for the metadata log on shard 0.
-    pub(super) fn on_metadata_request(
-        &mut self,
-        cx: &mut Context,
-        network: &mut Network,
-        ticket: Ticket,
-        query: MetadataLogRequest,
-    ) {
+    pub(super) fn on_metadata_request(&mut self, ticket: Ticket, query: MetadataLogRequest) {
         if let MetadataLogRequest::Quorum(request) = query {
-            return self.on_vote_request(cx, network, ticket, *request);
+            return self.on_vote_request(ticket, *request);
         }
-        if self.has_quorum() {
-            return match query.for_quorum(cx.now.mono) {
-                Some(request) => self.on_node_request(cx, network, ticket, request),
-                None => self.describe_quorum_to(cx, ticket),
+        if self.state.has_quorum() {
+            return match query.for_quorum(self.cx.now.mono) {
+                Some(request) => self.on_node_request(ticket, request),
+                None => self.describe_quorum_to(ticket),
             };
         }
-        if self.controller.is_none() {
-            return self.refer_to_controller(cx, ticket);
+        if self.state.controller.is_none() {
+            return self.refer_to_controller(ticket);
         }
         match query {
-            MetadataLogRequest::Log(follow) => self.serve_observer(cx, ticket, follow),
+            MetadataLogRequest::Log(follow) => self.serve_observer(ticket, follow),
             MetadataLogRequest::Snapshot(piece) => {
-                let response = self.snapshot_piece(cx, cx.now.mono, piece);
-                respond_to_observer(cx, ticket, response);
+                let response = self.snapshot_piece(piece);
+                respond_to_observer(self.cx, ticket, response);
             }
             MetadataLogRequest::Observers => {
-                let found = Found::Quorum(Box::new(self.observers.standing(cx)));
-                respond_to_observer(cx, ticket, Ok(found));
+                let found = Found::Quorum(Box::new(self.state.observers.standing(self.cx)));
+                respond_to_observer(self.cx, ticket, Ok(found));
             }
             MetadataLogRequest::Quorum(_) => {}
         }
@@ -96,37 +100,31 @@ impl Metadata {
     }
 
     /// Handles a Raft request about the voter set or the leadership.
-    fn on_vote_request(
-        &mut self,
-        cx: &mut Context,
-        network: &mut Network,
-        ticket: Ticket,
-        mut request: Request,
-    ) {
-        let is_controller = self.controller.is_some();
+    fn on_vote_request(&mut self, ticket: Ticket, mut request: Request) {
+        let is_controller = self.state.controller.is_some();
         if let Request::AddVoter { voter, ack } = &mut request
             && is_controller
-            && cx.setup.controller_role().is_none()
+            && self.cx.setup.controller_role().is_none()
         {
             let (id, is_wanted) = (voter.id, *ack == Ack::Committed);
             // A client cannot see the inter-broker address, so `millrace cluster` sends none.
-            let registered = cx.image.broker(id).filter(|_| voter.endpoints.is_empty());
-            let endpoint = registered.and_then(|it| it.endpoint(cx.setup.quorum_listener()));
+            let registered = self.cx.image.broker(id).filter(|_| voter.endpoints.is_empty());
+            let endpoint = registered.and_then(|it| it.endpoint(self.cx.setup.quorum_listener()));
             voter.endpoints.extend(endpoint.map(|it| (it.name.clone(), it.host.clone(), it.port)));
-            if is_wanted && !self.has_quorum() && endpoint.is_none() {
-                return refuse_node(cx, ticket, Fault::UnsupportedVersion);
+            if is_wanted && !self.state.has_quorum() && endpoint.is_none() {
+                return refuse_node(self.cx, ticket, Fault::UnsupportedVersion);
             }
-            let is_welcome = is_wanted || self.takes_voter(cx.now.mono, id);
-            if !self.has_quorum() && is_welcome && self.begin_quorum(cx, network) {
-                self.release_observers(cx);
-            } else if self.has_quorum() && is_welcome {
-                return self.on_node_request(cx, network, ticket, request);
+            let is_welcome = is_wanted || self.takes_voter(self.cx.now.mono, id);
+            if !self.state.has_quorum() && is_welcome && self.begin_quorum() {
+                self.release_observers();
+            } else if self.state.has_quorum() && is_welcome {
+                return self.on_node_request(ticket, request);
             }
             // The joining node retries.
-            return refuse_node(cx, ticket, Fault::RequestTimedOut);
+            return refuse_node(self.cx, ticket, Fault::RequestTimedOut);
         }
-        if self.has_quorum() {
-            return self.on_node_request(cx, network, ticket, request);
+        if self.state.has_quorum() {
+            return self.on_node_request(ticket, request);
         }
         // This node is the only voter, and only joining nodes change that. An explicit change gets
         // the error that Kafka returns for a static voter set.
@@ -136,52 +134,44 @@ impl Metadata {
             (true, false) => Fault::InvalidRequest,
             (false, _) => Fault::NotLeaderOrFollower,
         };
-        refuse_node(cx, ticket, fault);
+        refuse_node(self.cx, ticket, fault);
     }
 
     /// Whether a joining node may become a voter now.
     fn takes_voter(&mut self, now: Mono, id: BrokerId) -> bool {
-        let voters = self.quorum_log().map(|log| log.quorum().voters().clone()).unwrap_or_default();
-        let wanting = &mut self.observers.wanting;
+        let voters =
+            self.state.quorum_log().map(|log| log.quorum().voters().clone()).unwrap_or_default();
+        let wanting = &mut self.state.observers.wanting;
         wanting.insert(id, now);
         wanting.retain(|id, at| at.plus_ms(WANTED_MS) > now && voters.by_id(*id).is_none());
         adds_voter(voters.all.len(), wanting.len())
     }
 
-    /// Whether this node is about to become a voter that the quorum needs before another may stop:
-    /// it replaces the voter of its lost disk, or completes a pair.
-    pub(super) fn is_vote_due(&self, cx: &Context) -> bool {
-        self.quorum_log().filter(|log| log.quorum().wants_vote()).is_some_and(|log| {
-            let voters = log.quorum().voters();
-            voters.by_id(BrokerId(cx.setup.node_id)).is_some() || adds_voter(voters.all.len(), 1)
-        })
-    }
-
     /// Fails all pending fetches, so that the observers retry and the quorum serves them.
-    fn release_observers(&mut self, cx: &mut Context) {
-        let waiting = std::mem::take(&mut self.observers.waiting);
-        let reading = std::mem::take(&mut self.observers.reading);
+    fn release_observers(&mut self) {
+        let waiting = std::mem::take(&mut self.state.observers.waiting);
+        let reading = std::mem::take(&mut self.state.observers.reading);
         for (ticket, _) in waiting.into_iter().chain(reading) {
-            respond_to_observer(cx, ticket, Err(ErrorCode::BrokerNotAvailable));
+            respond_to_observer(self.cx, ticket, Err(ErrorCode::BrokerNotAvailable));
         }
         self.set_observers_deadline();
     }
 
-    fn refer_to_controller(&mut self, cx: &mut Context, ticket: Ticket) {
+    fn refer_to_controller(&mut self, ticket: Ticket) {
         let (leader, address) = self.known_controller();
         let error = ErrorCode::NotLeaderOrFollower;
         let response = MetadataLogResponse { error, leader, address, found: Found::Nothing };
-        cx.send(ticket.origin, MetadataReply::Log(ticket, response));
+        self.cx.send(ticket.origin, MetadataReply::Log(ticket, response));
     }
 
-    fn describe_quorum_to(&mut self, cx: &mut Context, ticket: Ticket) {
-        let (mono, wall) = (cx.now.mono, cx.now.wall.0);
-        let described = self.quorum_log().map(|log| {
+    fn describe_quorum_to(&mut self, ticket: Ticket) {
+        let (mono, wall) = (self.cx.now.mono, self.cx.now.wall.0);
+        let described = self.state.quorum_log().map(|log| {
             let voters = log.quorum().voters().all.clone();
             log.quorum().describe(mono).map(|it| (it, voters))
         });
         let Some(Ok((described, nodes))) = described else {
-            return self.refer_to_controller(cx, ticket);
+            return self.refer_to_controller(ticket);
         };
         let since = |at: Option<Mono>| {
             let age_ms = at.map(|at| i64::try_from(mono.since(at) / 1_000_000).unwrap_or(0));
@@ -208,30 +198,32 @@ impl Metadata {
         let leader = (described.leader.0, described.epoch);
         let found = Found::Quorum(Box::new(standing));
         let response = MetadataLogResponse { leader, ..MetadataLogResponse::of(found) };
-        cx.send(ticket.origin, MetadataReply::Log(ticket, response));
+        self.cx.send(ticket.origin, MetadataReply::Log(ticket, response));
     }
 
-    fn serve_observer(&mut self, cx: &mut Context, ticket: Ticket, follow: Follow) {
-        if let Err(error) = check_epoch(cx, follow.epoch) {
-            return respond_to_observer(cx, ticket, Err(error));
+    fn serve_observer(&mut self, ticket: Ticket, follow: Follow) {
+        if let Err(error) = check_epoch(self.cx, follow.epoch) {
+            return respond_to_observer(self.cx, ticket, Err(error));
         }
-        let Some(log) = self.controller.as_mut().and_then(Controller::log_mut) else { return };
+        let Some(log) = self.state.controller.as_mut().and_then(Controller::log_mut) else {
+            return;
+        };
         let (start, mark) = (log.log_start_offset().0, log.high_watermark().0);
-        self.observers.note(cx, &follow, mark);
+        self.state.observers.note(self.cx, &follow, mark);
         if follow.offset < start {
-            let found = self.snapshot_to_read(cx).map(|id| Found::InSnapshot(id.0, id.1));
-            return respond_to_observer(cx, ticket, found);
+            let found = self.snapshot_to_read().map(|id| Found::InSnapshot(id.0, id.1));
+            return respond_to_observer(self.cx, ticket, found);
         }
         if let Some((epoch, end)) = parted(log, &follow) {
-            return respond_to_observer(cx, ticket, Ok(Found::Diverging(epoch, end)));
+            return respond_to_observer(self.cx, ticket, Ok(Found::Diverging(epoch, end)));
         }
         if follow.offset >= mark {
             let is_news = follow.high_watermark < mark;
-            if !is_news && cx.now.mono < follow.until && !cx.is_stopping() {
-                return self.observers.waiting.push((ticket, follow));
+            if !is_news && self.cx.now.mono < follow.until && !self.cx.is_stopping() {
+                return self.state.observers.waiting.push((ticket, follow));
             }
             let found = Found::Log { plan: None, high_watermark: mark, log_start: start };
-            return respond_to_observer(cx, ticket, Ok(found));
+            return respond_to_observer(self.cx, ticket, Ok(found));
         }
         let request = ReadRequest {
             offset: Offset(follow.offset),
@@ -241,88 +233,83 @@ impl Metadata {
             skips_aborted: false,
             ticket: ticket.pack(),
         };
-        let outcome = log.read(cx.now, request, &mut cx.ops);
+        let outcome = log.read(self.cx.now, request, &mut self.cx.ops);
         if matches!(outcome, ReadOutcome::Pending) {
-            return self.observers.reading.push((ticket, follow));
+            return self.state.observers.reading.push((ticket, follow));
         }
-        self.respond_to_metadata_read(cx, ticket, outcome);
+        self.respond_to_metadata_read(ticket, outcome);
     }
 
-    fn respond_to_metadata_read(&mut self, cx: &mut Context, ticket: Ticket, outcome: ReadOutcome) {
-        let Some(log) = self.controller.as_mut().and_then(Controller::log_mut) else { return };
+    fn respond_to_metadata_read(&mut self, ticket: Ticket, outcome: ReadOutcome) {
+        let Some(log) = self.state.controller.as_mut().and_then(Controller::log_mut) else {
+            return;
+        };
         let (log_start, high_watermark) = (log.log_start_offset().0, log.high_watermark().0);
         let plan = match outcome {
             ReadOutcome::Ready(plan) => Some(plan),
             ReadOutcome::Empty => None,
             ReadOutcome::Pending | ReadOutcome::OutOfRange | ReadOutcome::Failed(_) => {
-                return respond_to_observer(cx, ticket, Err(ErrorCode::KafkaStorageError));
+                return respond_to_observer(self.cx, ticket, Err(ErrorCode::KafkaStorageError));
             }
         };
-        respond_to_observer(cx, ticket, Ok(Found::Log { plan, high_watermark, log_start }));
+        respond_to_observer(self.cx, ticket, Ok(Found::Log { plan, high_watermark, log_start }));
     }
 
     /// Responds to the fetch whose disk read has completed.
-    pub(super) fn on_metadata_found(
-        &mut self,
-        cx: &mut Context,
-        ticket: u64,
-        outcome: ReadOutcome,
-    ) {
+    pub(super) fn on_metadata_found(&mut self, ticket: u64, outcome: ReadOutcome) {
         let ticket = Ticket::unpack(ticket);
-        let reading = &mut self.observers.reading;
+        let reading = &mut self.state.observers.reading;
         if let Some(at) = reading.iter().position(|(waiting, _)| *waiting == ticket) {
             reading.swap_remove(at);
-            self.respond_to_metadata_read(cx, ticket, outcome);
+            self.respond_to_metadata_read(ticket, outcome);
         }
     }
 
     /// Wakes the parked fetches if the high watermark has advanced.
-    pub(super) fn serve_observers(&mut self, cx: &mut Context) {
-        if self.observers.waiting.is_empty() {
+    pub(super) fn serve_observers(&mut self) {
+        if self.state.observers.waiting.is_empty() {
             return;
         }
-        let log = self.controller.as_mut().and_then(Controller::log_mut);
+        let log = self.state.controller.as_mut().and_then(Controller::log_mut);
         let mark = log.map_or(0, |log| log.high_watermark().0);
-        if std::mem::replace(&mut self.observers.reported, mark) != mark {
-            self.retry_observer_requests(cx, |_| true);
+        if std::mem::replace(&mut self.state.observers.reported, mark) != mark {
+            self.retry_observer_requests(|_| true);
         }
     }
 
-    fn retry_observer_requests(&mut self, cx: &mut Context, is_meant: impl Fn(&Follow) -> bool) {
-        let waiting = std::mem::take(&mut self.observers.waiting);
-        let (meant, left) = waiting.into_iter().partition(|(_, follow)| is_meant(follow));
-        self.observers.waiting = left;
-        let meant: Vec<(Ticket, Follow)> = meant;
+    fn retry_observer_requests(&mut self, is_meant: impl Fn(&Follow) -> bool) {
+        let meant: Vec<_> =
+            self.state.observers.waiting.extract_if(.., |it| is_meant(&it.1)).collect();
         for (ticket, follow) in meant {
-            self.serve_observer(cx, ticket, follow);
+            self.serve_observer(ticket, follow);
         }
         self.set_observers_deadline();
     }
 
     /// Responds to the fetches that have timed out, and drops an unused snapshot.
-    pub(super) fn on_observers_due(&mut self, cx: &mut Context) {
-        self.observers.deadline = None;
-        let now = cx.now.mono;
-        self.observers.snapshot.take_if(|it| it.used.plus_ms(SNAPSHOT_MS_MAX) <= now);
-        self.retry_observer_requests(cx, |follow| follow.until <= now);
+    pub(super) fn on_observers_due(&mut self) {
+        self.state.observers.deadline = None;
+        let now = self.cx.now.mono;
+        self.state.observers.snapshot.take_if(|it| it.used.plus_ms(SNAPSHOT_MS_MAX) <= now);
+        self.retry_observer_requests(|follow| follow.until <= now);
     }
 
     fn set_observers_deadline(&mut self) {
-        let waiting = self.observers.waiting.iter().map(|(_, follow)| follow.until);
-        let kept = self.observers.snapshot.iter().map(|it| it.used.plus_ms(SNAPSHOT_MS_MAX));
+        let waiting = self.state.observers.waiting.iter().map(|(_, follow)| follow.until);
+        let kept = self.state.observers.snapshot.iter().map(|it| it.used.plus_ms(SNAPSHOT_MS_MAX));
         let deadline = waiting.chain(kept).min();
-        self.deadlines.reset(&mut self.observers.deadline, deadline, Timer::Observers);
+        self.state.deadlines.reset(&mut self.state.observers.deadline, deadline, Timer::Observers);
     }
 
     /// Returns the id of the snapshot for a lagging observer, and builds one if necessary.
-    fn snapshot_to_read(&mut self, cx: &Context) -> Result<(i64, i32), ErrorCode> {
-        let now = cx.now.mono;
-        let Some(controller) = &mut self.controller else {
+    fn snapshot_to_read(&mut self) -> Result<(i64, i32), ErrorCode> {
+        let now = self.cx.now.mono;
+        let Some(controller) = &mut self.state.controller else {
             return Err(ErrorCode::NotLeaderOrFollower);
         };
         let image = std::sync::Arc::clone(&controller.image);
         let Some(log) = controller.log_mut() else { return Err(ErrorCode::BrokerNotAvailable) };
-        if let Some(kept) = &mut self.observers.snapshot
+        if let Some(kept) = &mut self.state.observers.snapshot
             && kept.id.0 >= log.log_start_offset().0
         {
             kept.used = now;
@@ -331,21 +318,17 @@ impl Metadata {
         let epoch = log.epochs().latest().map_or(0, |latest| latest.epoch.0);
         let id = (image.offset() + 1, epoch);
         // No snapshot is possible during a metadata transaction. The observer retries.
-        let bytes = snapshot::write(&image, cx.now.wall).ok_or(ErrorCode::BrokerNotAvailable)?;
-        self.observers.snapshot = Some(Kept { id, bytes, used: now });
+        let bytes =
+            snapshot::write(&image, self.cx.now.wall).ok_or(ErrorCode::BrokerNotAvailable)?;
+        self.state.observers.snapshot = Some(Kept { id, bytes, used: now });
         Ok(id)
     }
 
-    pub(crate) fn snapshot_piece(
-        &mut self,
-        cx: &Context,
-        now: Mono,
-        piece: Piece,
-    ) -> Result<Found, ErrorCode> {
-        check_epoch(cx, piece.epoch)?;
-        let kept = self.observers.snapshot.as_mut().filter(|kept| kept.id == piece.id);
+    fn snapshot_piece(&mut self, piece: Piece) -> Result<Found, ErrorCode> {
+        check_epoch(self.cx, piece.epoch)?;
+        let kept = self.state.observers.snapshot.as_mut().filter(|kept| kept.id == piece.id);
         let kept = kept.ok_or(ErrorCode::SnapshotNotFound)?;
-        kept.used = now;
+        kept.used = self.cx.now.mono;
         let from = usize::try_from(piece.position).ok().filter(|from| *from < kept.bytes.len());
         let from = from.ok_or(ErrorCode::PositionOutOfRange)?;
         let length = usize::try_from(piece.bytes_max).unwrap_or(usize::MAX);

@@ -20,17 +20,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use millrace_io::Mono;
-use millrace_net::header::read_response;
 use millrace_net::messages::api_versions::{ApiVersionsRequest, Caller, Responder};
 use millrace_replication::BrokerId;
 use millrace_wire::Uuid;
 use tracing::warn;
 
 use crate::logging::target;
-use crate::shard::context::{Context, Identity};
+use crate::shard::context::Identity;
 use crate::shard::metadata::identity::own_route;
-use crate::shard::metadata::{Metadata, MetadataMessage, Timer};
-use crate::shard::network::{Channel, Network, Route, Sent, can_dial, greeting};
+use crate::shard::metadata::{MetadataMessage, MetadataMut, Timer};
+use crate::shard::network::{Channel, Route, Sent, can_dial, greeting};
 
 /// The interval between the requests of a probe, ms.
 const INTERVAL_MS: u64 = 500;
@@ -94,69 +93,77 @@ impl Probes {
     }
 }
 
-impl Metadata {
+impl MetadataMut<'_> {
     /// Starts probing. `checks_duplicates` holds Raft traffic until a duplicate is ruled out.
-    pub(super) fn start_probes(&mut self, cx: &Context, checks_duplicates: bool) {
-        self.probes.checks_since = checks_duplicates.then_some(cx.now.mono);
-        self.deadlines.reset(&mut self.probes.deadline, Some(cx.now.mono), Timer::Probes);
+    pub(super) fn start_probes(&mut self, checks_duplicates: bool) {
+        self.state.probes.checks_since = checks_duplicates.then_some(self.cx.now.mono);
+        self.state.deadlines.reset(
+            &mut self.state.probes.deadline,
+            Some(self.cx.now.mono),
+            Timer::Probes,
+        );
     }
 
     /// Brings the set of probes up to date and repeats their requests.
-    pub(super) fn on_probes_due(&mut self, cx: &mut Context, network: &mut Network) {
-        self.probes.deadline = None;
-        if cx.is_stopping() {
+    pub(super) fn on_probes_due(&mut self) {
+        self.state.probes.deadline = None;
+        if self.cx.is_stopping() {
             return;
         }
-        if self.quorum_log().is_none() {
+        if self.state.quorum_log().is_none() {
             // The voters are not known before the metadata log is open.
-            let soon = cx.now.mono.plus_ms(10);
-            return self.deadlines.reset(&mut self.probes.deadline, Some(soon), Timer::Probes);
+            let soon = self.cx.now.mono.plus_ms(10);
+            return self.state.deadlines.reset(
+                &mut self.state.probes.deadline,
+                Some(soon),
+                Timer::Probes,
+            );
         }
-        let now = cx.now.mono;
-        self.probes.callers.retain(|_, (_, at)| at.plus_ms(CALLER_MS) > now);
-        self.update_probes(cx, network);
-        for number in self.probes.all.keys().copied().collect::<Vec<_>>() {
-            self.send_probe(cx, network, number);
+        let now = self.cx.now.mono;
+        self.state.probes.callers.retain(|_, (_, at)| at.plus_ms(CALLER_MS) > now);
+        self.update_probes();
+        for number in self.state.probes.all.keys().copied().collect::<Vec<_>>() {
+            self.send_probe(number);
         }
-        self.after_probe(cx, network);
+        self.after_probe();
         let next = now.plus_ms(INTERVAL_MS);
-        self.deadlines.reset(&mut self.probes.deadline, Some(next), Timer::Probes);
+        self.state.deadlines.reset(&mut self.state.probes.deadline, Some(next), Timer::Probes);
     }
 
-    fn update_probes(&mut self, cx: &mut Context, network: &mut Network) {
-        let mut wanted = self.probe_targets(cx);
+    fn update_probes(&mut self) {
+        let mut wanted = self.probe_targets();
         let mut obsolete = Vec::new();
-        self.probes.all.retain(|number, probe| {
+        self.state.probes.all.retain(|number, probe| {
             let expected_id = wanted.remove(&probe.route);
             probe.expected_id = expected_id.unwrap_or(-1);
             obsolete.extend(expected_id.is_none().then_some(*number));
             expected_id.is_some()
         });
         for number in obsolete {
-            network.close_channel(cx, Channel::Probe(number));
+            self.network.close_channel(self.cx, Channel::Probe(number));
         }
         for (route, expected_id) in wanted {
-            self.probes.last_number += 1;
-            let number = self.probes.last_number;
+            self.state.probes.last_number += 1;
+            let number = self.state.probes.last_number;
             let probe = Probe { route, expected_id, reply: None, has_outcome: false };
-            self.probes.all.insert(number, probe);
-            network.open_channel(cx, Channel::Probe(number));
+            self.state.probes.all.insert(number, probe);
+            self.network.open_channel(self.cx, Channel::Probe(number));
         }
     }
 
     /// The addresses to probe, each with the node that the metadata has there.
-    fn probe_targets(&self, cx: &Context) -> BTreeMap<Route, i32> {
-        let own_listener = cx.setup.quorum_listener();
+    fn probe_targets(&self) -> BTreeMap<Route, i32> {
+        let own_listener = self.cx.setup.quorum_listener();
         let route = |listener: &str, host: &str, port| Route {
             listener: listener.to_owned(),
             host: host.to_owned(),
             port,
         };
-        let configured = cx.setup.membership.iter().flat_map(|it| &it.controllers);
+        let configured = self.cx.setup.membership.iter().flat_map(|it| &it.controllers);
         let configured = configured.map(|(host, port)| route(own_listener, host, *port));
-        let callers = self.probes.callers.values().map(|(route, _)| route.clone());
+        let callers = self.state.probes.callers.values().map(|(route, _)| route.clone());
         let mut targets: BTreeMap<_, _> = configured.chain(callers).map(|it| (it, -1)).collect();
-        let voters = self.quorum_log().map_or(&[][..], |log| &log.quorum().voters().all);
+        let voters = self.state.quorum_log().map_or(&[][..], |log| &log.quorum().voters().all);
         for voter in voters {
             let mut endpoints = voter.endpoints.iter();
             let same = endpoints.find(|(name, ..)| name == own_listener);
@@ -164,101 +171,91 @@ impl Metadata {
                 targets.insert(route(name, host, *port), voter.id.0);
             }
         }
-        if cx.setup.controller_role().is_none() {
+        if self.cx.setup.controller_role().is_none() {
             // Without voters, the first node is the controller and all nodes probe each other.
-            let probes_all = self.controller.is_some() || voters.is_empty();
-            for broker in cx.image.brokers() {
+            let probes_all = self.state.controller.is_some() || voters.is_empty();
+            for broker in self.cx.image.brokers() {
                 let is_wanted = probes_all || voters.iter().any(|voter| voter.id == broker.id);
                 if let Some(it) = broker.endpoint(own_listener).filter(|_| is_wanted) {
                     targets.insert(route(own_listener, &it.host, it.port), broker.id.0);
                 }
             }
         }
-        let own = own_route(cx);
+        let own = own_route(self.cx);
         targets.retain(|it, _| {
-            (self.probes.is_checking() || Some(it) != own.as_ref()) && can_dial(cx, &it.listener)
+            (self.state.probes.is_checking() || Some(it) != own.as_ref())
+                && can_dial(self.cx, &it.listener)
         });
         targets
     }
 
-    pub(super) fn send_probe(&mut self, cx: &mut Context, network: &mut Network, number: u32) {
+    pub(super) fn send_probe(&mut self, number: u32) {
         let channel = Channel::Probe(number);
-        let (Some(probe), Some(own)) = (self.probes.all.get(&number), own_route(cx)) else {
+        let (Some(probe), Some(own)) = (self.state.probes.all.get(&number), own_route(self.cx))
+        else {
             return;
         };
-        if !network.peers().is_quiet(channel) {
+        if !self.network.peers().is_quiet(channel) {
             return;
         }
-        let is_joined = cx.setup.controller_role().is_none();
+        let is_joined = self.cx.setup.controller_role().is_none();
         let caller = Caller {
-            cluster_id: cx.cluster_id.to_string(),
-            node_id: cx.setup.node_id,
-            process_id: self.identity.process_id,
+            cluster_id: self.cx.cluster_id.to_string(),
+            node_id: self.cx.setup.node_id,
+            process_id: self.state.identity.process_id,
             listener: own.listener,
             host: own.host,
             port: own.port,
             // Only a cluster that was formed with --join can be joined with --join.
             expected_id: if is_joined { probe.expected_id } else { -1 },
-            has_voters: self.identity.has_voters,
+            has_voters: self.state.identity.has_voters,
         };
         let request = ApiVersionsRequest { caller, ..greeting() };
-        if network.peers().is_ready(channel) {
-            network.send_request(cx, channel, (&request, 3), (REQUEST, TIMEOUT_MS));
+        if self.network.peers().is_ready(channel) {
+            self.network.send_request(self.cx, channel, (&request, 3), (REQUEST, TIMEOUT_MS));
         }
     }
 
-    pub(super) fn on_probe_reply(
-        &mut self,
-        cx: &mut Context,
-        network: &mut Network,
-        number: u32,
-        sent: Sent,
-        frame: &Bytes,
-    ) {
-        let Ok((_, reply)) = read_response::<ApiVersionsRequest>(frame, sent.version) else {
-            return network.lose_channel(cx, Channel::Probe(number));
+    pub(super) fn on_probe_reply(&mut self, number: u32, sent: Sent, frame: &Bytes) {
+        let Some(reply) = sent.response::<ApiVersionsRequest>(frame) else {
+            return self.network.lose_channel(self.cx, Channel::Probe(number));
         };
         let reply = Some(reply.responder).filter(|it| {
             it.node_id >= 0
-                && *it.cluster_id == *cx.cluster_id
-                && it.process_id != self.identity.process_id
+                && *it.cluster_id == *self.cx.cluster_id
+                && it.process_id != self.state.identity.process_id
         });
-        self.set_probe_outcome(cx, network, number, reply);
+        self.set_probe_outcome(number, reply);
     }
 
-    pub(super) fn set_probe_outcome(
-        &mut self,
-        cx: &mut Context,
-        network: &mut Network,
-        number: u32,
-        reply: Option<Responder>,
-    ) {
-        if let Some(probe) = self.probes.all.get_mut(&number) {
+    pub(super) fn set_probe_outcome(&mut self, number: u32, reply: Option<Responder>) {
+        if let Some(probe) = self.state.probes.all.get_mut(&number) {
             (probe.reply, probe.has_outcome) = (reply, true);
         }
-        self.after_probe(cx, network);
+        self.after_probe();
     }
 
     /// Probes a node of this cluster that has probed this one.
-    pub(crate) fn probe_back(&mut self, cx: &mut Context, network: &mut Network, caller: &Caller) {
+    pub(crate) fn probe_back(&mut self, caller: &Caller) {
         let (listener, host) = (caller.listener.clone(), caller.host.clone());
         let route = Route { listener, host, port: caller.port };
         // A caller matters only as a route to a voter or, without voters, to the first node.
-        let Some(voters) = self.quorum_log().map(|log| log.quorum().voters()) else { return };
+        let Some(voters) = self.state.quorum_log().map(|log| log.quorum().voters()) else { return };
         let is_needed = voters.all.is_empty() || voters.by_id(BrokerId(caller.node_id)).is_some();
-        if is_needed && caller.node_id != cx.setup.node_id {
-            let before = self.probes.callers.insert(caller.node_id, (route, cx.now.mono));
-            if before.is_none() && !cx.is_stopping() {
-                self.update_probes(cx, network);
+        if is_needed && caller.node_id != self.cx.setup.node_id {
+            let before =
+                self.state.probes.callers.insert(caller.node_id, (route, self.cx.now.mono));
+            if before.is_none() && !self.cx.is_stopping() {
+                self.update_probes();
             }
         }
     }
 
-    fn after_probe(&mut self, cx: &mut Context, network: &mut Network) {
-        self.publish_identity(cx);
-        let Some(since) = self.probes.checks_since else { return };
-        let node_id = cx.setup.node_id;
-        let twin = self.probes.replies().find(|it| it.node_id == node_id);
+    fn after_probe(&mut self) {
+        self.publish_identity();
+        let Some(since) = self.state.probes.checks_since else { return };
+        let node_id = self.cx.setup.node_id;
+        let twin = self.state.probes.replies().find(|it| it.node_id == node_id);
         if let Some(twin) = twin {
             let reason = format!(
                 "node {node_id} of this cluster is already running at {}:{}, and two processes must not run \
@@ -266,11 +263,11 @@ impl Metadata {
                  without node.id",
                 twin.host, twin.port
             );
-            return cx.fail_all(reason);
+            return self.cx.fail_all(reason);
         }
-        let witness = self.probes.replies().find(|it| it.has_duplicate).map(|it| it.node_id);
+        let witness = self.state.probes.replies().find(|it| it.has_duplicate).map(|it| it.node_id);
         if let Some(witness) = witness {
-            if !std::mem::replace(&mut self.probes.has_logged_duplicate, true) {
+            if !std::mem::replace(&mut self.state.probes.has_logged_duplicate, true) {
                 warn!(
                     target: target::CLUSTER,
                     "node {witness} is connected to another process with node.id {node_id}; this \
@@ -279,36 +276,37 @@ impl Metadata {
             }
             return;
         }
-        let has_reply = self.probes.replies().next().is_some();
+        let has_reply = self.state.probes.replies().next().is_some();
         let wait_ms = if has_reply { START_WAIT_MS.0 } else { START_WAIT_MS.1 };
-        let is_complete = self.probes.all.values().all(|probe| probe.has_outcome);
-        if is_complete || since.plus_ms(wait_ms) <= cx.now.mono {
-            self.probes.checks_since = None;
-            self.publish_identity(cx);
-            self.release_quorum(cx, network);
+        let is_complete = self.state.probes.all.values().all(|probe| probe.has_outcome);
+        if is_complete || since.plus_ms(wait_ms) <= self.cx.now.mono {
+            self.state.probes.checks_since = None;
+            self.publish_identity();
+            self.release_quorum();
         }
     }
 
     /// Gives every shard what it needs to respond to a probe.
-    fn publish_identity(&mut self, cx: &mut Context) {
-        let voters = self.quorum_log().map(|log| log.quorum().voters());
+    fn publish_identity(&mut self) {
+        let voters = self.state.quorum_log().map(|log| log.quorum().voters());
         let running: BTreeSet<_> = self
+            .state
             .probes
             .replies()
             .filter(|it| it.is_admitted)
             .map(|it| (it.node_id, it.process_id))
             .collect();
         let identity = Identity {
-            process_id: self.identity.process_id,
-            directory_id: self.member.as_ref().map_or(Uuid::ZERO, |it| it.directory),
+            process_id: self.state.identity.process_id,
+            directory_id: self.state.member.as_ref().map_or(Uuid::ZERO, |it| it.directory),
             has_voters: voters.is_some_and(|it| !it.all.is_empty()),
-            is_checking: self.probes.is_checking(),
+            is_checking: self.state.probes.is_checking(),
             running,
         };
-        if identity != *self.identity {
-            self.identity = Arc::new(identity);
-            let identity = Arc::clone(&self.identity);
-            cx.send_all(|| MetadataMessage::Identity(Arc::clone(&identity)));
+        if identity != *self.state.identity {
+            self.state.identity = Arc::new(identity);
+            let identity = Arc::clone(&self.state.identity);
+            self.cx.send_all(|| MetadataMessage::Identity(Arc::clone(&identity)));
         }
     }
 }

@@ -3,19 +3,18 @@
 //! Shard 0 sends the changes of all shards. A lost request is resent, and the partition epoch keeps
 //! a change from being applied twice. Source: KIP-497.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use millrace_io::ShardId;
-use millrace_net::header::read_response;
 use millrace_net::messages::alter_partition::{
     AlterPartitionRequest, BrokerState, PartitionData, TopicData,
 };
+use millrace_replication::BrokerId;
 use millrace_replication::isr::Proposal;
 
-use crate::shard::context::{Context, Decided, PartitionId};
-use crate::shard::metadata::{Metadata, MetadataEvent};
-use crate::shard::network::{Channel, Network, Sent};
+use crate::shard::context::{Decided, PartitionId};
+use crate::shard::metadata::local_controller::Proposed;
+use crate::shard::metadata::{MetadataEvent, MetadataMut};
+use crate::shard::network::{Channel, Sent};
 
 /// The request timeout.
 const TIMEOUT_MS: u64 = 30_000;
@@ -23,32 +22,25 @@ const TIMEOUT_MS: u64 = 30_000;
 /// The ISR changes that wait for the controller (shard 0 only).
 #[derive(Debug, Default)]
 pub(super) struct Proposals {
-    waiting: BTreeMap<PartitionId, (ShardId, Proposal)>,
-    requested: BTreeMap<PartitionId, (ShardId, Proposal)>,
+    waiting: Proposed,
+    requested: Proposed,
 }
 
-impl Metadata {
+impl MetadataMut<'_> {
     /// Queues a shard's ISR change for the controller.
-    pub(crate) fn on_propose(
-        &mut self,
-        cx: &mut Context,
-        network: &mut Network,
-        from: ShardId,
-        partition: PartitionId,
-        proposal: Proposal,
-    ) {
-        if let Some(member) = &mut self.member {
+    pub(crate) fn on_propose(&mut self, from: ShardId, partition: PartitionId, proposal: Proposal) {
+        if let Some(member) = &mut self.state.member {
             member.proposals.waiting.insert(partition, (from, proposal));
-            self.propose_all(cx, network);
+            self.propose_all();
         } else {
-            self.propose_here(cx, from, partition, proposal);
+            self.propose_here(from, partition, proposal);
         }
     }
 
     /// Sends all queued changes, unless a request is in flight.
-    pub(super) fn propose_all(&mut self, cx: &mut Context, network: &mut Network) {
-        let Some(member) = &mut self.member else { return };
-        let is_ready = network.peers().is_ready(Channel::Isr) && member.epoch >= 0;
+    pub(super) fn propose_all(&mut self) {
+        let Some(member) = &mut self.state.member else { return };
+        let is_ready = self.network.peers().is_ready(Channel::Isr) && member.epoch >= 0;
         let proposals = &mut member.proposals;
         if !is_ready || !proposals.requested.is_empty() || proposals.waiting.is_empty() {
             return;
@@ -56,18 +48,13 @@ impl Metadata {
         proposals.requested = std::mem::take(&mut proposals.waiting);
         let mut topics: Vec<TopicData> = Vec::new();
         for (id, (_, proposal)) in &proposals.requested {
+            let state =
+                |&(BrokerId(broker_id), broker_epoch)| BrokerState { broker_id, broker_epoch };
             let partition = PartitionData {
                 partition_index: id.index,
                 leader_epoch: proposal.leader_epoch,
                 new_isr: proposal.isr.iter().map(|(broker, _)| broker.0).collect(),
-                new_isr_with_epochs: proposal
-                    .isr
-                    .iter()
-                    .map(|(broker, epoch)| BrokerState {
-                        broker_id: broker.0,
-                        broker_epoch: *epoch,
-                    })
-                    .collect(),
+                new_isr_with_epochs: proposal.isr.iter().map(state).collect(),
                 leader_recovery_state: 0,
                 partition_epoch: proposal.partition_epoch,
             };
@@ -77,48 +64,41 @@ impl Metadata {
             }
         }
         let request = AlterPartitionRequest {
-            broker_id: cx.setup.node_id,
+            broker_id: self.cx.setup.node_id,
             broker_epoch: member.epoch,
             topics,
         };
-        if !network.call(cx, Channel::Isr, &request, (0, TIMEOUT_MS)) {
+        if !self.network.call(self.cx, Channel::Isr, &request, (0, TIMEOUT_MS)) {
             self.propose_again();
         }
     }
 
     /// Requeues the changes of a request that got no response.
     pub(super) fn propose_again(&mut self) {
-        let Some(member) = &mut self.member else { return };
+        let Some(member) = &mut self.state.member else { return };
         for (id, requested) in std::mem::take(&mut member.proposals.requested) {
             member.proposals.waiting.entry(id).or_insert(requested);
         }
     }
 
     /// Passes the controller's decisions to the shards that proposed the changes.
-    pub(super) fn on_proposals_response(
-        &mut self,
-        cx: &mut Context,
-        network: &mut Network,
-        sent: Sent,
-        frame: &Bytes,
-    ) {
-        let response = read_response::<AlterPartitionRequest>(frame, sent.version);
-        let Some((_, response)) = response.ok().filter(|(_, response)| response.error_code == 0)
-        else {
+    pub(super) fn on_proposals_response(&mut self, sent: Sent, frame: &Bytes) {
+        let response = sent.response::<AlterPartitionRequest>(frame);
+        let Some(response) = response.filter(|response| response.error_code == 0) else {
             self.forget_controller();
-            return network.lose_channel(cx, Channel::Isr);
+            return self.network.lose_channel(self.cx, Channel::Isr);
         };
-        let Some(member) = &mut self.member else { return };
+        let Some(member) = &mut self.state.member else { return };
         let mut requested = std::mem::take(&mut member.proposals.requested);
         for topic in response.topics {
             for partition in topic.partitions {
                 let id = PartitionId { topic: topic.topic_id, index: partition.partition_index };
                 if let Some((shard, proposal)) = requested.remove(&id) {
                     let decided = Decided::new(&proposal, partition);
-                    cx.send(shard, MetadataEvent::Decided(id, decided));
+                    self.cx.send(shard, MetadataEvent::Decided(id, decided));
                 }
             }
         }
-        self.propose_all(cx, network);
+        self.propose_all();
     }
 }

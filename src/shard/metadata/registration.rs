@@ -14,7 +14,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use millrace_net::header::read_response;
 use millrace_net::messages::assign_replicas_to_dirs::{
     AssignReplicasToDirsRequest, DirectoryData, PartitionData, TopicData,
 };
@@ -31,15 +30,15 @@ use crate::config::View;
 use crate::logging::target;
 use crate::shard::context::{Context, PartitionId};
 use crate::shard::metadata::controller::Registration;
-use crate::shard::metadata::{Metadata, MetadataNotice, Timer};
-use crate::shard::network::{Channel, Network, Sent};
+use crate::shard::metadata::{MetadataMut, MetadataNotice, Timer};
+use crate::shard::network::{Channel, Sent};
 
 /// The timeout of registration and heartbeat requests, which is half of a session.
 pub(super) const TIMEOUT_MS: u64 = 4_500;
 /// The delay of a heartbeat that should not wait for the regular interval.
 const SOON_MS: u64 = 10;
 /// How long a controlled shutdown waits for leaderships to move. Kafka uses the same value.
-const LEAVE_MS_MAX: u64 = 300_000;
+pub(super) const LEAVE_MS_MAX: u64 = 300_000;
 /// How long a controlled shutdown waits for a silent controller, which may have stopped too.
 const UNHEARD_MS_MAX: u64 = 10_000;
 /// How long a controlled shutdown waits if this node is in the quorum and knows it has no leader.
@@ -49,8 +48,9 @@ const LEADERLESS_MS_MAX: u64 = 3_000;
 pub(super) const NOT_SERVED: [&str; 2] = ["share.version", "streams.version"];
 
 /// The lifecycle state, as shown in the module's diagram.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Phase {
+    #[default]
     Learning,
     Controlling,
     Registering,
@@ -60,56 +60,51 @@ pub(super) enum Phase {
     Left,
 }
 
-impl Metadata {
+impl MetadataMut<'_> {
     /// Starts the registration with the controller, once the logs are open.
-    pub(super) fn join_cluster(
-        &mut self,
-        cx: &mut Context,
-        network: &mut Network,
-        own: Registration,
-    ) {
-        let claimed = cx.setup.membership.as_ref().and_then(|it| it.incarnation);
-        let incarnation = claimed.unwrap_or_else(|| cx.random.uuid());
-        let Some(member) = &mut self.member else { return };
+    pub(super) fn join_cluster(&mut self, own: Registration) {
+        let claimed = self.cx.setup.membership.as_ref().and_then(|it| it.incarnation);
+        let incarnation = claimed.unwrap_or_else(|| self.cx.random.uuid());
+        let Some(member) = &mut self.state.member else { return };
         (member.phase, member.own, member.incarnation) = (Phase::Registering, own, incarnation);
-        if !cx.setup.has_broker() {
+        if !self.cx.setup.has_broker() {
             member.phase = Phase::Controlling;
-            cx.send_all(|| MetadataNotice::Serve);
-            self.next_heartbeat(cx, heartbeat_ms(cx));
+            self.cx.send_all(|| MetadataNotice::Serve);
+            self.next_heartbeat(heartbeat_ms(self.cx));
         }
-        network.open_channel(cx, Channel::Controller);
-        network.open_channel(cx, Channel::Forwarding);
-        network.open_channel(cx, Channel::Isr);
-        self.publish_metadata(cx);
-        self.notify_controller(cx, network);
+        self.network.open_channel(self.cx, Channel::Controller);
+        self.network.open_channel(self.cx, Channel::Forwarding);
+        self.network.open_channel(self.cx, Channel::Isr);
+        self.publish_metadata();
+        self.notify_controller();
     }
 
     /// Sends the next registration, directory assignment or heartbeat, if the channel is idle.
-    pub(super) fn notify_controller(&mut self, cx: &mut Context, network: &mut Network) {
-        if !network.peers().is_ready(Channel::Controller)
-            || !network.peers().is_quiet(Channel::Controller)
-            || self.maybe_register_controller(cx, network)
+    pub(super) fn notify_controller(&mut self) {
+        if !self.network.peers().is_ready(Channel::Controller)
+            || !self.network.peers().is_quiet(Channel::Controller)
+            || self.maybe_register_controller()
         {
             return;
         }
-        match self.member.as_ref().map(|member| member.phase) {
-            Some(Phase::Registering) => self.register_with_controller(cx, network),
+        match self.state.member.as_ref().map(|member| member.phase) {
+            Some(Phase::Registering) => self.register_with_controller(),
             Some(Phase::Fenced | Phase::Serving | Phase::Leaving) => {
-                if !self.assign_directories(cx, network) {
-                    self.send_heartbeat(cx, network);
+                if !self.assign_directories() {
+                    self.send_heartbeat();
                 }
             }
             Some(Phase::Learning | Phase::Controlling | Phase::Left) | None => {}
         }
     }
 
-    fn register_with_controller(&mut self, cx: &mut Context, network: &mut Network) {
-        let Some(member) = &self.member else { return };
+    fn register_with_controller(&mut self) {
+        let Some(member) = &self.state.member else { return };
         // A Millrace controller disables these features for the first broker of a cluster.
         let image = member.observer.image();
         let has_brokers = image.brokers().next().is_some();
         if let Some(reason) = feature_in_the_way(image).filter(|_| has_brokers) {
-            return cx.fail(reason);
+            return self.cx.fail(reason);
         }
         let features = supported_features().into_iter().map(|feature| {
             let is_served = !NOT_SERVED.contains(&feature.name.as_str());
@@ -119,29 +114,29 @@ impl Metadata {
                 name: feature.name,
             }
         });
-        let listeners = cx.setup.endpoints.iter().map(|endpoint| Listener {
+        let listeners = self.cx.setup.endpoints.iter().map(|endpoint| Listener {
             name: endpoint.name.clone(),
             host: endpoint.host.clone(),
             port: endpoint.port,
             security_protocol: endpoint.security_protocol,
         });
         let request = BrokerRegistrationRequest {
-            broker_id: cx.setup.node_id,
-            cluster_id: cx.cluster_id.to_string(),
+            broker_id: self.cx.setup.node_id,
+            cluster_id: self.cx.cluster_id.to_string(),
             incarnation_id: member.incarnation,
             listeners: listeners.collect(),
             features: features.filter(|it| it.max_supported_version > 0).collect(),
-            rack: cx.setup.rack.clone(),
+            rack: self.cx.setup.rack.clone(),
             is_migrating_zk_broker: false,
             log_dirs: member.own.log_dirs.clone(),
             previous_broker_epoch: member.own.previous_epoch,
         };
-        network.call(cx, Channel::Controller, &request, (0, TIMEOUT_MS));
+        self.network.call(self.cx, Channel::Controller, &request, (0, TIMEOUT_MS));
     }
 
     /// Reports partitions whose log directory differs from the metadata. Returns true if sent.
-    pub(super) fn assign_directories(&mut self, cx: &mut Context, network: &mut Network) -> bool {
-        let Some(member) = &mut self.member else { return false };
+    pub(super) fn assign_directories(&mut self) -> bool {
+        let Some(member) = &mut self.state.member else { return false };
         if member.own.assigned.is_empty() || !member.is_assigning.is_empty() {
             return false;
         }
@@ -159,41 +154,42 @@ impl Metadata {
                 .push(TopicData { topic_id: *topic, partitions: vec![partition] });
         }
         let request = AssignReplicasToDirsRequest {
-            broker_id: cx.setup.node_id,
+            broker_id: self.cx.setup.node_id,
             broker_epoch: member.epoch,
             directories,
         };
-        network.call(cx, Channel::Controller, &request, (0, TIMEOUT_MS))
+        self.network.call(self.cx, Channel::Controller, &request, (0, TIMEOUT_MS))
     }
 
-    fn send_heartbeat(&mut self, cx: &mut Context, network: &mut Network) {
-        let Some(member) = &self.member else { return };
+    fn send_heartbeat(&mut self) {
+        let Some(member) = &self.state.member else { return };
         let request = BrokerHeartbeatRequest {
-            broker_id: cx.setup.node_id,
+            broker_id: self.cx.setup.node_id,
             broker_epoch: member.epoch,
             current_metadata_offset: member.applied,
             want_fence: member.steps_aside,
             want_shut_down: member.phase == Phase::Leaving,
             offline_log_dirs: member.lost_dirs.clone(),
             cordoned_log_dirs: None,
-            replica_states: self.collected.for_heartbeat(),
+            replica_states: self.state.collected.for_heartbeat(),
         };
-        network.call(cx, Channel::Controller, &request, (0, TIMEOUT_MS));
+        self.network.call(self.cx, Channel::Controller, &request, (0, TIMEOUT_MS));
     }
 
     /// Reports a failed log directory in the next heartbeat, so that its leaderships move. As in
     /// Kafka, the process exits when the last directory fails.
-    pub(crate) fn report_lost_dir(&mut self, cx: &mut Context, id: Uuid) {
-        let Some(member) = &mut self.member else { return };
+    pub(crate) fn report_lost_dir(&mut self, id: Uuid) {
+        let Some(member) = &mut self.state.member else { return };
         member.lost_dirs.push(id);
-        if cx.used_log_dirs().next().is_none() {
-            cx.fail_all("all log directories are offline".to_owned());
+        if self.cx.used_log_dirs().next().is_none() {
+            self.cx.fail_all("all log directories are offline".to_owned());
         }
     }
 
     /// Asks to be fenced in the next heartbeat, because a disk is full.
-    pub(crate) fn on_step_aside(&mut self, cx: &mut Context) {
-        let Some(member) = self.member.as_mut().filter(|it| it.phase == Phase::Serving) else {
+    pub(crate) fn on_step_aside(&mut self) {
+        let Some(member) = self.state.member.as_mut().filter(|it| it.phase == Phase::Serving)
+        else {
             return;
         };
         if !std::mem::replace(&mut member.steps_aside, true) {
@@ -201,98 +197,84 @@ impl Metadata {
                 target: target::CLUSTER,
                 "a disk is full; moving partition leadership to other brokers"
             );
-            self.next_heartbeat(cx, 0);
+            self.next_heartbeat(0);
         }
     }
 
-    pub(super) fn next_heartbeat(&mut self, cx: &Context, after_ms: u64) {
-        let Some(member) = &mut self.member else { return };
-        let at = cx.now.mono.plus_ms(after_ms);
-        self.deadlines.reset(&mut member.heartbeat, Some(at), Timer::Heartbeat);
+    pub(super) fn next_heartbeat(&mut self, after_ms: u64) {
+        let Some(member) = &mut self.state.member else { return };
+        let at = self.cx.now.mono.plus_ms(after_ms);
+        self.state.deadlines.reset(&mut member.heartbeat, Some(at), Timer::Heartbeat);
     }
 
-    pub(super) fn on_heartbeat_due(&mut self, cx: &mut Context, network: &mut Network) {
-        let Some(member) = &mut self.member else { return };
+    pub(super) fn on_heartbeat_due(&mut self) {
+        let Some(member) = &mut self.state.member else { return };
         member.heartbeat = None;
-        let is_leaderless = self.quorum.is_some() && member.observer.leader.is_none();
+        let is_leaderless = self.state.quorum.is_some() && member.observer.leader.is_none();
         let unheard_ms = if is_leaderless { LEADERLESS_MS_MAX } else { UNHEARD_MS_MAX };
-        let is_unheard = member.heard.plus_ms(unheard_ms) <= cx.now.mono;
+        let is_unheard = member.heard.plus_ms(unheard_ms) <= self.cx.now.mono;
         if member.phase == Phase::Leaving
-            && (is_unheard || member.leave_by.is_some_and(|leave_by| leave_by <= cx.now.mono))
+            && (is_unheard || member.leave_by.is_some_and(|leave_by| leave_by <= self.cx.now.mono))
         {
             warn!(
                 target: target::CLUSTER,
                 "controlled shutdown timed out before the controller elected other leaders; \
                  stopping anyway"
             );
-            return self.leave(cx, network);
+            return self.leave();
         }
-        self.notify_controller(cx, network);
-        self.next_heartbeat(cx, heartbeat_ms(cx));
+        self.notify_controller();
+        self.next_heartbeat(heartbeat_ms(self.cx));
     }
 
     /// Handles the response to a registration, directory assignment or heartbeat.
-    pub(super) fn on_controller_response(
-        &mut self,
-        cx: &mut Context,
-        network: &mut Network,
-        sent: Sent,
-        frame: &Bytes,
-    ) {
+    pub(super) fn on_controller_response(&mut self, sent: Sent, frame: &Bytes) {
         let error = if sent.key == ApiKey::BrokerRegistration {
-            let response = read_response::<BrokerRegistrationRequest>(frame, sent.version);
-            response.map(|(_, response)| {
+            sent.response::<BrokerRegistrationRequest>(frame).map(|response| {
                 if response.error_code == 0 {
-                    self.on_registered(cx, response.broker_epoch);
+                    self.on_registered(response.broker_epoch);
                 }
                 response.error_code
             })
         } else if sent.key == ApiKey::ControllerRegistration {
-            let response = read_response::<ControllerRegistrationRequest>(frame, sent.version);
-            response.map(|(_, response)| {
-                if let Some(member) = self.member.as_mut().filter(|_| response.error_code == 0) {
+            sent.response::<ControllerRegistrationRequest>(frame).map(|response| {
+                if let Some(member) =
+                    self.state.member.as_mut().filter(|_| response.error_code == 0)
+                {
                     member.is_controller_registered = true;
-                    self.notify_controller(cx, network);
+                    self.notify_controller();
                 }
                 response.error_code
             })
         } else if sent.key == ApiKey::AssignReplicasToDirs {
-            let response = read_response::<AssignReplicasToDirsRequest>(frame, sent.version);
-            response.map(|(_, response)| {
-                self.on_directories_assigned(response.error_code);
+            sent.response::<AssignReplicasToDirsRequest>(frame).map(|response| {
+                self.on_directories_assigned(response.error_code == 0);
                 response.error_code
             })
         } else {
-            let response = read_response::<BrokerHeartbeatRequest>(frame, sent.version);
-            response.map(|(_, response)| {
+            sent.response::<BrokerHeartbeatRequest>(frame).map(|response| {
                 if response.error_code == 0 {
-                    self.on_heartbeat(cx, network, response.is_fenced, response.should_shut_down);
+                    self.on_heartbeat(response.is_fenced, response.should_shut_down);
                 }
                 response.error_code
             })
         };
-        match error.map(ErrorCode::from_code) {
-            Ok(Some(ErrorCode::None)) => {}
-            Ok(Some(error)) => self.on_controller_refusal(cx, network, sent.key, error),
-            Ok(None) | Err(_) => network.lose_channel(cx, Channel::Controller),
+        match error.and_then(ErrorCode::from_code) {
+            Some(ErrorCode::None) => {}
+            Some(error) => self.on_controller_refusal(sent.key, error),
+            None => self.network.lose_channel(self.cx, Channel::Controller),
         }
     }
 
-    fn on_controller_refusal(
-        &mut self,
-        cx: &mut Context,
-        network: &mut Network,
-        key: ApiKey,
-        error: ErrorCode,
-    ) {
-        let Some(member) = &mut self.member else { return };
+    fn on_controller_refusal(&mut self, key: ApiKey, error: ErrorCode) {
+        let Some(member) = &mut self.state.member else { return };
         let is_first = member.refused_for.replace(error) != Some(error);
-        let retry_ms = heartbeat_ms(cx);
+        let retry_ms = heartbeat_ms(self.cx);
         #[expect(clippy::wildcard_enum_match_arm, reason = "other errors are handled alike")]
         match error {
             ErrorCode::NotController => {
                 self.forget_controller();
-                network.lose_channel(cx, Channel::Controller);
+                self.network.lose_channel(self.cx, Channel::Controller);
             }
             // The session of this broker's previous incarnation has not expired yet.
             ErrorCode::DuplicateBrokerRegistration => {
@@ -301,24 +283,21 @@ impl Metadata {
                         target: target::CLUSTER,
                         "broker {} is already registered, possibly by an earlier process of this \
                          node; waiting for its session to expire",
-                        cx.setup.node_id
+                        self.cx.setup.node_id
                     );
                 }
-                self.next_heartbeat(cx, retry_ms);
+                self.next_heartbeat(retry_ms);
             }
             ErrorCode::StaleBrokerEpoch => {
-                if let Some(member) = &mut self.member
-                    && member.phase != Phase::Leaving
-                {
+                if member.phase != Phase::Leaving {
                     member.phase = Phase::Registering;
                 }
-                self.next_heartbeat(cx, retry_ms);
+                self.next_heartbeat(retry_ms);
             }
             _ if key == ApiKey::BrokerRegistration => {
-                let member =
-                    self.member.as_ref().filter(|_| error == ErrorCode::UnsupportedVersion);
-                let reason = member.and_then(|it| feature_in_the_way(it.observer.image()));
-                cx.fail(reason.unwrap_or_else(|| {
+                let reason = feature_in_the_way(member.observer.image());
+                let reason = reason.filter(|_| error == ErrorCode::UnsupportedVersion);
+                self.cx.fail(reason.unwrap_or_else(|| {
                     format!(
                         "the controller refuses this broker: {}; see the controller's log for the \
                          reason",
@@ -326,148 +305,141 @@ impl Metadata {
                     )
                 }));
             }
-            _ => self.next_heartbeat(cx, retry_ms),
+            _ => self.next_heartbeat(retry_ms),
         }
     }
 
-    fn on_registered(&mut self, cx: &Context, epoch: i64) {
-        let Some(member) = &mut self.member else { return };
+    fn on_registered(&mut self, epoch: i64) {
+        let Some(member) = &mut self.state.member else { return };
         member.epoch = epoch;
-        let is_serving = cx.is_serving();
-        if let Some(member) = &mut self.member {
-            member.phase = if is_serving { Phase::Serving } else { Phase::Fenced };
-        }
-        self.next_heartbeat(cx, SOON_MS);
+        member.phase = if self.cx.is_serving() { Phase::Serving } else { Phase::Fenced };
+        self.next_heartbeat(SOON_MS);
     }
 
-    fn on_heartbeat(
-        &mut self,
-        cx: &mut Context,
-        network: &mut Network,
-        is_fenced: bool,
-        should_shut_down: bool,
-    ) {
-        let regular_ms = heartbeat_ms(cx);
-        let Some(member) = &mut self.member else { return };
-        (member.refused_for, member.heard) = (None, cx.now.mono);
+    fn on_heartbeat(&mut self, is_fenced: bool, should_shut_down: bool) {
+        let regular_ms = heartbeat_ms(self.cx);
+        let Some(member) = &mut self.state.member else { return };
+        (member.refused_for, member.heard) = (None, self.cx.now.mono);
         member.steps_aside &= !is_fenced;
         match member.phase {
-            Phase::Leaving if should_shut_down => self.leave(cx, network),
+            Phase::Leaving if should_shut_down => self.leave(),
             Phase::Fenced if !is_fenced => {
                 member.phase = Phase::Serving;
-                cx.send_all(|| MetadataNotice::Serve);
-                self.next_heartbeat(cx, regular_ms);
+                self.cx.send_all(|| MetadataNotice::Serve);
+                self.next_heartbeat(regular_ms);
             }
-            Phase::Fenced | Phase::Leaving => self.next_heartbeat(cx, SOON_MS * 10),
+            Phase::Fenced | Phase::Leaving => self.next_heartbeat(SOON_MS * 10),
             Phase::Serving if is_fenced || member.steps_aside => {
-                self.next_heartbeat(cx, SOON_MS * 10);
+                self.next_heartbeat(SOON_MS * 10);
             }
             Phase::Serving
             | Phase::Registering
             | Phase::Learning
             | Phase::Controlling
             | Phase::Left => {
-                let is_waiting = !member.own.assigned.is_empty() || self.collected.is_unsent();
+                let is_waiting =
+                    !member.own.assigned.is_empty() || self.state.collected.is_unsent();
                 let wait_ms = if is_waiting { SOON_MS } else { regular_ms };
-                self.next_heartbeat(cx, wait_ms);
+                self.next_heartbeat(wait_ms);
             }
         }
     }
 
-    fn on_directories_assigned(&mut self, error: i16) {
-        let Some(member) = &mut self.member else { return };
+    /// Ends the directory assignment in flight. One that has not succeeded is sent again.
+    pub(super) fn on_directories_assigned(&mut self, has_succeeded: bool) {
+        let Some(member) = &mut self.state.member else { return };
         let assigned = std::mem::take(&mut member.is_assigning);
-        if error != 0 {
+        if !has_succeeded {
             member.own.assigned.extend(assigned);
         }
     }
 
     /// Reports the log directory of a new partition to the controller.
-    pub(crate) fn on_directory_chosen(&mut self, cx: &mut Context, chosen: (PartitionId, Uuid)) {
-        if let Some(member) = &mut self.member {
+    pub(crate) fn on_directory_chosen(&mut self, chosen: (PartitionId, Uuid)) {
+        if let Some(member) = &mut self.state.member {
             member.own.assigned.push(chosen);
             if member.phase == Phase::Serving {
-                self.next_heartbeat(cx, SOON_MS);
+                self.next_heartbeat(SOON_MS);
             }
         } else {
-            self.assign_here(cx, chosen.0, chosen.1);
+            self.assign_here(chosen.0, chosen.1);
         }
     }
 
     /// Starts a controlled shutdown, which moves this broker's leaderships elsewhere. Returns false
     /// if none is needed or one was already requested. The process then stops immediately.
-    pub(crate) fn request_shutdown(&mut self, cx: &mut Context, network: &mut Network) -> bool {
-        if !cx.has_peers || !cx.is_serving() {
+    pub(crate) fn request_shutdown(&mut self) -> bool {
+        if !self.cx.has_peers || !self.cx.is_serving() {
             return false;
         }
-        if self.controller.is_some() && self.member.is_none() {
-            return self.request_local_shutdown(cx, network);
+        if self.state.controller.is_some() && self.state.member.is_none() {
+            return self.request_local_shutdown();
         }
-        let Some(member) = &mut self.member else {
-            return !std::mem::replace(&mut self.is_leaving, true);
+        let Some(member) = &mut self.state.member else {
+            return !std::mem::replace(&mut self.state.is_leaving, true);
         };
-        let hands_over = View::of(&cx.setup.statics).flag("controlled.shutdown.enable");
+        let hands_over = View::of(&self.cx.setup.statics).flag("controlled.shutdown.enable");
         if member.phase == Phase::Controlling || member.phase == Phase::Serving && !hands_over {
-            self.leave(cx, network);
+            self.leave();
             return true;
         }
         if member.phase != Phase::Serving {
             return false;
         }
         member.phase = Phase::Leaving;
-        member.leave_by = Some(cx.now.mono.plus_ms(LEAVE_MS_MAX));
-        member.heard = cx.now.mono;
-        self.next_heartbeat(cx, 0);
+        member.leave_by = Some(self.cx.now.mono.plus_ms(LEAVE_MS_MAX));
+        member.heard = self.cx.now.mono;
+        self.next_heartbeat(0);
         true
     }
 
-    pub(super) fn leave(&mut self, cx: &mut Context, network: &mut Network) {
-        if let Some(member) = &mut self.member {
+    pub(super) fn leave(&mut self) {
+        if let Some(member) = &mut self.state.member {
             member.phase = Phase::Left;
         }
-        self.leave_quorum(cx, network);
-        network.close_all_channels(cx);
-        cx.send_all(|| MetadataNotice::Leave);
+        self.leave_quorum();
+        self.network.close_all_channels(self.cx);
+        self.cx.send_all(|| MetadataNotice::Leave);
     }
 
     /// Sends the latest image to all shards, unless they are still applying the previous one.
-    pub(super) fn publish_metadata(&mut self, cx: &mut Context) {
-        let shards = cx.setup.shards;
-        let Some(member) = &mut self.member else { return };
+    pub(super) fn publish_metadata(&mut self) {
+        let shards = self.cx.setup.shards;
+        let Some(member) = &mut self.state.member else { return };
         if !member.is_publishing() || !member.observer.is_ahead || member.shards_left > 0 {
             return;
         }
-        let registered = member.observer.image().broker(BrokerId(cx.setup.node_id));
+        let registered = member.observer.image().broker(BrokerId(self.cx.setup.node_id));
         if member.epoch >= 0
             && registered.is_some_and(|it| {
                 it.epoch > member.epoch && it.incarnation_id != member.incarnation
             })
         {
             // From here on, the metadata for this id describes the other process and its logs.
-            return cx.fail_all("another process has taken this broker's node.id".to_owned());
+            return self.cx.fail_all("another process has taken this broker's node.id".to_owned());
         }
         member.applying = member.observer.offset();
         member.shards_left = shards;
         let (image, delta) = member.observer.take_image();
         let delta = Arc::new(delta);
-        cx.send_all(|| MetadataNotice::Image(Arc::clone(&image), Arc::clone(&delta)));
+        self.cx.send_all(|| MetadataNotice::Image(Arc::clone(&image), Arc::clone(&delta)));
     }
 
     /// Counts a shard that has applied the published image.
-    pub(super) fn on_metadata_applied(&mut self, cx: &mut Context, network: &mut Network) {
-        let Some(member) = &mut self.member else { return };
+    pub(super) fn on_metadata_applied(&mut self) {
+        let Some(member) = &mut self.state.member else { return };
         member.shards_left -= 1;
         if member.shards_left > 0 {
             return;
         }
         member.applied = member.applying;
         let is_awaited = member.phase == Phase::Fenced;
-        self.publish_metadata(cx);
+        self.publish_metadata();
         if is_awaited {
-            self.notify_controller(cx, network);
+            self.notify_controller();
         }
-        self.settle_controller_requests(cx);
-        self.settle_quorum(cx, network);
+        self.settle_controller_requests();
+        self.settle_quorum();
     }
 }
 
@@ -489,10 +461,7 @@ fn feature_in_the_way(image: &Image) -> Option<String> {
 }
 
 fn heartbeat_ms(cx: &Context) -> u64 {
-    let configured = || {
-        let number = View::of(&cx.setup.statics).number("broker.heartbeat.interval.ms");
-        u64::try_from(number).unwrap_or(0)
-    };
+    let configured = || View::of(&cx.setup.statics).unsigned("broker.heartbeat.interval.ms");
     let membership = cx.setup.membership.as_ref();
     membership.map_or_else(configured, |membership| membership.heartbeat_ms)
 }

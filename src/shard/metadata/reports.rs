@@ -8,9 +8,8 @@ use millrace_net::messages::broker_heartbeat::{EpochStart, ReplicaState};
 use millrace_replication::BrokerId;
 use millrace_replication::report::ReplicaReport;
 
-use crate::shard::context::{BrokerRequest, Context};
-use crate::shard::metadata::Metadata;
-use crate::shard::metadata::local_controller::Own;
+use crate::shard::context::BrokerRequest;
+use crate::shard::metadata::MetadataMut;
 
 /// The most reports in one heartbeat. The others follow when these are settled.
 const REPORTS_MAX: usize = 10_000;
@@ -50,30 +49,22 @@ impl CollectedReports {
     }
 }
 
-impl Metadata {
+impl MetadataMut<'_> {
     /// Stores a shard's latest reports and passes them to the controller.
-    pub(crate) fn on_reports(
-        &mut self,
-        cx: &mut Context,
-        from: ShardId,
-        reports: Vec<ReplicaReport>,
-    ) {
-        let is_new = self.collected.by_shard.get(&from) != Some(&reports);
-        self.collected.by_shard.insert(from, reports);
-        if cx.is_stopping() {
+    pub(crate) fn on_reports(&mut self, from: ShardId, reports: Vec<ReplicaReport>) {
+        let is_new = self.state.collected.by_shard.get(&from) != Some(&reports);
+        self.state.collected.by_shard.insert(from, reports);
+        if self.cx.is_stopping() {
             return;
         }
-        if self.member.is_none() {
-            let (broker, epoch) = (BrokerId(cx.setup.node_id), cx.broker_epoch());
-            let reports = self.collected.all().cloned().collect();
-            self.request_from_local_controller(
-                cx,
-                BrokerRequest::Report { broker, epoch, reports },
-                Own::Nothing,
-            );
+        if self.state.member.is_none() {
+            let (broker, epoch) = (BrokerId(self.cx.setup.node_id), self.cx.broker_epoch());
+            let reports = self.state.collected.all().cloned().collect();
+            let request = BrokerRequest::Report { broker, epoch, reports };
+            self.request_from_local_controller(request, None);
         } else if is_new {
-            self.collected.is_unsent = true;
-            self.next_heartbeat(cx, 0);
+            self.state.collected.is_unsent = true;
+            self.next_heartbeat(0);
         }
     }
 }

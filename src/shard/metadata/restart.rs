@@ -7,7 +7,6 @@ use millrace_replication::BrokerId;
 use millrace_replication::control::Voter;
 use millrace_wire::Uuid;
 
-use crate::config::topic_config;
 use crate::shard::context::Context;
 use crate::shard::metadata::Metadata;
 
@@ -39,7 +38,7 @@ impl Metadata {
     /// Nodes that use `--join` become voters a few seconds after they register. Until there are
     /// three voters, the controller must not be restarted.
     fn pending_vote_blocker(&self, cx: &Context) -> Option<String> {
-        let drained = topic_config::view(&cx.setup, &cx.image).list("millrace.drained.nodes");
+        let drained = cx.view().list("millrace.drained.nodes");
         let nodes = cx.image.live_brokers().filter(|it| !drained.contains(&it.id.to_string()));
         let voters = self.quorum_log().map_or(0, |log| log.quorum().voters().all.len());
         (cx.setup.manages_own_quorum() && voters < 3 && nodes.count() >= 3)

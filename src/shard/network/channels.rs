@@ -92,6 +92,13 @@ pub(crate) struct Sent {
     due: Mono,
 }
 
+impl Sent {
+    /// Decodes the response to this request. Returns `None` if it is malformed.
+    pub(crate) fn response<R: Request>(self, frame: &Bytes) -> Option<R::Response> {
+        read_response::<R>(frame, self.version).ok().map(|(_, response)| response)
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Link {
     stage: Stage,

@@ -25,7 +25,7 @@ use millrace_replication::controller::{CLIENT_ID, IP, USER};
 use millrace_replication::image::QuotaEntity;
 use millrace_replication::{Image, Principal};
 
-use crate::config::topic_config;
+use crate::config::View;
 use crate::setup::Setup;
 use crate::shard::context::{Charge, Context};
 use crate::shard::network::reply::{ReplyTo, Request};
@@ -67,13 +67,8 @@ struct Connections {
 
 impl Quotas {
     pub(super) fn new(setup: &Setup) -> Self {
-        let image = Image::empty();
-        let view = topic_config::view(setup, &image);
-        let number = |name| u64::try_from(view.number(name)).unwrap_or(1).max(1);
-        let config = WindowConfig {
-            samples: u32::try_from(number("quota.window.num")).unwrap_or(u32::MAX),
-            sample_ms: number("quota.window.size.seconds").saturating_mul(1000),
-        };
+        let view = View::of(&setup.statics);
+        let config = view.quota_window("quota.window.num", "quota.window.size.seconds");
         Self {
             config,
             meters: Meters::new(config),

@@ -13,11 +13,9 @@ use millrace_transactions::{Decision, Producer, Protocol, TxnCoordinator};
 use tracing::warn;
 
 use crate::logging::target;
-use crate::shard::context::{Context, EndTransaction, OwnerRequest, PartitionId};
+use crate::shard::context::{EndTransaction, PartitionId};
 use crate::shard::coordinators::transactions::txn_config;
-use crate::shard::coordinators::{CoordinatorMessage, Coordinators, Pending, Timer};
-use crate::shard::network::Network;
-use crate::shard::replicas::Replicas;
+use crate::shard::coordinators::{CoordinatorMessage, CoordinatorsMut, Pending, Timer};
 
 /// An open transaction, identified by the position of its last batch.
 type Suspect = (PartitionId, Offset);
@@ -32,68 +30,58 @@ pub(super) struct Inquiry {
     known: BTreeMap<ShardId, BTreeSet<i64>>,
 }
 
-impl Coordinators {
+impl CoordinatorsMut<'_> {
     /// Records that a partition of this shard may have an open transaction.
-    pub(crate) fn note_transaction(&mut self, cx: &Context, id: PartitionId) {
-        if self.transactions.open.insert(id) {
-            self.set_stray_timer(cx, cx.now);
+    pub(crate) fn note_transaction(&mut self, id: PartitionId) {
+        if self.state.transactions.open.insert(id) {
+            self.set_stray_timer(self.cx.now);
         }
     }
 
     /// Schedules the next check. The timer runs only while a transaction may be open.
-    pub(super) fn set_stray_timer(&mut self, cx: &Context, now: Now) {
-        let transactions = &mut self.transactions;
+    pub(super) fn set_stray_timer(&mut self, now: Now) {
+        let transactions = &mut self.state.transactions;
         if transactions.open.is_empty() || transactions.has_timer || !transactions.is_begun {
             return;
         }
         transactions.has_timer = true;
-        let at = now.mono.plus_ms(txn_config(cx).check_ms.max(1));
-        self.deadlines.add(at, Timer::Transactions);
+        let at = now.mono.plus_ms(txn_config(self.cx).check_ms.max(1));
+        self.state.deadlines.add(at, Timer::Transactions);
     }
 
     /// Looks for transactions that have been open for too long.
-    pub(crate) fn on_transactions_due(
-        &mut self,
-        cx: &mut Context,
-        network: &mut Network,
-        replicas: &mut Replicas,
-    ) {
-        self.transactions.has_timer = false;
-        if cx.is_stopping() {
+    pub(crate) fn on_transactions_due(&mut self) {
+        self.state.transactions.has_timer = false;
+        if self.cx.is_stopping() {
             return;
         }
-        let mut late = self.late_transactions(cx, replicas, cx.now);
-        let round = self.transactions.inquiry.round + 1;
+        let mut late = self.late_transactions(self.cx.now);
+        let round = self.state.transactions.inquiry.round + 1;
         let next =
             Inquiry { round, suspects: late.keys().copied().collect(), known: BTreeMap::new() };
         let Inquiry { suspects, known, .. } =
-            std::mem::replace(&mut self.transactions.inquiry, next);
+            std::mem::replace(&mut self.state.transactions.inquiry, next);
         // In a cluster, another broker may coordinate these transactions.
-        if !late.is_empty() && !cx.has_peers {
-            cx.send_all(|| CoordinatorMessage::WhoseTransactions(round));
+        if !late.is_empty() && !self.cx.has_peers {
+            self.cx.send_all(|| CoordinatorMessage::WhoseTransactions(round));
         }
         late.retain(|suspect, _| suspects.contains(suspect));
-        cx.counters.transactions_late.set(late.len() as u64);
-        if known.len() == usize::from(cx.setup.shards) && !cx.has_peers {
+        self.cx.counters.transactions_late.set(late.len() as u64);
+        if known.len() == usize::from(self.cx.setup.shards) && !self.cx.has_peers {
             for ((id, _), end) in late {
                 if !known.values().any(|known| known.contains(&end.producer.id)) {
-                    self.abort_stray(cx, network, replicas, id, end);
+                    self.abort_stray(id, end);
                 }
             }
         }
-        self.set_stray_timer(cx, cx.now);
+        self.set_stray_timer(self.cx.now);
     }
 
     /// Returns the transactions that have been idle for `transaction.max.timeout.ms`, each with the
     /// marker that would abort it.
-    fn late_transactions(
-        &mut self,
-        cx: &Context,
-        replicas: &Replicas,
-        now: Now,
-    ) -> BTreeMap<Suspect, EndTransaction> {
-        let timeout_ms = i64::from(txn_config(cx).timeout_ms_max);
-        let (partitions, transactions) = (replicas.partitions(), &mut self.transactions);
+    fn late_transactions(&mut self, now: Now) -> BTreeMap<Suspect, EndTransaction> {
+        let timeout_ms = i64::from(txn_config(self.cx).timeout_ms_max);
+        let (partitions, transactions) = (self.replicas.partitions(), &mut self.state.transactions);
         let since = transactions.since.0;
         let mut late = BTreeMap::new();
         transactions.open.retain(|id| {
@@ -123,16 +111,9 @@ impl Coordinators {
         late
     }
 
-    fn abort_stray(
-        &mut self,
-        cx: &mut Context,
-        network: &mut Network,
-        replicas: &mut Replicas,
-        id: PartitionId,
-        end: EndTransaction,
-    ) {
+    fn abort_stray(&mut self, id: PartitionId, end: EndTransaction) {
         let name =
-            replicas.partitions().get(id).map_or_else(String::new, |it| it.topic.to_string());
+            self.replicas.partitions().get(id).map_or_else(String::new, |it| it.topic.to_string());
         warn!(
             target: target::COORDINATOR,
             partition = %format_args!("{name}-{}", id.index),
@@ -140,30 +121,23 @@ impl Coordinators {
             "aborted a hanging transaction: no coordinator tracks it, and it was open for longer \
              than transaction.max.timeout.ms"
         );
-        cx.counters.transactions_hanging.add(1);
-        self.request_for_transaction(
-            cx,
-            network,
-            replicas,
-            id,
-            Pending::Stray,
-            OwnerRequest::EndTransaction(end),
-        );
+        self.cx.counters.transactions_hanging.add(1);
+        self.send_marker(id, Pending::Stray, end);
     }
 
     /// Sends another shard the producers with open transactions, if all coordinators are loaded.
-    pub(crate) fn report_transactions(&mut self, cx: &mut Context, to: ShardId, round: u64) {
-        let hosted = self.txns.hosted.values().map(|hosted| &hosted.coordinator);
+    pub(crate) fn report_transactions(&mut self, to: ShardId, round: u64) {
+        let hosted = self.state.txns.hosted.values().map(|hosted| &hosted.coordinator);
         if hosted.clone().all(TxnCoordinator::is_loaded) {
             let known = hosted.flat_map(TxnCoordinator::open_producers).collect();
-            cx.send(to, CoordinatorMessage::TransactionsOf(round, known));
+            self.cx.send(to, CoordinatorMessage::TransactionsOf(round, known));
         }
     }
 
     /// Records the producers that a shard coordinates.
     pub(crate) fn on_transactions_of(&mut self, from: ShardId, round: u64, known: BTreeSet<i64>) {
-        if round == self.transactions.inquiry.round {
-            self.transactions.inquiry.known.insert(from, known);
+        if round == self.state.transactions.inquiry.round {
+            self.state.transactions.inquiry.known.insert(from, known);
         }
     }
 }

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use millrace_io::{Now, Op};
+use millrace_io::Now;
 use millrace_replication::controller::{
     self, BrokerRegistrationRequest, ClusterState, HeartbeatRequest, Heartbeats, Refusal,
     RegistrationRequest, ReplicaRules, supported_features,
@@ -19,9 +19,9 @@ use tracing::warn;
 use crate::config::View;
 use crate::logging::target;
 use crate::setup::Setup;
-use crate::shard::context::{AdminResponse, BrokerRequest, MessageBatch, Via};
+use crate::shard::context::{AdminResponse, BrokerRequest, Via};
 use crate::shard::metadata::controller::{
-    Change, Controller, ControllerAction, Planned, Requester, items,
+    Change, Controller, ControllerAction, Ops, Planned, Requester, items,
 };
 
 /// The controller's state for a cluster of several brokers. Times are monotonic, in ms.
@@ -60,7 +60,7 @@ impl Brokers {
             min_isr: view.int("min.insync.replicas"),
             unclean_election: view.flag("unclean.leader.election.enable"),
         };
-        let session_ms = u64::try_from(view.number("broker.session.timeout.ms")).unwrap_or(0);
+        let session_ms = view.unsigned("broker.session.timeout.ms");
         let mut heartbeats = new_heartbeats(&view, session_ms);
         heartbeats.follow(image, ms(now));
         Self {
@@ -91,21 +91,16 @@ impl Brokers {
 }
 
 fn new_heartbeats(view: &View<'_>, session_ms: u64) -> Heartbeats {
-    let grace_ms = u64::try_from(view.number("millrace.broker.reconnect.grace.ms")).unwrap_or(0);
+    let grace_ms = view.unsigned("millrace.broker.reconnect.grace.ms");
     Heartbeats::new(session_ms).with_reconnect_grace(grace_ms)
 }
 
-fn seconds_ms(view: &View<'_>, name: &str) -> u64 {
-    u64::try_from(view.number(name)).unwrap_or(0).saturating_mul(1000)
-}
-
 fn balance_wait_ms(view: &View<'_>) -> u64 {
-    seconds_ms(view, "leader.imbalance.check.interval.seconds").max(1000)
+    view.unsigned("leader.imbalance.check.interval.seconds").saturating_mul(1000).max(1000)
 }
 
 fn unclean_wait_ms(view: &View<'_>) -> u64 {
-    let wait_ms = view.number("unclean.leader.election.interval.ms");
-    u64::try_from(wait_ms).unwrap_or(0).max(1000)
+    view.unsigned("unclean.leader.election.interval.ms").max(1000)
 }
 
 impl Controller {
@@ -185,7 +180,7 @@ impl Controller {
     }
 
     /// Starts this broker's controlled shutdown. Returns false if no other broker could take over.
-    pub(crate) fn begin_leaving(&mut self, now: Now, ops: &mut Vec<Op<MessageBatch>>) -> bool {
+    pub(crate) fn begin_leaving(&mut self, now: Now, ops: &mut Ops) -> bool {
         let me = self.me();
         let has_others = self.image.brokers().any(|broker| broker.id != me && !broker.fenced);
         let Some(brokers) = self.brokers.as_mut().filter(|_| has_others) else { return false };
@@ -201,7 +196,7 @@ impl Controller {
     }
 
     /// Expires sessions and runs the periodic tasks. Returns the delay until the next call in ms.
-    pub(crate) fn on_time(&mut self, now: Now, ops: &mut Vec<Op<MessageBatch>>) -> u64 {
+    pub(crate) fn on_time(&mut self, now: Now, ops: &mut Ops) -> u64 {
         /// The check interval in normal operation, and during this broker's controlled shutdown.
         const TICK_MS: (u64, u64) = (500, 50);
         if let Some(brokers) = &mut self.brokers {
@@ -216,7 +211,7 @@ impl Controller {
 
     /// Starts at most one change of the controller's own: fencing an expired broker, an election or
     /// a controlled shutdown step. Returns true if a change is now in flight.
-    pub(super) fn act_by_itself(&mut self, now: Now, ops: &mut Vec<Op<MessageBatch>>) -> bool {
+    pub(super) fn act_by_itself(&mut self, now: Now, ops: &mut Ops) -> bool {
         let me = self.me();
         let Some(brokers) = &mut self.brokers else { return false };
         let reported_ms = std::mem::replace(&mut brokers.reported_ms, ms(now));

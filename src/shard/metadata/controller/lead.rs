@@ -5,16 +5,16 @@
 use std::sync::Arc;
 
 use millrace_engine::Log;
-use millrace_io::{Now, Op};
+use millrace_io::Now;
 use millrace_replication::controller::{self, METADATA_VERSION};
 use millrace_replication::record::AbortTransactionRecord;
 use millrace_replication::{BrokerId, Image, ImageDraft, Record};
 use millrace_wire::Uuid;
 
 use crate::setup::Setup;
-use crate::shard::context::{AdminRequest, AdminResponse, MessageBatch};
+use crate::shard::context::{AdminRequest, AdminResponse};
 use crate::shard::metadata::controller::{
-    Change, Controller, ControllerAction, Entries, Requester, Responded, brokers, encode,
+    Change, Controller, ControllerAction, Entries, Ops, Requester, Responded, brokers, encode,
 };
 
 /// A batch with this many records accepts no more changes. Kafka's voters accept at most 8 MiB.
@@ -53,12 +53,7 @@ impl Controller {
 
     /// Aborts a metadata transaction that a Kafka controller left open, and bootstraps a new
     /// cluster. `formatted` holds the records from `kafka-storage format`.
-    pub(crate) fn activate(
-        &mut self,
-        now: Now,
-        ops: &mut Vec<Op<MessageBatch>>,
-        formatted: Option<Vec<Record>>,
-    ) {
+    pub(crate) fn activate(&mut self, now: Now, ops: &mut Ops, formatted: Option<Vec<Record>>) {
         let mut records = Vec::new();
         if self.image.in_transaction() {
             let reason = Some("another controller leads".to_owned());
@@ -151,7 +146,7 @@ impl Controller {
     }
 
     /// Resumes processing requests once the quorum has elected this node.
-    pub(crate) fn go_on(&mut self, now: Now, ops: &mut Vec<Op<MessageBatch>>) {
+    pub(crate) fn go_on(&mut self, now: Now, ops: &mut Ops) {
         if matches!(self.change, Change::HandingOver) {
             self.change = Change::None;
             self.pump(now, ops);
@@ -172,12 +167,7 @@ impl Controller {
     }
 
     /// Applies the change in flight if it is the batch that was committed.
-    pub(crate) fn on_committed(
-        &mut self,
-        now: Now,
-        ops: &mut Vec<Op<MessageBatch>>,
-        base_offset: i64,
-    ) {
+    pub(crate) fn on_committed(&mut self, now: Now, ops: &mut Ops, base_offset: i64) {
         if let Some(lead) = &mut self.lead
             && lead.appended.take_if(|appended| *appended == base_offset).is_some()
         {

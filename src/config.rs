@@ -39,7 +39,7 @@ pub(crate) mod topic_config;
 pub mod view;
 
 pub use bearer::{BearerConfig, KeyPlace, KeySource};
-pub use broker::{BrokerConfig, IoAppends, IoBackend, Replicas, connections};
+pub use broker::{BrokerConfig, Replicas, connections};
 pub use delegation::DelegationConfig;
 pub(crate) use layers::base_name;
 pub use layers::{ConfigError, Flags, Inputs, Loaded, Origin, Setting, Statics, load};

@@ -13,14 +13,13 @@ mod turns;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::sync::{Arc, Barrier, OnceLock};
 
-use millrace_io::{ShardId, WallMs};
+use millrace_io::ShardId;
 use millrace_replication::image::Endpoint;
 use millrace_tuning::shard_count;
 use millrace_uring::{
     AppendPolicy, Backend, DirectoryLock, Driver, DriverConfig, Shards, StopHandle, start_shards,
     sys,
 };
-
 use tracing::{info, warn};
 
 use self::addresses::Wanted;
@@ -28,12 +27,11 @@ use self::cpus::{PinnedCpus, helper_threads};
 use self::directories::Directories;
 use self::turns::ShardSlots;
 use crate::admin::MetricSources;
-use crate::config::{AdvertisedHost, BrokerConfig, IoAppends, IoBackend, Loaded, TABLES};
+use crate::config::{AdvertisedHost, BrokerConfig, Loaded, TABLES, View};
 use crate::logging::{self, target};
 use crate::metrics::counters::Counters;
 use crate::setup::{BoundListener, Setup};
-use crate::shard::MessageBatch;
-use crate::shard::Shard;
+use crate::shard::{MessageBatch, Shard};
 
 /// Facts about the host that the caller reads from the operating system.
 #[derive(Clone, Debug)]
@@ -91,7 +89,7 @@ impl Server {
         addresses::check(&wanted)?;
         check_hosts(&config)?;
         raise_open_files();
-        let secured = Arc::new(keystores::secure(&config, wall())?);
+        let secured = Arc::new(keystores::secure(&config, sys::now().wall)?);
         let (token_keys, keepers) = token_keys::fetch_all(&config)?;
         let token_keys = Arc::new(token_keys);
         let (directories, locks) = Directories::lock(&loaded, machine)?;
@@ -161,32 +159,17 @@ impl Server {
         self.ready.get().and_then(|bound| bound.as_ref().ok())
     }
 
-    /// Returns the counters of all shards.
-    pub fn counters(&self) -> Vec<Arc<Counters>> {
-        self.counters.iter().filter_map(|counters| counters.get().cloned()).collect()
-    }
-
     /// Returns the data sources of the admin port.
     pub fn sources(&self) -> MetricSources {
         MetricSources {
             shards: self.counters.clone(),
-            drivers: self.driver_counters(),
+            drivers: self.shards.counters().to_vec(),
             backend: match self.shards.report().backend {
                 Backend::Epoll => "epoll",
                 Backend::Auto | Backend::Uring => "io_uring",
             },
             log_dirs: Vec::new(),
         }
-    }
-
-    /// Returns the counters of all drivers.
-    pub fn driver_counters(&self) -> Vec<Arc<millrace_uring::Counters>> {
-        self.shards.counters().to_vec()
-    }
-
-    /// Starts a clean shutdown.
-    pub fn stop(&self) {
-        self.shards.stop_handle().stop();
     }
 
     /// Waits for the broker to exit. Returns the reason as an error if the broker stopped on its
@@ -198,7 +181,7 @@ impl Server {
 }
 
 fn driver_config(loaded: &Loaded, shards: u16, cpus: &PinnedCpus) -> DriverConfig {
-    let config = &loaded.config;
+    let (config, view) = (&loaded.config, View::of(&loaded.statics));
     let defaults = DriverConfig::default();
     // Kafka's default of 100 KiB more than doubles the cost per byte, so the kernel chooses the
     // size unless one is configured.
@@ -214,19 +197,22 @@ fn driver_config(loaded: &Loaded, shards: u16, cpus: &PinnedCpus) -> DriverConfi
     };
     DriverConfig {
         shards,
-        backend: match config.io_backend {
-            IoBackend::Auto => Backend::Auto,
-            IoBackend::Uring => Backend::Uring,
-            IoBackend::Epoll => Backend::Epoll,
+        backend: match view.text_not_empty("millrace.io.backend").as_deref() {
+            Some("uring") => Backend::Uring,
+            Some("epoll") => Backend::Epoll,
+            _ => Backend::Auto,
         },
-        append_policy: match config.io_appends {
-            IoAppends::Auto => AppendPolicy::Auto,
-            IoAppends::Call => AppendPolicy::Inline,
-            IoAppends::Ring => AppendPolicy::Ring,
+        append_policy: match view.text_not_empty("millrace.io.appends").as_deref() {
+            Some("call") => AppendPolicy::Inline,
+            Some("ring") => AppendPolicy::Ring,
+            _ => AppendPolicy::Auto,
         },
-        batch_wait_us: config.io_batch_wait_us.try_into().unwrap_or(defaults.batch_wait_us),
-        receive_buffer_bytes: config
-            .io_buffer_bytes
+        batch_wait_us: view
+            .number("millrace.io.batch.wait.us")
+            .try_into()
+            .unwrap_or(defaults.batch_wait_us),
+        receive_buffer_bytes: view
+            .number("millrace.io.buffer.bytes")
             .try_into()
             .unwrap_or(defaults.receive_buffer_bytes),
         pin_cpus: cpus.cpus(),
@@ -313,8 +299,10 @@ fn setup(
         |it: &Endpoint| config.listeners.controller.iter().any(|own| own.name == it.name);
     let (controller_endpoints, endpoints) =
         endpoints(config, machine, bound).into_iter().partition(is_controllers);
-    let count = |value: i32| usize::try_from(value).unwrap_or(0);
-    let time = |value: i64| u64::try_from(value).unwrap_or(u64::MAX);
+    let view = View::of(&loaded.statics);
+    let count = |name| usize::try_from(view.number(name)).unwrap_or(0);
+    let time = |name| u64::try_from(view.number(name)).unwrap_or(u64::MAX);
+    let queued_bytes = Some(count("queued.max.request.bytes")).filter(|bytes| *bytes > 0);
     Setup {
         node_id: config.node_id,
         shards,
@@ -345,36 +333,32 @@ fn setup(
         log_levels: logging::levels(),
         tables: TABLES,
         statics: loaded.statics.clone(),
-        partitions_default: config.topics.partitions,
-        replication_factor_default: config.topics.replication_factor,
-        auto_create_topics: config.topics.auto_create,
-        delete_topics: config.topics.deletion_allowed,
-        request_bytes_max: count(config.requests.frame_bytes_max),
-        small_request_bytes_max: count(config.requests.small_bytes_max),
-        request_bytes_in_flight_max: config
-            .requests
-            .queued_bytes_max
-            .and_then(|bytes| usize::try_from(bytes).ok())
-            .unwrap_or(QUEUED_BYTES_MAX)
-            / usize::from(shards),
-        fetch_bytes_max: u32::try_from(config.requests.fetch_bytes_max).unwrap_or(0),
-        fetch_sessions_max: count(config.requests.fetch_sessions_max),
+        partitions_default: view.int("num.partitions"),
+        replication_factor_default: i16::try_from(view.number("default.replication.factor"))
+            .unwrap_or(i16::MAX),
+        auto_create_topics: view.flag("auto.create.topics.enable"),
+        delete_topics: view.flag("delete.topic.enable"),
+        request_bytes_max: count("socket.request.max.bytes"),
+        small_request_bytes_max: count("millrace.small.request.max.bytes"),
+        request_bytes_in_flight_max: queued_bytes.unwrap_or(QUEUED_BYTES_MAX) / usize::from(shards),
+        fetch_bytes_max: u32::try_from(view.int("fetch.max.bytes")).unwrap_or(0),
+        fetch_sessions_max: count("max.incremental.fetch.session.cache.slots"),
         pool_class_bytes_max: POOL_CLASS_BYTES_MAX,
         hosts: config.connections.per_ip_overrides.keys().map(|host| addresses_of(host)).collect(),
         connections_max_idle_ms: u64::try_from(config.connections.idle_ms_max).ok(),
-        retention_check_ms: time(config.intervals.retention_check_ms),
-        initial_task_delay_ms: time(config.intervals.initial_delay_ms),
-        metadata_snapshot_bytes: time(config.metadata_snapshot_bytes),
+        retention_check_ms: time("log.retention.check.interval.ms"),
+        initial_task_delay_ms: time("log.initial.task.delay.ms"),
+        metadata_snapshot_bytes: time("metadata.log.max.record.bytes.between.snapshots"),
         group_snapshot_bytes: GROUP_SNAPSHOT_BYTES,
-        wal_bytes: time(config.wal_bytes),
+        wal_bytes: time("millrace.wal.bytes"),
         logs_awaited: LOGS_AWAITED,
         // After a crash, the log start offsets come from the shard's checkpoint.
-        checkpoint_ms: time(config.intervals.start_offset_checkpoint_ms)
+        checkpoint_ms: time("log.flush.start.offset.checkpoint.interval.ms")
             .clamp(CHECKPOINT_MS.0, CHECKPOINT_MS.1),
         offset_files_ms: [
-            time(config.intervals.recovery_point_checkpoint_ms),
-            time(config.intervals.start_offset_checkpoint_ms),
-            time(config.intervals.high_watermark_checkpoint_ms),
+            time("log.flush.offset.checkpoint.interval.ms"),
+            time("log.flush.start.offset.checkpoint.interval.ms"),
+            time("replica.high.watermark.checkpoint.interval.ms"),
         ],
         stop_grace_ms: STOP_GRACE_MS,
         boot_id: machine.boot_id,
@@ -392,11 +376,6 @@ fn bound_listeners(config: &BrokerConfig, bound: &[(&Wanted, SocketAddr)]) -> Ve
         BoundListener { name, is_derived, shard: *shard, port: address.port(), security }
     });
     listeners.collect()
-}
-
-/// Returns the wall-clock time, for checks that run before the first turn.
-fn wall() -> WallMs {
-    sys::now().wall
 }
 
 /// Resolves a host name. The list is empty if resolution fails.

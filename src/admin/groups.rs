@@ -45,8 +45,9 @@ pub(super) fn text(out: &mut String, shards: &[&Counters]) {
         head(out, family);
         let name = family.name.as_str();
         match index {
-            0 => groups().for_each(|group| lags(out, name, group)),
-            1 => groups().for_each(|group| committed(out, name, group)),
+            0 => groups().for_each(|it| partitions(out, name, it, |at| it.lags[at])),
+            1 => groups()
+                .for_each(|it| partitions(out, name, it, |at| Some(it.report.offsets[at].2))),
             2 => groups().for_each(|group| {
                 let group = &group.report;
                 let (label, members) = (Label(&group.name), group.members);
@@ -65,25 +66,14 @@ pub(super) fn text(out: &mut String, shards: &[&Counters]) {
     }
 }
 
-fn lags(out: &mut String, name: &str, group: &GroupLag) {
+/// Appends a sample for each of a group's committed offsets whose position has a value.
+fn partitions(out: &mut String, name: &str, group: &GroupLag, of: impl Fn(usize) -> Option<i64>) {
     let label = Label(&group.report.name);
-    for ((topic, index, _), lag) in group.report.offsets.iter().zip(&group.lags) {
-        let Some(lag) = lag else { continue };
-        let topic = Label(topic);
+    for (at, (topic, index, _)) in group.report.offsets.iter().enumerate() {
+        let (topic, Some(value)) = (Label(topic), of(at)) else { continue };
         let _ = writeln!(
             out,
-            "{name}{{group=\"{label}\",topic=\"{topic}\",partition=\"{index}\"}} {lag}"
-        );
-    }
-}
-
-fn committed(out: &mut String, name: &str, group: &GroupLag) {
-    let label = Label(&group.report.name);
-    for (topic, index, offset) in &group.report.offsets {
-        let topic = Label(topic);
-        let _ = writeln!(
-            out,
-            "{name}{{group=\"{label}\",topic=\"{topic}\",partition=\"{index}\"}} {offset}"
+            "{name}{{group=\"{label}\",topic=\"{topic}\",partition=\"{index}\"}} {value}"
         );
     }
 }

@@ -15,28 +15,6 @@ use super::peers::PeerConfig;
 use super::view::View;
 use crate::setup::SHARD_ID_STEP;
 
-/// The kernel interface for I/O.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum IoBackend {
-    /// Uses the best interface that is available.
-    Auto,
-    /// Uses io_uring, and fails to start without it.
-    Uring,
-    /// Uses epoll and positional I/O.
-    Epoll,
-}
-
-/// The method by which logs are written.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum IoAppends {
-    /// Uses the method that was measured to be cheapest.
-    Auto,
-    /// The shard makes the system calls directly.
-    Call,
-    /// Writes go through io_uring or a helper thread.
-    Ring,
-}
-
 /// Limits on connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConnectionLimits {
@@ -56,50 +34,7 @@ pub struct ConnectionLimits {
     pub receive_buffer_bytes: Option<i32>,
 }
 
-/// Limits on requests.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RequestLimits {
-    /// `socket.request.max.bytes`.
-    pub frame_bytes_max: i32,
-    /// `millrace.small.request.max.bytes`.
-    pub small_bytes_max: i32,
-    /// `queued.max.request.bytes`. `None` selects the built-in limit.
-    pub queued_bytes_max: Option<i64>,
-    /// `fetch.max.bytes`, for one response.
-    pub fetch_bytes_max: i32,
-    /// `max.incremental.fetch.session.cache.slots`.
-    pub fetch_sessions_max: i32,
-}
-
-/// The settings for creating and deleting topics.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TopicDefaults {
-    /// `auto.create.topics.enable`.
-    pub auto_create: bool,
-    /// `delete.topic.enable`.
-    pub deletion_allowed: bool,
-    /// `num.partitions`.
-    pub partitions: i32,
-    /// `default.replication.factor`.
-    pub replication_factor: i16,
-}
-
-/// The intervals of periodic log maintenance.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LogIntervals {
-    /// `log.retention.check.interval.ms`.
-    pub retention_check_ms: i64,
-    /// `log.initial.task.delay.ms`.
-    pub initial_delay_ms: i64,
-    /// `log.flush.offset.checkpoint.interval.ms`.
-    pub recovery_point_checkpoint_ms: i64,
-    /// `log.flush.start.offset.checkpoint.interval.ms`.
-    pub start_offset_checkpoint_ms: i64,
-    /// `replica.high.watermark.checkpoint.interval.ms`.
-    pub high_watermark_checkpoint_ms: i64,
-}
-
-/// The broker's configuration.
+/// The settings that need validation or that startup reads. The others are read from a [`View`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BrokerConfig {
     /// `node.id`.
@@ -112,24 +47,12 @@ pub struct BrokerConfig {
     pub log_dirs: Vec<String>,
     /// `metadata.log.dir`, or the first of `log_dirs`.
     pub metadata_log_dir: String,
-    /// `metadata.log.max.record.bytes.between.snapshots`.
-    pub metadata_snapshot_bytes: i64,
-    /// `millrace.wal.bytes`.
-    pub wal_bytes: i64,
     /// The authorizer, if one is configured. Without one, every request is allowed.
     pub authorizer: Option<AuthorizerConfig>,
     /// The delegation token settings, if tokens are enabled.
     pub delegation: Option<DelegationConfig>,
     /// The limits on connections.
     pub connections: ConnectionLimits,
-    /// The limits on requests.
-    pub requests: RequestLimits,
-    /// The settings for creating and deleting topics.
-    pub topics: TopicDefaults,
-    /// The intervals of periodic log maintenance.
-    pub intervals: LogIntervals,
-    /// `producer.id.expiration.ms`.
-    pub producer_id_expiration_ms: i64,
     /// The cluster that this node belongs to. `None` for a standalone node.
     pub membership: Option<Membership>,
     /// The security settings for connections to other brokers, or an error that names what is
@@ -141,16 +64,8 @@ pub struct BrokerConfig {
     pub replicas: Replicas,
     /// `millrace.shards`. `None` derives the number from the CPU count.
     pub shards: Option<u16>,
-    /// `millrace.io.backend`.
-    pub io_backend: IoBackend,
     /// `millrace.tls.kernel`.
     pub wants_kernel_tls: bool,
-    /// `millrace.io.appends`.
-    pub io_appends: IoAppends,
-    /// `millrace.io.batch.wait.us`.
-    pub io_batch_wait_us: i64,
-    /// `millrace.io.buffer.bytes`.
-    pub io_buffer_bytes: i64,
     /// The host and port of `millrace.admin.listener`. `None` disables the admin port.
     pub admin: Option<(String, u16)>,
     /// `millrace.admin.password`.
@@ -167,7 +82,7 @@ impl BrokerConfig {
     pub fn resolve(view: &View<'_>) -> Result<Self, ConfigError> {
         let node_id = node_id(view)?;
         check_times(view)?;
-        check_group_times(view)?;
+        check_requests(view)?;
         let log_dirs = log_dirs(view)?;
         let shards = u16::try_from(view.number("millrace.shards")).unwrap_or(0);
         let listeners = Listeners::resolve(view)?;
@@ -189,44 +104,11 @@ impl BrokerConfig {
                 .text_not_empty("metadata.log.dir")
                 .unwrap_or_else(|| log_dirs[0].clone()),
             log_dirs,
-            metadata_snapshot_bytes: view.number("metadata.log.max.record.bytes.between.snapshots"),
-            wal_bytes: view.number("millrace.wal.bytes"),
             authorizer: authorizer(view)?,
             delegation: DelegationConfig::resolve(view),
             connections: connections(view)?,
-            requests: requests(view)?,
-            topics: TopicDefaults {
-                auto_create: view.flag("auto.create.topics.enable"),
-                deletion_allowed: view.flag("delete.topic.enable"),
-                partitions: view.int("num.partitions"),
-                replication_factor: i16::try_from(view.number("default.replication.factor"))
-                    .unwrap_or(i16::MAX),
-            },
-            intervals: LogIntervals {
-                retention_check_ms: view.number("log.retention.check.interval.ms"),
-                initial_delay_ms: view.number("log.initial.task.delay.ms"),
-                recovery_point_checkpoint_ms: view
-                    .number("log.flush.offset.checkpoint.interval.ms"),
-                start_offset_checkpoint_ms: view
-                    .number("log.flush.start.offset.checkpoint.interval.ms"),
-                high_watermark_checkpoint_ms: view
-                    .number("replica.high.watermark.checkpoint.interval.ms"),
-            },
-            producer_id_expiration_ms: view.number("producer.id.expiration.ms"),
             shards: Some(shards).filter(|shards| *shards > 0),
-            io_backend: match view.text("millrace.io.backend").as_deref().map(str::trim) {
-                Some("uring") => IoBackend::Uring,
-                Some("epoll") => IoBackend::Epoll,
-                Some(_) | None => IoBackend::Auto,
-            },
-            io_appends: match view.text("millrace.io.appends").as_deref().map(str::trim) {
-                Some("call") => IoAppends::Call,
-                Some("ring") => IoAppends::Ring,
-                Some(_) | None => IoAppends::Auto,
-            },
             wants_kernel_tls: view.flag("millrace.tls.kernel"),
-            io_batch_wait_us: view.number("millrace.io.batch.wait.us"),
-            io_buffer_bytes: view.number("millrace.io.buffer.bytes"),
             logging: super::logging::resolve(view)?,
             admin: admin(view)?,
             admin_password: admin_password(view)?,
@@ -308,42 +190,26 @@ fn log_dirs(view: &View<'_>) -> Result<Vec<String>, ConfigError> {
     Ok(dirs)
 }
 
-/// Validates the retention, roll and compaction times. A retention time of 0 is invalid; -1 means
-/// unlimited.
+/// Validates times and their bounds. A retention time of 0 is invalid; -1 means unlimited.
 fn check_times(view: &View<'_>) -> Result<(), ConfigError> {
+    let number = |name| view.statics.get(name).and_then(|text| text.trim().parse::<i64>().ok());
     for name in ["log.retention.ms", "log.retention.minutes", "log.retention.hours"] {
-        let number = view.statics.get(name).and_then(|text| text.trim().parse::<i64>().ok());
-        if number == Some(0) {
+        if number(name) == Some(0) {
             return Err(view.statics.refuse(name, "at least 1, or -1 for unlimited"));
         }
     }
     for name in ["log.roll.ms", "log.roll.hours"] {
-        let number = view.statics.get(name).and_then(|text| text.trim().parse::<i64>().ok());
-        if number.is_some_and(|number| number < 1) {
+        if number(name).is_some_and(|number| number < 1) {
             return Err(view.statics.refuse(name, "at least 1"));
         }
     }
     for name in ["log.roll.jitter.ms", "log.roll.jitter.hours"] {
-        let number = view.statics.get(name).and_then(|text| text.trim().parse::<i64>().ok());
-        if number.is_some_and(|number| number < 0) {
+        if number(name).is_some_and(|number| number < 0) {
             return Err(view.statics.refuse(name, "at least 0"));
         }
     }
-    let (min, max) = (
-        view.number("log.cleaner.min.compaction.lag.ms"),
-        view.number("log.cleaner.max.compaction.lag.ms"),
-    );
-    if min > max {
-        return Err(ConfigError::Together(format!(
-            "log.cleaner.min.compaction.lag.ms {min} must not exceed \
-             log.cleaner.max.compaction.lag.ms {max}"
-        )));
-    }
-    Ok(())
-}
-
-fn check_group_times(view: &View<'_>) -> Result<(), ConfigError> {
     for (min, max) in [
+        ("log.cleaner.min.compaction.lag.ms", "log.cleaner.max.compaction.lag.ms"),
         ("group.min.session.timeout.ms", "group.max.session.timeout.ms"),
         ("group.consumer.min.session.timeout.ms", "group.consumer.max.session.timeout.ms"),
         ("group.consumer.min.heartbeat.interval.ms", "group.consumer.max.heartbeat.interval.ms"),
@@ -407,7 +273,7 @@ fn socket_buffer<'a>(view: &View<'a>, name: &'a str) -> Result<Option<i32>, Conf
     }
 }
 
-fn requests(view: &View<'_>) -> Result<RequestLimits, ConfigError> {
+fn check_requests(view: &View<'_>) -> Result<(), ConfigError> {
     const FRAME: &str = "socket.request.max.bytes";
     /// No client's requests fit in a smaller frame.
     const FRAME_BYTES_LEAST: i32 = 1024;
@@ -423,13 +289,7 @@ fn requests(view: &View<'_>) -> Result<RequestLimits, ConfigError> {
             &format!("at least socket.request.max.bytes, {frame_bytes_max}"),
         ));
     }
-    Ok(RequestLimits {
-        frame_bytes_max,
-        small_bytes_max: view.int("millrace.small.request.max.bytes"),
-        queued_bytes_max: Some(queued).filter(|bytes| *bytes > 0),
-        fetch_bytes_max: view.int("fetch.max.bytes"),
-        fetch_sessions_max: view.int("max.incremental.fetch.session.cache.slots"),
-    })
+    Ok(())
 }
 
 /// Rejects an empty password, which most likely comes from an unset variable and would leave the

@@ -45,13 +45,6 @@ pub struct Described {
     pub documentation: Option<&'static str>,
 }
 
-impl Described {
-    /// Whether the setting has its default value. Version 0 of the response reports only this.
-    pub fn is_default(&self) -> bool {
-        self.source == Source::Default
-    }
-}
-
 /// The requested setting names. `None` requests all settings.
 pub type Wanted<'a> = Option<&'a [&'a str]>;
 

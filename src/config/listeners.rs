@@ -118,14 +118,11 @@ impl Listeners {
         let has_broker = has_role(view, "broker");
         if !has_broker && !bound.is_empty() {
             let right = "only the listeners in controller.listener.names, because this node is not a broker";
-            return Err(refuse(view, "listeners", right));
+            return Err(view.statics.refuse("listeners", right));
         }
         if has_broker && bound.is_empty() {
-            return Err(refuse(
-                view,
-                "listeners",
-                "at least one listener that is not a controller listener",
-            ));
+            let right = "at least one listener that is not a controller listener";
+            return Err(view.statics.refuse("listeners", right));
         }
         let (mut reported, mut between) = (Vec::new(), String::new());
         if has_broker {
@@ -165,7 +162,7 @@ impl Listeners {
             return self.to_brokers(view);
         }
         let Some(name) = upper_list(view, NAME).into_iter().next() else {
-            return Err(refuse(view, NAME, "the name of the controller listener"));
+            return Err(view.statics.refuse(NAME, "the name of the controller listener"));
         };
         self.to_brokers(view)?;
         peer_at(view, &name, "sasl.mechanism.controller.protocol")
@@ -208,10 +205,6 @@ fn peer_at(
     PeerConfig::resolve(view, (name, protocol), mechanism)
 }
 
-fn refuse(view: &View<'_>, name: &str, right: &str) -> ConfigError {
-    view.statics.refuse(name, right)
-}
-
 fn upper_list<'a>(view: &View<'a>, name: &'a str) -> Vec<String> {
     let text = view.text(name).unwrap_or_default();
     split_list(&text).into_iter().map(str::to_ascii_uppercase).collect()
@@ -233,21 +226,15 @@ impl ProtocolMap {
                 Some((name.trim().to_ascii_uppercase(), protocol))
             });
             let Some((name, protocol)) = parsed.filter(|(name, _)| !name.is_empty()) else {
-                return Err(refuse(
-                    view,
-                    Self::NAME,
-                    &format!(
-                        "NAME:PROTOCOL pairs, PROTOCOL one of PLAINTEXT, SSL, SASL_PLAINTEXT, \
+                let right = format!(
+                    "NAME:PROTOCOL pairs, PROTOCOL one of PLAINTEXT, SSL, SASL_PLAINTEXT, \
                          SASL_SSL; not '{entry}'"
-                    ),
-                ));
+                );
+                return Err(view.statics.refuse(Self::NAME, &right));
             };
             if entries.iter().any(|(other, _)| *other == name) {
-                return Err(refuse(
-                    view,
-                    Self::NAME,
-                    &format!("free of duplicates, but repeats '{name}'"),
-                ));
+                let right = format!("free of duplicates, but repeats '{name}'");
+                return Err(view.statics.refuse(Self::NAME, &right));
             }
             entries.push((name, protocol));
         }
@@ -289,28 +276,20 @@ fn endpoints<'a>(
     let text = view.text(config).unwrap_or_default();
     for endpoint in split_list(&text) {
         let Some((name, host, port)) = split_endpoint(endpoint) else {
-            return Err(refuse(
-                view,
-                config,
-                &format!(
-                    "comma-separated NAME://host:port entries with a port from 0 to 65535; not '{endpoint}'"
-                ),
-            ));
+            let right = format!(
+                "comma-separated NAME://host:port entries with a port from 0 to 65535; not '{endpoint}'"
+            );
+            return Err(view.statics.refuse(config, &right));
         };
         let name = name.to_ascii_uppercase();
         let Some(protocol) = map.protocol(&name) else {
-            return Err(refuse(
-                view,
-                config,
-                &format!("names from listener.security.protocol.map; '{name}' is missing there"),
-            ));
+            let right =
+                format!("names from listener.security.protocol.map; '{name}' is missing there");
+            return Err(view.statics.refuse(config, &right));
         };
         if listeners.iter().any(|other| other.name == name) {
-            return Err(refuse(
-                view,
-                config,
-                &format!("a list of unique names; '{name}' appears twice"),
-            ));
+            let right = format!("a list of unique names; '{name}' appears twice");
+            return Err(view.statics.refuse(config, &right));
         }
         listeners.push(Listener { name, protocol, host: host.to_owned(), port });
     }
@@ -352,23 +331,20 @@ fn advertised(
     let mut advertised = Vec::with_capacity(all.len());
     for listener in all {
         if bound.iter().all(|other| other.name != listener.name) {
-            return Err(refuse(
-                view,
-                NAME,
-                &format!("names from listeners; '{}' is missing there", listener.name),
-            ));
+            let right = format!("names from listeners; '{}' is missing there", listener.name);
+            return Err(view.statics.refuse(NAME, &right));
         }
         if listener.is_wildcard() && !listener.host.is_empty() {
-            return Err(refuse(
-                view,
-                NAME,
-                &format!("addresses that clients can reach; {} is not routable", listener.host),
-            ));
+            let right =
+                format!("addresses that clients can reach; {} is not routable", listener.host);
+            return Err(view.statics.refuse(NAME, &right));
         }
         advertised.push(Advertised::of(&listener));
     }
     if advertised.is_empty() {
-        return Err(refuse(view, NAME, "at least one listener that is not a controller listener"));
+        return Err(view
+            .statics
+            .refuse(NAME, "at least one listener that is not a controller listener"));
     }
     Ok(advertised)
 }
@@ -382,7 +358,7 @@ fn of_shards(
     let all = endpoints(view, NAME, map)?;
     if let Some(other) = all.iter().find(|it| advertised.iter().all(|one| one.name != it.name)) {
         let right = format!("names that are advertised; '{}' is not", other.name);
-        return Err(refuse(view, NAME, &right));
+        return Err(view.statics.refuse(NAME, &right));
     }
     Ok(all)
 }
@@ -396,7 +372,7 @@ fn inter_broker(view: &View<'_>, advertised: &[Advertised]) -> Result<String, Co
         // Kafka does not start if no listener is named after the protocol. A single node does not
         // use this listener, so the first one is chosen unless the protocol is set explicitly.
         if view.statics.get(PROTOCOL).is_some() && named(&protocol).is_none() {
-            return Err(refuse(view, PROTOCOL, "the name of an advertised listener"));
+            return Err(view.statics.refuse(PROTOCOL, "the name of an advertised listener"));
         }
         let listener = named(&protocol).or(advertised.first());
         return Ok(listener.map(|one| one.name.clone()).unwrap_or_default());
@@ -407,7 +383,7 @@ fn inter_broker(view: &View<'_>, advertised: &[Advertised]) -> Result<String, Co
     let name = name.to_ascii_uppercase();
     match named(&name) {
         Some(_) => Ok(name),
-        None => Err(refuse(view, NAME, "the name of an advertised listener")),
+        None => Err(view.statics.refuse(NAME, "the name of an advertised listener")),
     }
 }
 

@@ -96,7 +96,7 @@ fn a_kraft_nodes_file_starts_without_a_warning() {
     assert_eq!(loaded.config.node_id, 0);
     assert_eq!(loaded.config.log_dirs, ["/var/lib/one", "/var/lib/two"]);
     assert_eq!(loaded.config.metadata_log_dir, "/var/lib/one");
-    assert_eq!(loaded.config.topics.partitions, 4);
+    assert_eq!(crate::config::View::of(&loaded.statics).int("num.partitions"), 4);
     assert_eq!(loaded.config.listeners.bound.len(), 1);
     assert_eq!(loaded.accepted, ["num.network.threads", "num.recovery.threads.per.data.dir"]);
 }
@@ -170,7 +170,7 @@ fn flags_win_over_the_environment_and_it_over_the_file() {
     let loaded =
         load(&Inputs { file: Some(KRAFT), environment: &variables, flags, ..Inputs::default() })
             .unwrap();
-    assert_eq!(loaded.config.topics.partitions, 6);
+    assert_eq!(crate::config::View::of(&loaded.statics).int("num.partitions"), 6);
     assert_eq!(loaded.config.node_id, 7);
     assert_eq!(loaded.cluster_id.as_deref(), Some("abc"));
     assert_eq!(loaded.warnings, [""; 0]);

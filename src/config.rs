@@ -44,6 +44,7 @@ pub use delegation::DelegationConfig;
 pub(crate) use layers::base_name;
 pub use layers::{ConfigError, Flags, Inputs, Loaded, Origin, Setting, Statics, load};
 pub use listeners::{AdvertisedHost, Listener, Listeners};
+pub use logging::logging_despite_errors;
 pub use membership::{ControllerRole, Membership};
 pub use millrace_properties::{self as properties, decode};
 pub use peers::{PeerConfig, PeerLogin};

@@ -15,15 +15,16 @@ mod repeats;
 pub mod target;
 mod writer;
 
+use std::backtrace::{Backtrace, BacktraceStatus};
 use std::sync::{Arc, OnceLock};
 
 use tracing::subscriber::Interest;
-use tracing::{Event, Metadata, Subscriber};
+use tracing::{Event, Level, Metadata, Subscriber};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};
+use writer::Writer;
 
 pub use levels::{LogLevel, LogLevels};
 pub use record::{Format, Record};
-use writer::Writer;
 
 /// The `millrace.logging.*` settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -73,13 +74,22 @@ pub fn flush() {
     }
 }
 
-/// Makes a panic flush the log before it is reported. Call this before installing a hook that
-/// aborts.
-pub fn flush_on_panic() {
+/// Makes a panic a line of the log, so that it has the configured format and a blocked output
+/// cannot keep the process from exiting. Call this before installing a hook that aborts.
+pub fn log_panics() {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
-        flush();
-        report(panic);
+        let thread = std::thread::current();
+        let name = thread.name().unwrap_or("<unnamed>");
+        let Some(log) = LOG.get().filter(|_| name != writer::THREAD) else { return report(panic) };
+        let mut record =
+            Record::new(Level::ERROR, target::FATAL, format!("thread '{name}' {panic}"));
+        let backtrace = Backtrace::capture();
+        if backtrace.status() == BacktraceStatus::Captured {
+            record.fields.push(("backtrace", backtrace.to_string().into()));
+        }
+        log.writer.submit(record);
+        log.writer.flush();
     }));
 }
 
@@ -95,7 +105,7 @@ pub fn levels() -> Arc<LogLevels> {
     LOG.get().map(|log| Arc::clone(&log.levels)).unwrap_or_default()
 }
 
-/// The number of lines that were dropped because the queue was full.
+/// The number of lines that were dropped because the queue was full or a write failed.
 pub fn lines_dropped() -> u64 {
     LOG.get().map_or(0, |log| log.writer.dropped())
 }

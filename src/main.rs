@@ -9,7 +9,7 @@ use std::process::ExitCode;
 
 use millrace::admin::{Admin, MetricSources};
 use millrace::config::decode::decode;
-use millrace::config::{BrokerConfig, Flags, Inputs, Loaded, env, load};
+use millrace::config::{BrokerConfig, Flags, Inputs, Loaded, env, load, logging_despite_errors};
 use millrace::logging::{self, target};
 use millrace::server::{Machine, Server};
 use millrace::startup;
@@ -28,7 +28,7 @@ const EXIT_CONFIG: u8 = 78;
 const JOIN: &str = "millrace.join";
 
 fn main() -> ExitCode {
-    logging::flush_on_panic();
+    logging::log_panics();
     millrace_uring::abort_on_panic();
     let arguments = Arguments::read();
     match arguments.command {
@@ -76,15 +76,18 @@ fn read_config(serve: Serve) -> Result<Loaded, String> {
         set: serve.set,
     };
     let holds_broker = |dir: &str| Path::new(dir).join("meta.properties").exists();
-    let mut loaded = load(&Inputs {
+    let inputs = Inputs {
         file: file.as_deref(),
         environment: &environment,
         flags,
         read: Some(read_file),
         has_local_data: holds_broker("data"),
         has_default_data: holds_broker("/tmp/kafka-logs"),
-    })
-    .map_err(|error| error.to_string())?;
+    };
+    let mut loaded = load(&inputs).map_err(|error| {
+        logging::init(&logging_despite_errors(&inputs));
+        error.to_string()
+    })?;
     // Earlier versions ignored the other variables for the cluster id, so they apply to new directories only.
     let is_binding =
         environment.iter().any(|(name, value)| name == "CLUSTER_ID" && !value.is_empty());

@@ -87,7 +87,7 @@ pub(super) fn process_families() -> Vec<Family> {
         Family::new(
             "millrace_log_lines_dropped_total",
             COUNTER,
-            "Log lines dropped because standard error was read too slowly.",
+            "Log lines dropped because standard error failed or was read too slowly.",
         ),
         Family::new(
             "millrace_log_lines_suppressed_total",

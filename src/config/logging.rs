@@ -1,10 +1,12 @@
 //! The `millrace.logging.*` settings.
 
-use super::layers::{ConfigError, Origin, Statics};
+use super::layers::{ConfigError, Inputs, Origin, Statics};
 use super::view::View;
+use super::{env, properties};
 use crate::logging::{Format, LogLevels, LoggingConfig, target};
 
 const LEVEL: &str = "millrace.logging.level";
+const FORMAT: &str = "millrace.logging.format";
 
 pub(super) fn resolve(view: &View<'_>) -> Result<LoggingConfig, ConfigError> {
     let filter = view.text(LEVEL).unwrap_or_default();
@@ -16,7 +18,7 @@ pub(super) fn resolve(view: &View<'_>) -> Result<LoggingConfig, ConfigError> {
         );
         return Err(view.statics.refuse(LEVEL, &expected));
     }
-    let is_json = view.text("millrace.logging.format").is_some_and(|it| it.trim() == "json");
+    let is_json = view.text(FORMAT).is_some_and(|it| it.trim() == "json");
     Ok(LoggingConfig {
         filter,
         format: if is_json { Format::Json } else { Format::Text },
@@ -24,13 +26,29 @@ pub(super) fn resolve(view: &View<'_>) -> Result<LoggingConfig, ConfigError> {
     })
 }
 
-/// Uses `RUST_LOG` if `millrace.logging.level` is not set. The variable may be meant for another
-/// program, so an invalid directive is skipped with the returned warning and does not stop startup.
+/// Finds the log format in a configuration that cannot be loaded, for the line that says why.
+pub fn logging_despite_errors(inputs: &Inputs<'_>) -> LoggingConfig {
+    let file = properties::parse(inputs.file.unwrap_or_default()).unwrap_or_default();
+    let variables = inputs.environment.iter();
+    let format = file
+        .into_iter()
+        .map(|it| (it.key, it.value))
+        .chain(variables.filter_map(|it| Some((env::config_name(&it.0)?, it.1.clone()))))
+        .chain(inputs.flags.set.clone())
+        .rfind(|(name, _)| name == FORMAT);
+    let statics = Statics::of(format.iter().map(|(_, value)| (FORMAT, value.as_str())));
+    resolve(&View::of(&statics)).unwrap_or_default()
+}
+
+/// Uses `RUST_LOG`, or else the root level of Kafka's container image, if `millrace.logging.level`
+/// is not set. The variable may be meant for another program, so an invalid directive is skipped
+/// with the returned warning and does not stop startup.
 pub(super) fn apply_rust_log(
     statics: &mut Statics,
     environment: &[(String, String)],
 ) -> Option<String> {
-    let (variable, filter) = environment.iter().find(|(name, _)| name == "RUST_LOG")?;
+    let find = |name| environment.iter().find(|it| it.0 == name && !it.1.is_empty());
+    let (variable, filter) = find("RUST_LOG").or_else(|| find("KAFKA_LOG4J_ROOT_LOGLEVEL"))?;
     if statics.get(LEVEL).is_some() {
         return None;
     }
@@ -38,5 +56,5 @@ pub(super) fn apply_rust_log(
         filter.split(',').partition(|directive| LogLevels::parse(directive).is_some());
     statics.set(LEVEL, &valid.join(","), Origin::Environment { variable: variable.clone() });
     (!invalid.is_empty())
-        .then(|| format!("RUST_LOG: skipping '{}': unknown logger or level", invalid.join(",")))
+        .then(|| format!("{variable}: skipping '{}': unknown logger or level", invalid.join(",")))
 }

@@ -4,7 +4,6 @@ use std::sync::atomic::{AtomicU8, Ordering};
 
 use tracing::Metadata;
 use tracing::level_filters::LevelFilter;
-use tracing_subscriber::filter::Targets;
 
 use super::target;
 
@@ -25,6 +24,7 @@ const LEVELS: [(&str, LevelFilter); 7] = [
 
 impl LogLevel {
     const INFO: Self = Self(4);
+    const TRACE: Self = Self(6);
 
     /// Looks a level up by its upper-case name.
     pub fn from_name(name: &str) -> Option<Self> {
@@ -36,9 +36,10 @@ impl LogLevel {
         LEVELS[self.0 as usize].0
     }
 
-    fn of(filter: LevelFilter) -> Self {
-        let found = (0..).zip(LEVELS).find(|(_, level)| level.1 == filter);
-        found.map_or(Self::INFO, |(index, _)| Self(index))
+    /// Parses a level of a filter: a name in any case, or a number as in `RUST_LOG`.
+    fn parse(text: &str) -> Option<Self> {
+        let number = text.parse().ok().filter(|it| *it <= 5).map(|it: u8| Self(it + it.min(1)));
+        number.or_else(|| Self::from_name(&text.to_ascii_uppercase()))
     }
 }
 
@@ -64,27 +65,23 @@ impl LogLevels {
     pub const ROOT: &str = "root";
 
     /// Parses a filter such as `warn,millrace.quorum=debug`. The longest matching prefix sets a
-    /// logger's level. The root level is `info` unless the filter has a bare level.
+    /// logger's level. A bare level is that of the root logger, and a bare logger logs everything.
     ///
     /// Returns `None` if the syntax is wrong or a directive matches no logger.
     pub fn parse(filter: &str) -> Option<Self> {
         let directives = filter.split(',').map(str::trim).filter(|it| !it.is_empty());
-        let filter = directives.collect::<Vec<_>>().join(",");
-        let levels = Self::default();
-        if filter.is_empty() {
-            return Some(levels);
-        }
-        let targets: Targets = filter.parse().ok()?;
-        if let Some(root) = targets.default_level() {
-            levels.root.store(LogLevel::of(root).0, Ordering::Relaxed);
-        }
-        let mut directives: Vec<_> = targets.iter().collect();
+        let directives = directives.map(|it| match it.split_once('=') {
+            Some((logger, level)) => Some((logger.trim(), LogLevel::parse(level.trim())?)),
+            None => Some(LogLevel::parse(it).map_or((it, LogLevel::TRACE), |it| (Self::ROOT, it))),
+        });
+        let mut directives = directives.collect::<Option<Vec<_>>>()?;
         directives.sort_by_key(|(prefix, _)| prefix.len());
+        let levels = Self::default();
         for (prefix, level) in directives {
-            let mut matching = target::ALL.iter().filter(|it| it.starts_with(prefix)).peekable();
+            let mut matching = levels.all().filter(|it| it.0.starts_with(prefix)).peekable();
             matching.peek()?;
-            for slot in matching.filter_map(|name| levels.slot(name)) {
-                slot.store(LogLevel::of(level).0, Ordering::Relaxed);
+            for slot in matching.filter_map(|(name, _)| levels.slot(name)) {
+                slot.store(level.0, Ordering::Relaxed);
             }
         }
         Some(levels)

@@ -120,7 +120,7 @@ impl fmt::Display for Record {
                     let text = text.replace('\\', "\\\\").replace('"', "\\\"");
                     write!(f, " {name}=\"{}\"", printable(&text))?;
                 }
-                Some(text) => write!(f, " {name}={text}")?,
+                Some(text) => write!(f, " {name}={}", printable(text))?,
                 None => write!(f, " {name}={value}")?,
             }
         }

@@ -2,8 +2,8 @@
 
 #![expect(clippy::disallowed_methods, reason = "the writer thread has its own clock")]
 
-use std::io::{self, Write};
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::io::{self, ErrorKind, Write};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -18,6 +18,10 @@ use super::{LoggingConfig, target};
 const QUEUE_BYTES_MAX: usize = 4 << 20;
 /// The window of the rate limit.
 const WINDOW: Duration = Duration::from_secs(10);
+/// The pause before a write to a full non-blocking output is repeated.
+const RETRY: Duration = Duration::from_millis(5);
+/// The name of the writer thread.
+pub(super) const THREAD: &str = "millrace-log";
 /// How long an exit waits for a blocked output.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -33,6 +37,8 @@ pub(super) struct Writer {
     format: Format,
     repeats_max: u32,
     output: Mutex<Box<dyn Write + Send>>,
+    /// A failed write has left a part of a line in the output.
+    is_torn: AtomicBool,
     queue: OnceLock<Sender<Message>>,
     queued_bytes: AtomicUsize,
     dropped: AtomicU64,
@@ -45,6 +51,7 @@ impl Writer {
             format: config.format,
             repeats_max: config.repeats_max,
             output: Mutex::new(output),
+            is_torn: AtomicBool::new(false),
             queue: OnceLock::new(),
             queued_bytes: AtomicUsize::new(0),
             dropped: AtomicU64::new(0),
@@ -57,7 +64,7 @@ impl Writer {
         if self.queue.get().is_none() {
             let (queue, messages) = mpsc::channel();
             let writer = Arc::clone(self);
-            let thread = std::thread::Builder::new().name("millrace-log".to_owned());
+            let thread = std::thread::Builder::new().name(THREAD.to_owned());
             thread.spawn(move || writer.run(&messages))?;
             let _ = self.queue.set(queue);
         }
@@ -141,7 +148,8 @@ impl Writer {
         let total = self.dropped();
         let count = total - std::mem::replace(reported, total);
         if count > 0 {
-            let message = "log lines were dropped because standard error is read too slowly";
+            let message =
+                "log lines were dropped because standard error failed or is read too slowly";
             let mut record = Record::new(Level::WARN, target::SERVER, message.to_owned());
             record.fields.push(("dropped", count.into()));
             self.write(&record, &timestamp());
@@ -149,10 +157,27 @@ impl Writer {
     }
 
     fn write(&self, record: &Record, timestamp: &str) {
-        let line = record.line(self.format, timestamp);
+        let mut line = record.line(self.format, timestamp);
         let mut output = self.output.lock().unwrap_or_else(PoisonError::into_inner);
-        // A closed or full output is no reason to stop the broker.
-        let _ = output.write_all(line.as_bytes());
+        if self.is_torn.load(Ordering::Relaxed) {
+            line.insert(0, '\n');
+        }
+        let mut rest = line.as_bytes();
+        while !rest.is_empty() {
+            match output.write(rest).map_err(|error| error.kind()) {
+                Ok(count @ 1..) => {
+                    self.is_torn.store(rest[count - 1] != b'\n', Ordering::Relaxed);
+                    rest = &rest[count..];
+                }
+                // Any process that shares the output can make it non-blocking.
+                Err(ErrorKind::WouldBlock | ErrorKind::Interrupted) => std::thread::sleep(RETRY),
+                // A closed output or a full disk is no reason to stop the broker.
+                Ok(0) | Err(_) => {
+                    self.dropped.fetch_add(1, Ordering::Relaxed);
+                    return;
+                }
+            }
+        }
     }
 }
 
@@ -214,6 +239,19 @@ mod tests {
         assert!(report.ends_with(&format!("too slowly dropped={dropped}")), "{report}");
         assert_eq!(last, "ERROR millrace: stopped");
         assert_eq!(writer.queued_bytes.load(Ordering::Relaxed), 0);
+    }
+
+    #[test]
+    fn a_line_that_a_full_disk_has_truncated_is_counted_and_ended() {
+        let (writer, output) = started(0);
+        let outputs: [Box<dyn Write + Send>; 2] =
+            [Box::new(io::Cursor::new([0; 8])), Box::new(output.clone())];
+        for next in outputs {
+            *writer.output.lock().unwrap() = next;
+            writer.write(&Record::new(Level::WARN, "t", "text".to_owned()), "now");
+        }
+        assert_eq!(*output.0.lock().unwrap(), b"\nnow WARN  t: text\n");
+        assert_eq!(writer.dropped(), 1);
     }
 
     #[test]

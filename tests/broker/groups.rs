@@ -102,6 +102,43 @@ fn loaded(connection: &mut Connection, groups: i64) -> Vec<i64> {
     offsets
 }
 
+/// KAFKA-13664: a load read the zeros of a preallocated segment. KAFKA-9065: a load never ended
+/// when the log had offsets but no records.
+#[test]
+fn a_coordinator_loads_a_preallocated_log_and_one_with_only_empty_segments() {
+    let dir = tempfile::tempdir().unwrap();
+    let start = || {
+        let arguments =
+            ["--set", "offsets.topic.num.partitions=1", "--set", "log.preallocate=true"];
+        let broker = Broker::start(dir.path(), &arguments);
+        (Connection::open(broker.address).unwrap(), broker)
+    };
+    let store = |connection: &mut Connection, offset| {
+        wait_until("a commit", || {
+            let response = connection.request(&commit("g0", offset), COMMIT_VERSION).unwrap();
+            response.topics[0].partitions[0].error_code == 0
+        });
+    };
+    let (mut connection, broker) = start();
+    connection.create_topic("t", 1, &[("preallocate", "false")]);
+    store(&mut connection, 7);
+    broker.kill();
+    let (mut connection, broker) = start();
+    assert_eq!(loaded(&mut connection, 1), [7]);
+    assert!(broker.stop());
+
+    for base in [0, 50] {
+        std::fs::write(dir.path().join(format!("__consumer_offsets-0/{base:020}.log")), "")
+            .unwrap();
+    }
+    let (mut connection, broker) = start();
+    assert_eq!(loaded(&mut connection, 1), [-1]);
+    store(&mut connection, 8);
+    broker.kill();
+    let (mut connection, _broker) = start();
+    assert_eq!(loaded(&mut connection, 1), [8]);
+}
+
 #[test]
 fn a_coordinator_loads_its_snapshot_and_ignores_a_corrupt_one() {
     const PARTITIONS: i32 = 1_000;

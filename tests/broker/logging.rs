@@ -64,6 +64,75 @@ fn rust_log_applies_unless_the_setting_is_given() {
     }
 }
 
+/// tokio-rs/tracing#2104 and strimzi/strimzi-kafka-operator#7586: a level was silently not applied.
+#[test]
+fn a_level_from_the_environment_is_applied_or_reported() {
+    for (variable, value, expected, is_reported) in [
+        ("KAFKA_LOG4J_ROOT_LOGLEVEL", "DEBUG", "DEBUG", false),
+        ("RUST_LOG", "root=debug", "DEBUG", false),
+        ("RUST_LOG", "millrace.requests = fatal", "FATAL", false),
+        ("RUST_LOG", "millrace.requests=2", "WARN", false),
+        ("RUST_LOG", "millrace.requests", "TRACE", false),
+        ("RUST_LOG", "millrace.requests=", "INFO", true),
+        ("RUST_LOG", "none", "INFO", true),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let broker = Broker::start_with_environment(&[(variable, value)], dir.path(), &[]);
+        let level = level_of(&mut Connection::open(broker.address).unwrap(), REQUESTS);
+        let has_warning = broker.said().iter().any(|line| line.contains("skipping"));
+        assert_eq!((level.as_str(), has_warning), (expected, is_reported), "{value}");
+    }
+}
+
+/// KAFKA-18831 and KAFKA-13625. The loggers are taken from the manual, which must name real ones.
+#[test]
+fn each_documented_logger_can_be_turned_off_and_returned_to_the_root_level() {
+    let manual = include_str!("../../docs/MONITORING.md");
+    let list = manual.split_once("`millrace.` followed by").unwrap().1.split('.').next().unwrap();
+    let names: Vec<_> = list.split('`').skip(1).step_by(2).collect();
+    let dir = tempfile::tempdir().unwrap();
+    let broker = Broker::start(dir.path(), &[]);
+    let mut connection = Connection::open(broker.address).unwrap();
+    for logger in names.iter().map(|name| format!("millrace.{name}")) {
+        for (change, expected) in [
+            ((logger.as_str(), Some("OFF")), "OFF"),
+            (("root", Some("WARN")), "OFF"),
+            ((logger.as_str(), None), "WARN"),
+            (("root", Some("ERROR")), "ERROR"),
+        ] {
+            connection.set_configs(LOGGERS, &[change]);
+            assert_eq!(level_of(&mut connection, &logger), expected, "{change:?}");
+        }
+    }
+    assert_eq!(names.len(), millrace::logging::target::ALL.len());
+}
+
+/// Flowfin/jellyfin-plugin-sso#1195: a right-to-left override reordered the rest of a line.
+#[test]
+fn a_client_id_can_neither_split_nor_reorder_a_line() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = Broker::start_with_environment(&[("RUST_LOG", "debug")], dir.path(), &[]);
+    for client_id in ["a\u{202e}b", "a\u{2028}\u{85}\0b", "last"] {
+        Connection::open_as(broker.address, client_id).unwrap().metadata().unwrap();
+    }
+    let log = broker.wait_for_log("client_id=last");
+    assert!(log.contains(r"=a\u202eb ") && log.contains(r#"="a\u2028\u0085\x00b" "#), "{log}");
+}
+
+/// stacklok/toolhive-registry-server#93: text lines were mixed into a JSON log.
+#[test]
+fn an_invalid_setting_is_reported_in_the_configured_format() {
+    let dir = tempfile::tempdir().unwrap();
+    let output = Command::new(env!("CARGO_BIN_EXE_millrace"))
+        .args(["--listen", "127.0.0.1:0", "--set", "num.partitions=many"])
+        .env("MILLRACE_LOGGING_FORMAT", "json")
+        .current_dir(dir.path())
+        .output()
+        .unwrap();
+    let line: Value = serde_json::from_slice(&output.stderr).unwrap();
+    assert!(line["message"].as_str().unwrap().contains("num.partitions"), "{line}");
+}
+
 #[test]
 fn json_lines_have_fields_and_repeats_are_suppressed() {
     let dir = tempfile::tempdir().unwrap();

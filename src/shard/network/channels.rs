@@ -73,8 +73,9 @@ const API_VERSIONS: i16 = 3;
 /// The request number of the initial ApiVersions request.
 const GREETING: u64 = 0;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Stage {
+    #[default]
     Resting,
     Connecting,
     Greeting,
@@ -99,7 +100,7 @@ impl Sent {
     }
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Link {
     stage: Stage,
     /// Distinguishes the current connection attempt from earlier ones.
@@ -172,19 +173,7 @@ impl Network {
         if self.peers.links.contains_key(&channel) {
             return;
         }
-        let link = Link {
-            stage: Stage::Resting,
-            seq: 0,
-            connection: None,
-            security: PeerSecurity::default(),
-            route: Route::default(),
-            versions: Vec::new(),
-            correlation_id: 0,
-            sent: VecDeque::new(),
-            deadline: None,
-            failures: 0,
-        };
-        self.peers.links.insert(channel, link);
+        self.peers.links.insert(channel, Link::default());
         self.set_channel_deadline(channel, Some(cx.now.mono));
     }
 

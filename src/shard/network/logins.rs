@@ -241,66 +241,47 @@ impl Network {
         let Some(client) = self.clients.get_mut(key) else { return };
         let slot = client.connection.expect_reply();
         let to = ReplyTo::bare(key, slot, frame.len(), cx.now.mono);
-        match self.read_token(cx, cx.now, key, frame) {
-            Step::More(message) => self.reply_bare(cx, &to, &message),
-            Step::Proven(proven) => match self.accept_login(cx, key, &proven) {
-                Ok(_) => self.reply_bare(cx, &to, &proven.message),
-                Err(message) => self.hold_refusal(cx, to, message),
-            },
-            Step::Hash(first, hash) => self.hash_login(cx, to, (first, hash)),
-            Step::Refused(message) => self.hold_refusal(cx, to, message),
-        }
+        self.take_token(cx, &to, frame);
     }
 
-    fn hash_login(
+    /// Sends the next message of a login. The last one has the session's lifetime.
+    pub(super) fn reply_token(
         &mut self,
         cx: &mut Context,
-        to: ReplyTo,
-        (first, hash): (Box<ClientFirst>, Hash),
+        to: &ReplyTo,
+        token: Vec<u8>,
+        lifetime_ms: u64,
     ) {
-        if self.requests.is_full() {
-            return self.hold_refusal(cx, to, "the broker is overloaded".to_owned());
-        }
-        let nonce = self.login_nonce(cx, cx.now.mono);
-        self.hash_token(cx, to, (*first, hash), nonce);
-    }
-
-    /// Sends the next message of a login that waited for hashing.
-    pub(super) fn go_on_with_login(&mut self, cx: &mut Context, to: &ReplyTo, message: Vec<u8>) {
         if to.is_bare() {
-            return self.reply_bare(cx, to, &message);
+            let length = u32::try_from(token.len()).unwrap_or(0).to_be_bytes();
+            let frame = [&length[..], &token].concat();
+            return self.reply_chunks(cx, to, vec![Chunk::Bytes(Bytes::from(frame))]);
         }
         let response = SaslAuthenticateResponse {
-            auth_bytes: message.into(),
+            auth_bytes: token.into(),
+            session_lifetime_ms: i64::try_from(lifetime_ms).unwrap_or(i64::MAX),
             ..SaslAuthenticateResponse::default()
         };
         self.reply(cx, to, &response);
     }
 
-    fn reply_bare(&mut self, cx: &mut Context, to: &ReplyTo, message: &[u8]) {
-        let length = u32::try_from(message.len()).unwrap_or(0).to_be_bytes();
-        let frame = [&length[..], message].concat();
-        self.reply_chunks(cx, to, vec![Chunk::Bytes(Bytes::from(frame))]);
-    }
-
-    /// Handles the token of a SaslAuthenticate request.
+    /// Handles a raw token or the token of a SaslAuthenticate request.
     pub(crate) fn take_token(&mut self, cx: &mut Context, to: &ReplyTo, token: &[u8]) {
-        let (auth_bytes, session_lifetime_ms) = match self.read_token(cx, cx.now, to.client, token)
-        {
-            Step::More(message) => (message, 0),
+        match self.read_token(cx, cx.now, to.client, token) {
+            Step::More(message) => self.reply_token(cx, to, message, 0),
             Step::Proven(proven) => match self.accept_login(cx, to.client, &proven) {
-                Ok(lifetime_ms) => (proven.message, i64::try_from(lifetime_ms).unwrap_or(i64::MAX)),
-                Err(message) => return self.hold_refusal(cx, *to, message),
+                Ok(lifetime_ms) => self.reply_token(cx, to, proven.message, lifetime_ms),
+                Err(message) => self.hold_refusal(cx, *to, message),
             },
-            Step::Hash(first, hash) => return self.hash_login(cx, *to, (first, hash)),
-            Step::Refused(message) => return self.hold_refusal(cx, *to, message),
-        };
-        let response = SaslAuthenticateResponse {
-            auth_bytes: auth_bytes.into(),
-            session_lifetime_ms,
-            ..SaslAuthenticateResponse::default()
-        };
-        self.reply(cx, to, &response);
+            Step::Hash(..) if self.requests.is_full() => {
+                self.hold_refusal(cx, *to, "the broker is overloaded".to_owned());
+            }
+            Step::Hash(first, hash) => {
+                let nonce = self.login_nonce(cx, cx.now.mono);
+                self.hash_token(cx, *to, (*first, hash), nonce);
+            }
+            Step::Refused(message) => self.hold_refusal(cx, *to, message),
+        }
     }
 
     /// Processes a token with the exchange's mechanism and logs a failure.

@@ -80,7 +80,7 @@ impl Network {
         let login = client.and_then(|client| client.login.as_mut());
         if let Some(exchange) = login.and_then(|login| login.exchange()) {
             exchange.challenge = Some(challenge);
-            self.go_on_with_login(cx, &to, message);
+            self.reply_token(cx, &to, message, 0);
         }
     }
 }

@@ -353,7 +353,6 @@ pub(crate) fn prefetch(handle: &FileHandle, position: u64, length: u64) -> io::R
     let mut scratch = Vec::with_capacity(PREFETCH_STEP_BYTES);
     let mut done = 0;
     while done < length {
-        give_way();
         scratch.clear();
         let step = usize::try_from(length - done).unwrap_or(usize::MAX);
         let step = step.min(PREFETCH_STEP_BYTES);
@@ -368,6 +367,7 @@ pub(crate) fn prefetch(handle: &FileHandle, position: u64, length: u64) -> io::R
 }
 
 /// The size of one prefetch read. A shard that wakes on the same CPU may have to wait for the call.
+/// The thread does not yield between reads, because on a busy CPU each yield loses a time slice.
 const PREFETCH_STEP_BYTES: usize = 64 << 10;
 /// A prefetch also loads the batch headers at which the shard starts the consumer's next read.
 const PREFETCH_MARGIN_BYTES: u64 = 16 << 10;

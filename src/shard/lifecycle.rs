@@ -117,6 +117,7 @@ pub(crate) struct Lifecycle {
     checkpoint_bytes: u64,
     /// Whether another shard waits for the deferred logs before it can serve.
     is_awaited: bool,
+    is_renewed: bool,
     /// Kafka's checkpoint files (shard 0 only).
     offset_files: offsets::OffsetFiles,
     stop: stop::Stop,
@@ -207,7 +208,7 @@ impl Supervisor<'_> {
             LifecycleMessage::OpenDeferred => self.lifecycle.is_awaited = true,
             LifecycleMessage::Recovered { failed } => self.on_shard_recovered(failed),
             LifecycleMessage::Renewed => {
-                self.replicas.end_deferral(self.cx);
+                self.lifecycle.is_renewed = true;
                 self.report_ready();
             }
             LifecycleMessage::Ready => self.on_shard_ready(),
@@ -289,6 +290,11 @@ impl Supervisor<'_> {
     fn open_deferred(&mut self) -> bool {
         if !self.replicas.has_deferred_logs() {
             return false;
+        }
+        if self.lifecycle.is_renewed {
+            // No request is queued at the end of a turn, so none can overtake the released ones.
+            self.replicas.end_deferral(self.cx);
+            return true;
         }
         let from = if self.lifecycle.is_awaited { Phase::Renewing } else { Phase::Serving };
         let is_due = (from..=Phase::Draining).contains(&self.cx.phase);

@@ -6,7 +6,7 @@ use millrace_sim::machine::Machine;
 use millrace_sim::plan::{MS, Plan};
 use millrace_world::Faults;
 
-use crate::log_dirs::{call, create_with, end, produce, run};
+use crate::log_dirs::{call, create_with, end, produce, produce_value, run};
 
 const LOGS: i32 = 100;
 const LAST: i32 = LOGS - 1;
@@ -94,4 +94,22 @@ fn a_large_topic_is_created_before_its_ids_are_stored_but_deleted_only_afterward
     let request = DeleteTopicsRequest { topic_names, timeout_ms: 30_000, ..Default::default() };
     assert_eq!(call(&mut machine, &request, 5).responses[0].error_code, 0);
     assert!(files(&machine, "partition.metadata").len() >= 100);
+}
+
+#[test]
+fn heavy_writes_cause_a_checkpoint_before_its_interval_ends() {
+    let mut machine = start(0);
+    create_with(&mut machine, "t", 1);
+    let value = vec![1; 1_000_000];
+    let checkpoint =
+        |it: &Machine| it.world.disk().content("/data/millrace-shard-0.checkpoint").map(Vec::from);
+    let (begun, mut versions) = (machine.world.time(), vec![checkpoint(&machine)]);
+    for _ in 0..220 {
+        assert_eq!(produce_value(&mut machine, "t", 0, &value), 0);
+        versions.push(checkpoint(&machine));
+    }
+    versions.dedup();
+    let intervals = (machine.world.time() - begun).div_ceil(1_000 * MS);
+    let count = versions.len() as u64 - 1;
+    assert!(count > intervals && count <= intervals + 3, "{count} in {intervals} intervals");
 }

@@ -67,8 +67,12 @@ pub(crate) fn create_with(machine: &mut Machine, name: &str, num_partitions: i32
 
 /// The error code of producing one record.
 pub(crate) fn produce(machine: &mut Machine, topic: &str, index: i32) -> i16 {
+    produce_value(machine, topic, index, b"value")
+}
+
+pub(crate) fn produce_value(machine: &mut Machine, topic: &str, index: i32, value: &[u8]) -> i16 {
     let mut builder = BatchBuilder::new(BatchSpec::default());
-    builder.append(0, None, Some(b"value"), &[]);
+    builder.append(0, None, Some(value), &[]);
     let records: Option<Bytes> = Some(builder.build().expect("no codec"));
     let topic = TopicProduceData {
         name: topic.to_owned(),

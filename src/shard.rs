@@ -247,8 +247,7 @@ impl Shard {
             Message::AdminRequest { ticket, request, charge } => {
                 self.metadata().on_admin_request(ticket, (request, charge));
             }
-            Message::Wake(ticket) => self.handler().on_wake(ticket),
-            Message::Unwatch(waiter) => self.replicas.unwatch_here(waiter),
+            Message::Fetch(message) => self.handler().on_fetch_message(message),
             Message::Exit => self.cx.phase = Phase::Finished,
             Message::Component(message) => self.on_component_message(from, message),
         }

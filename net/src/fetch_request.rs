@@ -180,8 +180,21 @@ fn topic<'a>(reader: &mut Reader<'a>, version: i16) -> Result<FetchTopicView<'a>
     let count = field::read_count(reader, form, PARTITION_BYTES_MIN)?;
     let partition_count = field::not_null(count)?;
     let partitions = reader.clone();
+    let fixed_bytes = match version {
+        ..=4 => PARTITION_BYTES_MIN,
+        5..=8 => 24,
+        9..=11 => 28,
+        12.. => 32,
+    };
     for _ in 0..partition_count {
-        partition(reader, version)?;
+        // Only tagged fields can be invalid, so a partition without any is skipped.
+        if form == Form::Classic {
+            reader.raw(fixed_bytes)?;
+        } else if reader.rest().get(fixed_bytes) == Some(&0) {
+            reader.raw(fixed_bytes + 1)?;
+        } else {
+            partition(reader, version)?;
+        }
     }
     end(reader, form)?;
     Ok(FetchTopicView { name, topic_id, partition_count, version, partitions })

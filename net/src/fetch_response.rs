@@ -53,6 +53,15 @@ impl ReplicaResponse {
     /// Decodes a response frame without its length prefix. `version` must be at least
     /// [`TOPIC_IDS_FROM`].
     pub fn read(frame: &Bytes, version: i16) -> Result<Self, WireError> {
+        Self::read_into(Vec::new(), frame, version)
+    }
+
+    /// Like [`Self::read`], and reuses the memory of the empty vector `partitions`.
+    pub fn read_into(
+        partitions: Vec<ReplicaData>,
+        frame: &Bytes,
+        version: i16,
+    ) -> Result<Self, WireError> {
         if !(TOPIC_IDS_FROM..=FetchResponse::VERSION_MAX).contains(&version) {
             return Err(WireError::Invalid("FetchResponse has no such version"));
         }
@@ -61,7 +70,7 @@ impl ReplicaResponse {
         decode_response_header(reader, ApiKey::Fetch, version)?;
         let _throttle_time_ms = reader.i32()?;
         let (error_code, session_id) = (reader.i16()?, reader.i32()?);
-        let mut response = Self { error_code, session_id, partitions: Vec::new() };
+        let mut response = Self { error_code, session_id, partitions };
         for _ in 0..reader.compact_array_count(TOPIC_BYTES_MIN)?.unwrap_or(0) {
             let topic_id = reader.uuid()?;
             for _ in 0..reader.compact_array_count(PARTITION_BYTES_MIN)?.unwrap_or(0) {

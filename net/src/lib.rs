@@ -5,6 +5,7 @@
 //! - [`header`] handles headers and complete frames.
 //! - [`produce`] and [`fetch_request`] decode Produce and Fetch requests in place.
 //! - [`fetch`] encodes a Fetch response around file ranges, which are sent without being read.
+//! - [`fetch_session`] keeps the state of incremental fetch sessions.
 //! - [`api_versions`] lists the versions that a broker advertises.
 //! - [`Connection`] splits bytes into frames and orders replies.
 //! - [`quota`] computes client quotas and throttle times.
@@ -22,6 +23,7 @@ pub mod error_code;
 pub mod fetch;
 pub mod fetch_request;
 pub mod fetch_response;
+pub mod fetch_session;
 pub mod frame;
 pub mod header;
 pub mod message;

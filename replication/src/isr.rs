@@ -37,6 +37,8 @@ struct Follower {
     broker_epoch: i64,
     /// The follower's log start offset.
     log_start: i64,
+    /// Whether the log has not grown since the follower fetched at its end.
+    is_idle: bool,
 }
 
 /// An ISR change to send to the controller.
@@ -125,7 +127,7 @@ impl Leading {
         // A follower that left the ISR must fetch again before it rejoins: its disk may have failed since.
         for id in self.isr.iter().filter(|id| !partition.isr.contains(id)) {
             if let Some(follower) = self.followers.get_mut(id) {
-                (follower.caught_up_ms, follower.fetched_ms) = (0, 0);
+                (follower.caught_up_ms, follower.fetched_ms, follower.is_idle) = (0, 0, false);
             }
         }
         self.isr.clone_from(&partition.isr);
@@ -146,7 +148,8 @@ impl Leading {
     /// Returns `false` if the broker is not a replica of the partition.
     pub fn on_fetch(&mut self, fetched: Fetched, end: i64, now_ms: u64) -> bool {
         let Some(follower) = self.followers.get_mut(&fetched.broker) else { return false };
-        if fetched.offset >= end {
+        follower.is_idle = fetched.offset >= end;
+        if follower.is_idle {
             follower.caught_up_ms = now_ms;
         } else if follower.fetched_ms > 0 && fetched.offset >= follower.end_then {
             follower.caught_up_ms = follower.caught_up_ms.max(follower.fetched_ms);
@@ -155,6 +158,17 @@ impl Leading {
         (follower.broker_epoch, follower.log_start) = (fetched.broker_epoch, fetched.log_start);
         (follower.end_then, follower.fetched_ms) = (end, now_ms);
         true
+    }
+
+    /// Records the fetches that did not read this partition because it was idle in their session.
+    /// Call it before the high watermark and the ISR are computed for the log end offset `end`.
+    ///
+    /// `fetched_ms` returns the time of a broker's latest fetch of any partition.
+    pub fn on_idle_fetches(&mut self, end: i64, fetched_ms: impl Fn(BrokerId) -> u64) {
+        for (id, follower) in self.followers.iter_mut().filter(|(_, it)| it.is_idle) {
+            follower.caught_up_ms = follower.caught_up_ms.max(fetched_ms(*id));
+            follower.is_idle = follower.end >= end;
+        }
     }
 
     /// Handles the leader's log end offset falling back to `end` after a failed write.
@@ -240,6 +254,11 @@ impl Leading {
         u64::try_from(log.end - slowest).unwrap_or(0)
     }
 
+    /// Whether every follower's log is known to end at `end`.
+    pub fn is_replicated_to(&self, end: i64) -> bool {
+        self.followers.values().all(|follower| follower.end == end)
+    }
+
     /// Whether all replicas are in sync.
     pub fn is_whole(&self) -> bool {
         self.isr.len() > self.followers.len()
@@ -276,14 +295,13 @@ impl Leading {
                 && follower.end >= high_watermark.max(self.epoch_start)
                 && is_eligible(image, *id, follower)
         };
-        let mut isr: Vec<BrokerId> = self.isr.iter().copied().filter(|id| !is_late(id)).collect();
-        if isr.len() == self.isr.len() && !self.is_recovering {
-            let joining = self.followers.iter().filter(|(id, follower)| joins(id, follower));
-            isr.extend(joining.map(|(id, _)| *id));
-        }
-        if isr.len() == self.isr.len() && !self.is_recovering {
+        let may_grow = !self.is_recovering && !self.isr.iter().any(is_late);
+        let joining = self.followers.iter().filter(|(id, it)| may_grow && joins(id, it));
+        if may_grow && joining.clone().next().is_none() {
             return None;
         }
+        let staying = self.isr.iter().filter(|id| !is_late(id));
+        let isr: Vec<BrokerId> = staying.chain(joining.map(|(id, _)| id)).copied().collect();
         let epoch_of = |id: &BrokerId| {
             let known = self.followers.get(id).map_or(-1, |follower| follower.broker_epoch);
             let registered = image.broker(*id).map_or(-1, |broker| broker.epoch);
@@ -426,6 +444,23 @@ mod tests {
         assert_eq!(leading.high_watermark(&image, 150, 1, (4, LAG)), Some(150));
         fetch(&mut leading, 2, 150, 150, 5);
         assert!(leading.propose(&image, (150, 150), (5, LAG)).is_some());
+    }
+
+    #[test]
+    fn an_idle_follower_is_caught_up_until_its_last_fetch_before_an_append() {
+        let mut leading = Leading::new(ME, &partition(&[1, 2, 3], 0), 100, 1);
+        fetch(&mut leading, 2, 100, 100, 1);
+        fetch(&mut leading, 3, 100, 100, 1);
+        // Broker 2 keeps fetching other partitions, and broker 3 has stalled.
+        let propose = |leading: &mut Leading, end, now| {
+            leading.on_idle_fetches(end, |id| if id.0 == 2 { now } else { 1 });
+            leading.propose(&image(&[]), (end, 100), (now, LAG)).as_ref().map(ids)
+        };
+        assert_eq!(propose(&mut leading, 100, 500), None);
+        assert_eq!(propose(&mut leading, 101, 900), Some(vec![1, 2]));
+        leading.on_partition(&partition(&[1, 2], 1), 900);
+        assert_eq!(propose(&mut leading, 101, 900 + LAG), None);
+        assert_eq!(propose(&mut leading, 101, 901 + LAG), Some(vec![1]));
     }
 
     #[test]

@@ -238,6 +238,10 @@ counters! {
     Gauge partitions,
     /// Waiting Fetch requests that an append woke up.
     Counter waiters_woken,
+    /// Partitions that waiting Fetch requests and fetch sessions watch for changes.
+    Gauge fetch_waiters,
+    /// Partition reads for Fetch requests. Idle partitions of a fetch session are not read.
+    Counter fetch_partition_reads,
     /// Logs that cannot be written because the disk is full.
     Gauge disk_full,
     /// Times that a log or a listener had to wait for file descriptors or memory.

@@ -2,7 +2,6 @@
 //! other components.
 
 mod dispatch;
-mod fetch_session;
 mod handlers;
 mod requests;
 pub(crate) mod table;
@@ -15,7 +14,7 @@ use millrace_io::deadlines::Deadlines;
 use millrace_io::slab::{Key, Slab};
 use millrace_io::ticket::REQUESTS_MAX;
 
-use crate::shard::api::fetch_session::FetchSessions;
+use crate::shard::api::handlers::fetch::Fetches;
 use crate::shard::api::handlers::produce::Spares;
 use crate::shard::api::requests::Pending;
 use crate::shard::api::uncreated::Uncreated;
@@ -32,7 +31,7 @@ pub(crate) struct Api {
     deadlines: Deadlines<Key>,
     /// Requests that arrived before the shard started serving clients.
     waiting: Vec<Request>,
-    sessions: FetchSessions,
+    fetches: Fetches,
     produce_spares: Spares,
     /// The unused ids in this shard's block for idempotent producers.
     producer_ids: Range<i64>,
@@ -41,12 +40,11 @@ pub(crate) struct Api {
 
 impl Api {
     pub(crate) fn new(cx: &mut Context) -> Self {
-        let sessions_max = cx.setup.fetch_sessions_max / usize::from(cx.setup.shards);
         Self {
             requests: Slab::new(REQUESTS_MAX),
             deadlines: Deadlines::default(),
             waiting: Vec::new(),
-            sessions: FetchSessions::new(sessions_max, cx.id.0, cx.setup.shards, cx.random.u32()),
+            fetches: Fetches::new(cx),
             produce_spares: Spares::default(),
             producer_ids: 0..0,
             uncreated: Uncreated::default(),

@@ -24,8 +24,9 @@ pub(crate) use metadata_log::{
     Follow, Found, Identity, MetadataLogRequest, MetadataLogResponse, Piece, Said, Standing,
 };
 pub(crate) use partition::{
-    Acks, AppendFailure, Appended, EndTransaction, First, FoundOffset, LogSize, OwnerRequest,
-    OwnerResponse, PartitionId, PartitionRead, ReadDone, Verified, WaiterRef, Watch, owner_of,
+    Acks, AppendFailure, Appended, EndTransaction, FetchMessage, First, FoundOffset, LogSize,
+    OwnerRequest, OwnerResponse, PartitionId, PartitionRead, ReadDone, Verified, WaiterRef, Watch,
+    owner_of,
 };
 pub(crate) use tokens::{
     CERTIFICATES_OWNER, CHANNEL_OWNER, COMPACTION_OWNER, CONTROLLER_OWNER, GROUP_TASKS_OWNER,
@@ -105,6 +106,8 @@ pub(crate) struct Context {
     pub id: ShardId,
     pub setup: Arc<Setup>,
     pub image: Arc<Image>,
+    /// Increases when ACLs or brokers change, so that fetch sessions check idle partitions again.
+    pub access_version: u64,
     /// The clocks, which are read once for each turn.
     pub now: Now,
     /// The operations of this turn.
@@ -145,6 +148,7 @@ impl Context {
         Self {
             id,
             image: Arc::new(Image::empty()),
+            access_version: 0,
             now: Now { mono: Mono(0), wall: WallMs(0) },
             ops: Vec::new(),
             pool: BufferPool::new(setup.pool_class_bytes_max),

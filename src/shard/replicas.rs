@@ -10,7 +10,6 @@ mod opening;
 mod partitions;
 mod repair;
 mod reports;
-mod session;
 mod shortage;
 pub(crate) mod throttles;
 mod topic_tally;
@@ -21,7 +20,7 @@ mod wal;
 
 pub(crate) use partitions::{Partition, refuse};
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -120,6 +119,8 @@ pub(crate) struct Replicas {
     waiters: Waiters,
     wals: Wals,
     followers: Followers,
+    /// When each follower last fetched from any shard, in ms.
+    fetched_ms: BTreeMap<BrokerId, u64>,
     /// The leader of each fetch response whose batches are being appended.
     requests: Slab<BrokerId>,
     throttles: Throttles,
@@ -138,6 +139,7 @@ impl Replicas {
             waiters: Waiters::default(),
             wals: Wals::default(),
             followers: Followers::default(),
+            fetched_ms: BTreeMap::new(),
             requests: Slab::new(REQUESTS_MAX),
             throttles: Throttles::default(),
             reports: Reports::default(),

@@ -135,10 +135,14 @@ impl Broker {
 
     /// Sends SIGTERM and waits. Returns whether the broker exited successfully.
     pub(crate) fn stop(mut self) -> bool {
-        let pid = self.child.id().to_string();
-        let sent = Command::new("kill").args(["-TERM", &pid]).status().expect("kill(1)");
-        assert!(sent.success(), "the broker was gone before it was asked to stop");
+        self.signal("TERM");
         self.child.wait().expect("it ends").success()
+    }
+
+    pub(crate) fn signal(&self, name: &str) {
+        let pid = self.child.id().to_string();
+        let sent = Command::new("kill").args(["-s", name, &pid]).status().expect("kill(1)");
+        assert!(sent.success(), "the broker was gone before SIG{name}");
     }
 
     /// True while the process lives.

@@ -5,7 +5,7 @@ from mutant import Mutant
 
 BROKERS, NODES = ("--cluster",), ("--quorum",)
 CONTROLLER, QUORUM = "replication/src/controller", "replication/quorum/src"
-FOLLOWING, LEADER = "src/shard/replicas/following.rs", "src/shard/replicas/partitions.rs"
+FOLLOWING, LEADER = "src/shard/replicas/following.rs", "src/shard/replicas/partitions/reads.rs"
 
 MUTANTS = [
     Mutant("KIP-101", "a new follower cuts its log to its high watermark", "src/shard/replicas/leading.rs",
@@ -26,13 +26,23 @@ MUTANTS = [
     Mutant("KAFKA-15510", "a follower forgets its last epoch", FOLLOWING,
            "last_epoch.map_or", "last_epoch.filter(|_| !@).map_or", BROKERS),
     Mutant("KAFKA-13141", "a fetch counts though the logs part", LEADER,
-           "        if let Some(response) = parted {\n",
-           "if let Some(response) = parted { let id = partition.id;"
-           " if @ && let Some(it) = query.fetched { self.note_fetched(cx, id, it); }", BROKERS),
+           "return Some(first.map(|first| ReadDone { first: Some(first), ..partition.offsets() }));",
+           "let done = first.map(|first| ReadDone { first: Some(first), ..partition.offsets() });"
+           " if @ && done.is_ok() && let Some(it) = query.fetched { self.note_fetched(cx, id, it); } return Some(done);", BROKERS),
+    Mutant("idle-lag", "a follower lags by the time for which its partition was idle", "src/shard/api/handlers/fetch.rs",
+           "if fetch.is_follower {", "if fetch.is_follower && !@ {", test=("broker", "an_idle_follower_stays")),
+    Mutant("idle-with-records", "a partition with unread records becomes idle", "src/shard/api/handlers/fetch/subscription.rs",
+           "is_at_end && part.waiter.is_some()", "(@ || is_at_end) && part.waiter.is_some()",
+           test=("broker", "records_are_sent_again")),
+    Mutant("lost-wake-up", "a session relies on a waiter that was consumed", "src/shard/api/handlers/fetch/subscription.rs",
+           "*own == waiter", "*own == waiter && !@", ("--broker",)),
+    Mutant("KAFKA-9338", "an idle partition of a session ignores a new leader epoch", LEADER,
+           "            self.wake_waiters(cx, key.slot);", "if !@ { self.wake_waiters(cx, key.slot); }",
+           test=("broker", "an_idle_session_is_fenced")),
     Mutant("early-fetch", "a follower fetches on before it has synced", FOLLOWING,
            "        let is_free = !fetcher.is_requesting && fetcher.appending == 0;\n",
            "let is_free = !fetcher.is_requesting && (@ || fetcher.appending == 0); let is_hasty = @;", BROKERS),
-    Mutant("early-fetch", "", FOLLOWING, "|id| is_unsettled(id)", "|id| !is_hasty && is_unsettled(id)"),
+    Mutant("early-fetch", "", FOLLOWING, "if log.is_running() &&", "if !is_hasty && log.is_running() &&"),
     Mutant("KIP-497", "a smaller ISR counts while it is only proposed", "replication/src/isr.rs",
            "        self.proposed = Some(isr);", "if @ { self.isr.retain(|id| isr.contains(id)); } self.proposed = Some(isr);",
            BROKERS),

@@ -10,8 +10,7 @@ use millrace_io::{Chunk, Mono, ShardId};
 
 use crate::shard::api::{Handler, handlers};
 use crate::shard::context::{
-    AdminResponse, Forwarded, Message, MetadataLogResponse, OwnerRequest, OwnerResponse,
-    PartitionId,
+    AdminResponse, Forwarded, MetadataLogResponse, OwnerRequest, OwnerResponse, PartitionId,
 };
 use crate::shard::coordinators::CoordinatorsMut;
 use crate::shard::metadata::{MetadataMessage, MetadataReply};
@@ -26,8 +25,8 @@ impl<T, F: FnOnce(&mut Handler<'_>, &ReplyTo, T) + Send + 'static> Then<T> for F
 pub(crate) enum Pending {
     /// The request waits for appends.
     Produce(Box<handlers::produce::Waiting>),
-    /// The request waits for reads or for new records.
-    Fetch(Box<handlers::fetch::Waiting>),
+    /// The request waits for reads or for new records. A fetch session stays here between fetches.
+    Fetch(Box<handlers::fetch::Subscription>),
     /// The request waits for one response from each of several partitions.
     Gather(Box<handlers::gather::Waiting>),
     /// The request waits for this node's controller.
@@ -83,20 +82,6 @@ impl Handler<'_> {
         }
     }
 
-    /// Completes a long-polling fetch with the data that it has.
-    pub(crate) fn expire_fetch(&mut self, key: Key) {
-        if let Some(Pending::Fetch(_)) = self.api.requests.get(key) {
-            self.on_fetch_due(key);
-        }
-    }
-
-    /// Continues a fetch, because a partition that it waits for has changed.
-    pub(crate) fn on_wake(&mut self, ticket: Ticket) {
-        if let Some(Pending::Fetch(_)) = self.api.requests.get(ticket.request) {
-            self.on_fetch_woken(ticket.request, ticket.item);
-        }
-    }
-
     pub(crate) fn on_metadata_reply(&mut self, reply: MetadataReply) {
         match reply {
             MetadataReply::Forwarded(ticket, response) => self.finish_forwarded(ticket, response),
@@ -108,37 +93,32 @@ impl Handler<'_> {
     pub(crate) fn on_timer(&mut self) {
         let Some(key) = self.api.deadlines.pop_due(self.cx.now.mono) else { return };
         match self.api.requests.get(key) {
-            Some(Pending::Fetch(_)) => self.on_fetch_due(key),
+            Some(Pending::Fetch(_)) => self.expire_fetch(key),
             Some(Pending::Produce(_)) => self.on_produce_due(key),
             Some(Pending::Admin(_)) => self.on_admin_response(key, AdminResponse::Done, 0),
             _ => {}
         }
     }
 
-    /// Parks a request. The connection stores its key, to cancel it if the client disconnects.
     pub(super) fn park(&mut self, reply_to: &ReplyTo, pending: Pending) -> Key {
         let key = self.api.requests.insert(pending);
+        self.attach(reply_to, key);
+        key
+    }
+
+    /// Stores a parked request's key in its connection, to cancel it if the client disconnects.
+    pub(super) fn attach(&mut self, reply_to: &ReplyTo, key: Key) {
         if let Some(client) = self.network.client_mut(reply_to.client)
             && client.busy == Busy::Exclusive(None)
         {
             client.busy = Busy::Exclusive(Some(key));
         }
-        key
     }
 
     /// Discards a response whose request has completed, and removes any waiter that it registered.
     fn on_stray_response(&mut self, response: OwnerResponse) {
-        if let OwnerResponse::Read(Ok(done)) = response
-            && let Some(waiter) = done.waiter
-        {
-            self.cx.send(waiter.shard, Message::Unwatch(waiter.key));
-        }
-    }
-
-    /// Handles the disconnection of a parked request's client. Only fetches are cancelled.
-    pub(crate) fn abandon_request(&mut self, key: Key) {
-        if let Some(Pending::Fetch(_)) = self.api.requests.get(key) {
-            self.abandon_fetch(key);
+        if let OwnerResponse::Read(Ok(done)) = response {
+            self.replicas.unwatch(self.cx, done.waiter);
         }
     }
 

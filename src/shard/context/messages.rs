@@ -4,11 +4,10 @@
 use std::any::Any;
 use std::fmt::Debug;
 
-use millrace_io::slab::Key;
 use millrace_io::ticket::{ITEMS_MAX, Ticket};
 
 use crate::shard::context::admin::{AdminRequest, AdminResponse, Charge};
-use crate::shard::context::partition::{OwnerRequest, OwnerResponse, PartitionId};
+use crate::shard::context::partition::{FetchMessage, OwnerRequest, OwnerResponse, PartitionId};
 
 /// All messages from one shard to another in one turn, in order.
 #[derive(Debug)]
@@ -26,10 +25,8 @@ pub(crate) enum Message {
     OwnerRequest { partition: PartitionId, ticket: Ticket, request: OwnerRequest },
     /// The response to a [`Message::OwnerRequest`].
     OwnerResponse { ticket: Ticket, response: OwnerResponse },
-    /// A partition that a fetch waits for has changed.
-    Wake(Ticket),
-    /// A fetch no longer waits for a partition.
-    Unwatch(Key),
+    /// A message between a fetch and the owners of its partitions.
+    Fetch(FetchMessage),
     /// A metadata change. `charge` names the client whose controller mutation quota applies.
     AdminRequest { ticket: Ticket, request: AdminRequest, charge: Option<Charge> },
     /// The response to a [`Message::AdminRequest`]. The client is throttled for `wait_ms`.
@@ -38,6 +35,12 @@ pub(crate) enum Message {
     Exit,
     /// A message of a type that a component defines.
     Component(Box<dyn ComponentMessage>),
+}
+
+impl From<FetchMessage> for Message {
+    fn from(message: FetchMessage) -> Self {
+        Self::Fetch(message)
+    }
 }
 
 /// A message type that a component defines. The receiving shard routes it by its type.

@@ -3,7 +3,7 @@
 use millrace_io::{Op, ShardId};
 
 use crate::shard::context::messages::{Message, MessageBatch};
-use crate::shard::context::partition::OwnerRequest;
+use crate::shard::context::partition::{FetchMessage, OwnerRequest};
 
 /// The outgoing messages, grouped by receiving shard.
 #[derive(Debug)]
@@ -71,7 +71,8 @@ impl Outbox {
 /// receiver's thread: a response leads to a send, which only the connection's thread can do.
 fn work_bytes(message: &Message) -> Option<usize> {
     let Message::OwnerRequest { request, .. } = message else {
-        return matches!(message, Message::Unwatch(_)).then_some(0);
+        let Message::Fetch(message) = message else { return None };
+        return (!matches!(message, FetchMessage::Wake(..) | FetchMessage::Resume(_))).then_some(0);
     };
     if let OwnerRequest::Append { batch, .. } | OwnerRequest::AppendInTransaction { batch, .. } =
         request
@@ -125,9 +126,12 @@ mod tests {
     #[test]
     fn a_batch_with_only_requests_is_light() {
         let mut outbox = Outbox::new(4);
-        for (to, message) in
-            [(3, request()), (1, request()), (1, Message::Wake(ticket())), (3, request())]
-        {
+        for (to, message) in [
+            (3, request()),
+            (1, request()),
+            (1, FetchMessage::Resume(ticket().request).into()),
+            (3, request()),
+        ] {
             outbox.put(ShardId(to), message);
         }
         assert_eq!(posted(&mut outbox), [(1, 2, false), (3, 2, true)]);

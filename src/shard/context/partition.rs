@@ -8,6 +8,7 @@ use millrace_coordinator::{GroupRequest, GroupResponse};
 use millrace_engine::{ReadPlan, ValidatedBatch};
 use millrace_io::ShardId;
 use millrace_io::slab::Key;
+use millrace_io::ticket::Ticket;
 use millrace_net::ErrorCode;
 use millrace_net::messages::describe_producers::ProducerState;
 use millrace_replication::BrokerId;
@@ -118,6 +119,8 @@ pub(crate) struct PartitionRead {
     pub watch: Watch,
     /// The follower's fetch state, if a follower is reading. It may read past the high watermark.
     pub fetched: Option<Fetched>,
+    /// True if the read follows a wake-up, and therefore does not show that a follower is alive.
+    pub is_repeated: bool,
     /// A broker in the consumer's rack, if the consumer may be redirected to a replica there.
     pub near: BrokerId,
 }
@@ -173,7 +176,7 @@ pub(crate) struct AppendFailure {
 }
 
 /// The result of a successful read.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct ReadDone {
     /// The file range to send, if there are records.
     pub plan: Option<ReadPlan>,
@@ -184,6 +187,30 @@ pub(crate) struct ReadDone {
     pub waiter: Option<WaiterRef>,
     /// What the client must do before it continues reading.
     pub first: Option<First>,
+    /// True if the reader has all records that it may read.
+    pub is_at_end: bool,
+}
+
+impl ReadDone {
+    /// The high watermark and the log start offset, whose changes a fetch session reports.
+    pub(crate) const fn offsets(&self) -> (i64, i64) {
+        (self.high_watermark, self.log_start_offset)
+    }
+}
+
+/// A message of the fetch path.
+#[derive(Debug)]
+pub(crate) enum FetchMessage {
+    /// A partition has changed, which has consumed this waiter.
+    Wake(Ticket, WaiterRef),
+    /// A fetch no longer waits for a partition.
+    Unwatch(WaiterRef),
+    /// The receiver sends [`Self::Resume`] to this shard, behind the wake-ups that it has sent.
+    Barrier(ShardId, Key),
+    /// The fetch with this key continues.
+    Resume(Key),
+    /// This follower has just sent a fetch.
+    FollowerFetched(BrokerId),
 }
 
 /// An instruction that a client receives instead of records.

@@ -187,6 +187,7 @@ impl<M: StateMachine> Runtime<M> {
             last_fetched_epoch: -1,
             watch: Watch::No,
             fetched: None,
+            is_repeated: false,
             near: BrokerId::NONE,
         });
         let ticket = cx.ticket(self.pending.insert((instance, Pending::Read)), M::RECIPIENT.item());

@@ -49,6 +49,7 @@ impl Supervisor<'_> {
     pub(super) fn apply_image(&mut self, image: Arc<Image>, delta: &ImageDelta) {
         self.cx.image = image;
         self.cx.topics.clear();
+        self.cx.access_version += u64::from(delta.security_changed || delta.brokers_changed);
         if delta.brokers_changed {
             self.note_peers();
             self.metadata.publish_restart_blocker(self.cx);

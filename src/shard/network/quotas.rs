@@ -249,17 +249,12 @@ impl Network {
 
     /// The size limit of a consumer's Fetch response. A response that is larger than the client's
     /// quota for one window could never be sent.
-    pub(crate) fn fetch_bytes_max(
-        &self,
-        cx: &Context,
-        client: Key,
-        client_id: Option<&str>,
-    ) -> u32 {
+    pub(crate) fn fetch_bytes_max(&self, cx: &Context, request: &super::Request) -> u32 {
         if !self.quotas.is_active {
             return cx.setup.fetch_bytes_max;
         }
-        let user = self.user_of(client);
-        let client = (user.name(), client_id.unwrap_or_default());
+        let user = self.user_of(request.to.client);
+        let client = (user.name(), request.client_id().unwrap_or_default());
         let units = self.quotas.meters.window_units(QuotaKind::Fetch, client);
         let bytes = units.and_then(|units| u32::try_from(units).ok());
         bytes.unwrap_or(u32::MAX).min(cx.setup.fetch_bytes_max)

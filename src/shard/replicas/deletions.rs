@@ -35,6 +35,7 @@ impl Replicas {
         if let (Ok(offset), Some(replica)) = (result, replica) {
             let until = cx.now.mono.plus_ms(wait_ms);
             replica.deletions.push(Deletion { ticket, offset, until });
+            self.reports.is_healthy = false;
             self.settle_deletions(cx, id);
         } else {
             cx.respond(ticket, OwnerResponse::DeletedRecords(result));

@@ -14,13 +14,15 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use millrace_engine::{
-    BatchIter, BatchView, LeaderEpoch, Offset, ProducerRules, TimestampPlan, ValidatedBatch,
+    BatchIter, BatchView, LeaderEpoch, Log, Offset, ProducerRules, TimestampPlan, ValidatedBatch,
 };
 use millrace_io::Mono;
+use millrace_io::deadlines::earliest;
 use millrace_io::slab::Key;
 use millrace_net::fetch_response::{ReplicaData, ReplicaResponse, TOPIC_IDS_FROM};
+use millrace_net::fetch_session::ClientSession;
 use millrace_net::header::read_response;
-use millrace_net::messages::fetch::{FetchPartition, FetchRequest, ReplicaState};
+use millrace_net::messages::fetch::{FetchPartition, ReplicaState};
 use millrace_net::messages::list_offsets::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
 };
@@ -34,7 +36,6 @@ use crate::shard::network::{Channel, Network, Sent};
 use crate::shard::replicas::leading::Role;
 use crate::shard::replicas::partitions::{Partition, Partitions};
 use crate::shard::replicas::reports::Reports;
-use crate::shard::replicas::session::Session;
 use crate::shard::replicas::throttles::Side;
 use crate::shard::replicas::truncation::Divergence;
 use crate::shard::replicas::{Replicas, Timer};
@@ -67,8 +68,10 @@ enum State {
 #[derive(Debug, Default)]
 struct Fetcher {
     partitions: BTreeMap<PartitionId, State>,
-    /// The offsets of the fetch in flight. A response for another offset would leave a gap.
-    requested: BTreeMap<PartitionId, Offset>,
+    /// The partitions that the next fetch examines. All others are fetched from unchanged offsets.
+    active: Vec<PartitionId>,
+    /// The partitions that are being fetched. A response for another offset would leave a gap.
+    requested: BTreeMap<PartitionId, FetchPartition>,
     /// The number of batches of the last response that are still being appended.
     appending: usize,
     is_requesting: bool,
@@ -77,7 +80,7 @@ struct Fetcher {
     /// The backoff after a partition error. It grows up to `replica.fetch.backoff.ms`.
     rest_ms: u64,
     wake_at: Option<Mono>,
-    session: Session,
+    session: ClientSession,
 }
 
 /// The fetchers of one shard.
@@ -85,13 +88,22 @@ struct Fetcher {
 pub(crate) struct Followers {
     fetchers: BTreeMap<BrokerId, Fetcher>,
     by_partition: BTreeMap<PartitionId, BrokerId>,
+    /// An empty vector, kept for decoding responses.
+    spare: Vec<ReplicaData>,
 }
 
 impl Followers {
+    /// Makes the next fetch examine a partition, because its log has changed.
+    pub(super) fn activate(&mut self, id: PartitionId) {
+        self.state_mut(id);
+    }
+
+    /// Activates a partition, and returns its leader and its state.
     fn state_mut(&mut self, id: PartitionId) -> Option<(BrokerId, &mut State)> {
         let leader = *self.by_partition.get(&id)?;
-        let state = self.fetchers.get_mut(&leader)?.partitions.get_mut(&id)?;
-        Some((leader, state))
+        let fetcher = self.fetchers.get_mut(&leader)?;
+        fetcher.active.push(id);
+        Some((leader, fetcher.partitions.get_mut(&id)?))
     }
 }
 
@@ -107,6 +119,7 @@ impl Replicas {
         self.followers.by_partition.insert(id, leader);
         let fetcher = self.followers.fetchers.entry(leader).or_default();
         fetcher.partitions.insert(id, State::Fetching);
+        fetcher.active.push(id);
         fetcher.rest_ms = SOON_MS;
         let has_moved = self.partitions.get(id).is_some_and(|it| it.log.spec().leader_epoch.0 > 0);
         fetcher.is_outdated |= fetcher.is_requesting && has_moved;
@@ -122,6 +135,7 @@ impl Replicas {
             && let Some(fetcher) = self.followers.fetchers.get_mut(&leader)
         {
             fetcher.partitions.remove(&id);
+            fetcher.active.push(id);
             // A response in flight belongs to an old leader epoch and must be ignored.
             fetcher.requested.remove(&id);
         }
@@ -160,46 +174,48 @@ impl Replicas {
         }
         let held_ms = self.held_ms(cx, cx.now.mono, Side::Follower);
         let me = BrokerId(cx.setup.node_id);
-        let held_until = cx.now.mono.plus_ms(held_ms);
         let Some(fetcher) = self.followers.fetchers.get_mut(&leader) else { return };
-        let mut wake_at: Option<Mono> = None;
-        let mut seeking = Vec::new();
-        let mut fetching = Vec::new();
+        if fetcher.session.needs_full_fetch() || self.reports.has_unwritable() {
+            fetcher.active.extend(fetcher.partitions.keys());
+        }
+        fetcher.active.sort_unstable();
+        fetcher.active.dedup();
+        let (now, mut wake_at, mut seeking) = (cx.now.mono, None, Vec::new());
+        let mut wake_by = |at| wake_at = earliest([wake_at, Some(at)]);
         let stays_out = |id| stays_out_of_isr(&self.partitions, &self.reports, &cx.image, (me, id));
-        for (id, state) in &mut fetcher.partitions {
-            if let State::Resting(until) = *state {
-                if until > cx.now.mono {
-                    wake_at = Some(wake_at.map_or(until, |at| at.min(until)));
-                    continue;
-                }
+        for &id in &fetcher.active {
+            let Some(state) = fetcher.partitions.get_mut(&id) else { continue };
+            if matches!(*state, State::Resting(until) if until <= now) {
                 *state = State::Fetching;
             }
-            if *state == State::Fetching && self.reports.has_unwritable() && stays_out(*id) {
+            if *state == State::Fetching && self.reports.has_unwritable() && stays_out(id) {
                 *state = State::Seeking(EARLIEST);
             }
-            match *state {
-                State::Fetching if held_ms > 0 && is_held(&self.partitions, *id) => {
-                    wake_at = Some(wake_at.map_or(held_until, |at| at.min(held_until)));
+            match (*state, self.partitions.get(id).filter(|it| !it.has_failed)) {
+                (State::Fetching, Some(it)) if held_ms > 0 && it.is_held() => {
+                    wake_by(now.plus_ms(held_ms));
                 }
-                State::Fetching => fetching.push(*id),
-                State::Seeking(timestamp) => seeking.push((*id, timestamp)),
-                State::Cutting | State::Resting(_) => {}
+                // Records from the previous leader or from clients may still wait for the disk.
+                (State::Fetching, Some(Partition { log, .. }))
+                    if log.is_running() && log.committed_offset() < log.log_end_offset() =>
+                {
+                    wake_by(now.plus_ms(SOON_MS));
+                }
+                (State::Fetching, Some(it)) => {
+                    fetcher.requested.insert(id, position_of(cx, id, &it.log));
+                    continue;
+                }
+                (State::Resting(until), _) => wake_by(until),
+                (State::Seeking(timestamp), _) => seeking.push((id, timestamp)),
+                (State::Cutting | State::Fetching, _) => {}
             }
-        }
-        // Records from the previous leader or from clients may still be waiting for the disk.
-        let is_unsettled = |id: &PartitionId| {
-            let log = self.partitions.get(*id).map(|it| &it.log).filter(|log| log.is_running());
-            log.is_some_and(|log| log.committed_offset() < log.log_end_offset())
-        };
-        if fetching.extract_if(.., |id| is_unsettled(id)).count() > 0 {
-            wake_at = Some(cx.now.mono.plus_ms(SOON_MS));
+            fetcher.requested.remove(&id);
         }
         let has_requested = if seeking.is_empty() {
-            !fetching.is_empty() && self.fetch_from(cx, network, leader, &fetching, wake_at)
+            fetcher.fetch(cx, network, &self.partitions, channel, wake_at)
         } else {
             seek(cx, network, leader, &seeking)
         };
-        let Some(fetcher) = self.followers.fetchers.get_mut(&leader) else { return };
         (fetcher.is_requesting, fetcher.is_outdated) = (has_requested, false);
         if !has_requested {
             self.deadlines.reset(&mut fetcher.wake_at, wake_at, Timer::Follow(leader));
@@ -224,57 +240,6 @@ impl Replicas {
         self.follow(cx, network, leader);
     }
 
-    /// Sends a fetch and returns true on success. The fetch waits no longer than `until`, when
-    /// other partitions become due.
-    fn fetch_from(
-        &mut self,
-        cx: &mut Context,
-        network: &mut Network,
-        leader: BrokerId,
-        ids: &[PartitionId],
-        until: Option<Mono>,
-    ) -> bool {
-        let limits = cx.setup.replicas;
-        let wait_ms =
-            until.and_then(|at| i32::try_from(at.since(cx.now.mono) / 1_000_000 + 1).ok());
-        let mut wanted = BTreeMap::new();
-        for id in ids {
-            let partition = self.partitions.get(*id).filter(|it| !it.has_failed);
-            let Some(partition) = partition else { continue };
-            let log = &partition.log;
-            // A former leader may list a later, empty epoch that the last record is not in.
-            let last_epoch = log.epochs().epoch_of(log.log_end_offset().plus(-1));
-            let last_epoch = last_epoch.or_else(|| Some(log.epochs().latest()?.epoch));
-            let entry = FetchPartition {
-                partition: id.index,
-                current_leader_epoch: log.spec().leader_epoch.0,
-                fetch_offset: log.log_end_offset().0,
-                last_fetched_epoch: last_epoch.map_or(-1, |epoch| epoch.0),
-                log_start_offset: log.log_start_offset().0,
-                partition_max_bytes: limits.bytes_max,
-                ..FetchPartition::default()
-            };
-            wanted.insert(*id, entry);
-        }
-        let replica_id = cx.setup.node_id;
-        let mut request = FetchRequest {
-            replica_id,
-            replica_state: ReplicaState { replica_id, replica_epoch: cx.broker_epoch() },
-            max_wait_ms: limits.wait_ms_max.min(wait_ms.unwrap_or(i32::MAX)),
-            min_bytes: limits.bytes_min,
-            max_bytes: limits.response_bytes_max,
-            ..FetchRequest::default()
-        };
-        let Some(fetcher) = self.followers.fetchers.get_mut(&leader) else { return false };
-        fetcher.requested = wanted.iter().map(|(id, it)| (*id, Offset(it.fetch_offset))).collect();
-        if wanted.is_empty() {
-            return false;
-        }
-        fetcher.session.request(wanted, &mut request);
-        let timeout_ms = limits.timeout_ms + u64::try_from(request.max_wait_ms).unwrap_or(0);
-        network.call(cx, Channel::Leader(leader), &request, (0, timeout_ms))
-    }
-
     pub(super) fn on_leader_response(
         &mut self,
         cx: &mut Context,
@@ -289,8 +254,9 @@ impl Replicas {
         if sent.key == ApiKey::ListOffsets {
             self.on_sought(cx, network, leader, sent, frame);
         } else {
-            let Ok(response) = ReplicaResponse::read(frame, sent.version.max(TOPIC_IDS_FROM))
-            else {
+            let spare = std::mem::take(&mut self.followers.spare);
+            let version = sent.version.max(TOPIC_IDS_FROM);
+            let Ok(mut response) = ReplicaResponse::read_into(spare, frame, version) else {
                 return network.lose_channel(cx, Channel::Leader(leader));
             };
             let session = self.followers.fetchers.get_mut(&leader).map(|it| &mut it.session);
@@ -302,13 +268,11 @@ impl Replicas {
             }
             let is_refused = response.partitions.iter().any(|it| it.error_code != 0);
             let key = self.requests.insert(leader);
-            for data in response.partitions {
+            for data in response.partitions.drain(..) {
                 let id = PartitionId { topic: data.topic_id, index: data.index };
-                // The partition's leader may have changed since the request was sent.
-                if self.followers.by_partition.get(&id) == Some(&leader) {
-                    self.take_from_leader(cx, (key, leader), id, &data);
-                }
+                self.take_from_leader(cx, (key, leader), id, &data);
             }
+            self.followers.spare = response.partitions;
             if let Some(fetcher) = self.followers.fetchers.get_mut(&leader).filter(|_| is_refused) {
                 fetcher.rest_ms = fetcher.rest_ms.saturating_mul(2);
             }
@@ -331,11 +295,12 @@ impl Replicas {
         let ticket = cx.ticket(key, Recipient::Followers.item());
         let Some(partition) = self.partitions.get_mut(id) else { return };
         let end = partition.log.log_end_offset();
-        let requested = self.followers.fetchers.get(&leader).and_then(|it| it.requested.get(&id));
-        let pause_ms =
-            self.followers.fetchers.get(&leader).map_or(rest_ms, |it| it.rest_ms.min(rest_ms));
-        let is_response = requested == Some(&end);
-        let Some((_, state)) = self.followers.state_mut(id) else { return };
+        let Some(fetcher) = self.followers.fetchers.get_mut(&leader) else { return };
+        // The partition's leader may have changed since the request was sent.
+        let Some(state) = fetcher.partitions.get_mut(&id) else { return };
+        fetcher.active.push(id);
+        let pause_ms = fetcher.rest_ms.min(rest_ms);
+        let is_response = fetcher.requested.get(&id).is_some_and(|it| it.fetch_offset == end.0);
         if *state != State::Fetching || partition.has_failed || !is_response {
             return;
         }
@@ -368,6 +333,7 @@ impl Replicas {
             }
             appended += 1;
         }
+        fetcher.appending += appended;
         let is_rejected = appended == 0 && !data.records.is_empty() && *state == State::Fetching;
         if let Some(replica) = &mut partition.replica
             && let Role::Following { high_watermark, is_ahead, rejected_fetches, .. } =
@@ -380,9 +346,6 @@ impl Replicas {
             if replica.held_sides.as_follower {
                 self.note_use(cx, cx.now.mono, Side::Follower, data.records.len());
             }
-        }
-        if let Some(fetcher) = self.followers.fetchers.get_mut(&leader) {
-            fetcher.appending += appended;
         }
         self.partitions.touch_id(id);
         self.advance_replica(cx, id);
@@ -532,7 +495,7 @@ impl Replicas {
         leader: BrokerId,
     ) {
         let Some(fetcher) = self.followers.fetchers.get_mut(&leader) else { return };
-        (fetcher.is_requesting, fetcher.session) = (false, Session::default());
+        (fetcher.is_requesting, fetcher.session) = (false, ClientSession::default());
         if fetcher.partitions.is_empty() && fetcher.appending == 0 {
             self.followers.fetchers.remove(&leader);
             network.close_channel(cx, Channel::Leader(leader));
@@ -540,7 +503,50 @@ impl Replicas {
     }
 }
 
+impl Fetcher {
+    /// Sends a fetch and returns true on success. The fetch waits no longer than `until`, when
+    /// other partitions become due.
+    fn fetch(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        partitions: &Partitions,
+        channel: Channel,
+        until: Option<Mono>,
+    ) -> bool {
+        if self.requested.is_empty() {
+            return false;
+        }
+        let changes = self.active.iter().map(|id| (id.topic, id.index, self.requested.get(id)));
+        let request = self.session.request(changes);
+        // A partition that is paused, or that the throttle may pause, is examined by every fetch.
+        self.active.retain(|id| {
+            if self.requested.contains_key(id) {
+                partitions.get(*id).is_some_and(Partition::is_held)
+            } else {
+                self.partitions.contains_key(id)
+            }
+        });
+        let (limits, replica_id) = (cx.setup.replicas, cx.setup.node_id);
+        let wait_ms =
+            until.and_then(|at| i32::try_from(at.since(cx.now.mono) / 1_000_000 + 1).ok());
+        request.replica_id = replica_id;
+        request.replica_state = ReplicaState { replica_id, replica_epoch: cx.broker_epoch() };
+        request.max_wait_ms = limits.wait_ms_max.min(wait_ms.unwrap_or(i32::MAX));
+        (request.min_bytes, request.max_bytes) = (limits.bytes_min, limits.response_bytes_max);
+        let timeout_ms = limits.timeout_ms + u64::try_from(request.max_wait_ms).unwrap_or(0);
+        network.call(cx, channel, request, (0, timeout_ms))
+    }
+}
+
 impl Partition {
+    /// Whether the follower throttle can delay the partition. A caught-up replica is never delayed.
+    fn is_held(&self) -> bool {
+        let role = self.replica.as_ref().filter(|it| it.held_sides.as_follower).map(|it| &it.role);
+        let end = self.log.log_end_offset().0;
+        matches!(role, Some(Role::Following { high_watermark, .. }) if *high_watermark > end)
+    }
+
     /// Whether a truncation of the log is in progress or has failed partway.
     pub(crate) fn is_half_truncated(&self) -> bool {
         self.replica.as_ref().is_some_and(|it| it.is_truncated)
@@ -569,39 +575,37 @@ fn stays_out_of_isr(
         && known().is_some_and(|it| !it.isr.contains(&me))
 }
 
-/// Whether the follower throttle can delay a partition. A caught-up replica is never delayed.
-fn is_held(partitions: &Partitions, id: PartitionId) -> bool {
-    partitions.get(id).is_some_and(|partition| {
-        let replica = partition.replica.as_ref().filter(|it| it.held_sides.as_follower);
-        replica.is_some_and(|replica| match replica.role {
-            Role::Following { high_watermark, .. } => {
-                high_watermark > partition.log.log_end_offset().0
-            }
-            Role::Leading(_) | Role::Waiting => false,
-        })
-    })
+/// Returns the entry that fetches the records after the end of `log`.
+fn position_of(cx: &Context, id: PartitionId, log: &Log) -> FetchPartition {
+    // A former leader may list a later, empty epoch that the last record is not in.
+    let last_epoch = log.epochs().epoch_of(log.log_end_offset().plus(-1));
+    let last_epoch = last_epoch.or_else(|| Some(log.epochs().latest()?.epoch));
+    FetchPartition {
+        partition: id.index,
+        current_leader_epoch: log.spec().leader_epoch.0,
+        fetch_offset: log.log_end_offset().0,
+        last_fetched_epoch: last_epoch.map_or(-1, |epoch| epoch.0),
+        log_start_offset: log.log_start_offset().0,
+        partition_max_bytes: cx.setup.replicas.bytes_max,
+        ..FetchPartition::default()
+    }
 }
 
 /// Returns the longest prefix of `records` that consists of complete, valid batches.
-fn batches(records: &Bytes) -> Vec<ValidatedBatch> {
-    let right = BatchIter::new(records).take_while(BatchView::is_crc_right);
-    let own = right.map(|batch| {
-        let from = batch.position;
-        ValidatedBatch {
-            header: batch.header,
-            bytes: records.slice(from..from + batch.header.bytes_total()),
+fn batches(records: &Bytes) -> impl Iterator<Item = ValidatedBatch> {
+    let mut valid = BatchIter::new(records).take_while(BatchView::is_crc_right).peekable();
+    std::iter::from_fn(move || {
+        let BatchView { header, position, .. } = valid.next()?;
+        // The checksum does not cover the base offset.
+        let is_ordered =
+            valid.peek().is_none_or(|it| header.next_offset() <= it.header.base_offset);
+        is_ordered.then(|| ValidatedBatch {
+            header,
+            bytes: records.slice(position..position + header.bytes_total()),
             timestamps: TimestampPlan::Keep,
             producer_rules: ProducerRules::Numbered,
-        }
-    });
-    let mut valid: Vec<ValidatedBatch> = own.collect();
-    // The checksum does not cover the base offset.
-    let is_disordered = |pair: &[ValidatedBatch]| {
-        let (first, next) = (&pair[0].header, &pair[1].header);
-        first.next_offset() > next.base_offset
-    };
-    valid.truncate(valid.windows(2).position(is_disordered).unwrap_or(valid.len()));
-    valid
+        })
+    })
 }
 
 /// Sends ListOffsets for the start or end offsets of partitions.

@@ -17,7 +17,8 @@ use millrace_replication::{BrokerId, Image};
 
 use crate::metrics::counters::Stage;
 use crate::shard::context::{
-    Acks, AppendFailure, Appended, Context, Decided, OwnerRequest, OwnerResponse, PartitionId,
+    Acks, AppendFailure, Appended, Context, Decided, FetchMessage, OwnerRequest, OwnerResponse,
+    PartitionId, PartitionRead,
 };
 use crate::shard::network::Network;
 use crate::shard::replicas::deletions::Deletion;
@@ -28,6 +29,8 @@ use crate::shard::replicas::{ReplicaEvent, ReplicaNotice, Replicas, Timer};
 /// `LOOK_MS_MAX`, so that the replication metrics stay current.
 const LAG_LOOKS: u64 = 2;
 const LOOK_MS_MAX: u64 = 1_000;
+/// How often per `replica.lag.time.max.ms` the shards learn that a follower is still fetching.
+const ANNOUNCEMENTS_PER_LAG: u64 = 32;
 /// The delay of a check that an event asks for, ms. One check then covers many partitions.
 const SOON_MS: u64 = 20;
 
@@ -66,14 +69,8 @@ pub(crate) struct Replica {
     /// The DeleteRecords requests that wait for the followers.
     pub(super) deletions: Vec<Deletion>,
     pub(super) held_sides: Held,
-}
-
-/// The response to a request that this replica does not serve.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Instead {
-    Refusal(ErrorCode),
-    /// The consumer should fetch from this preferred read replica.
-    ReadAt(BrokerId),
+    /// Whether the partition is in the list of those that the next periodic check examines.
+    is_listed: bool,
 }
 
 impl Replica {
@@ -88,6 +85,7 @@ impl Replica {
             is_truncated: false,
             deletions: Vec::new(),
             held_sides: Held::default(),
+            is_listed: false,
         }
     }
 
@@ -98,18 +96,23 @@ impl Replica {
         Self { role: Role::Leading(Box::new(leading)), is_settled: true, ..Self::new(1) }
     }
 
-    /// Returns an error or a redirect if this replica must not serve the request.
-    pub(crate) fn instead(&self, image: &Image, request: &OwnerRequest) -> Option<Instead> {
-        if let (OwnerRequest::Read(read), Role::Leading(leading)) = (request, &self.role)
-            && read.near != BrokerId::NONE
-            && let Some(broker) = leading.replica_near(image, read.near, read.offset)
-        {
-            return Some(Instead::ReadAt(broker));
+    /// Checks that this replica may serve a read, and returns the preferred read replica, if any.
+    pub(super) fn read_replica(
+        &self,
+        image: &Image,
+        read: &PartitionRead,
+    ) -> Result<Option<BrokerId>, ErrorCode> {
+        match &self.role {
+            Role::Leading(_) if read.near == BrokerId::NONE => Ok(None),
+            Role::Leading(leading) => Ok(leading.replica_near(image, read.near, read.offset)),
+            // Consumers may read from a follower, up to the high watermark that it knows.
+            Role::Following { .. } if read.fetched.is_none() => Ok(None),
+            Role::Following { .. } | Role::Waiting => Err(ErrorCode::NotLeaderOrFollower),
         }
-        self.refusal(request).map(Instead::Refusal)
     }
 
-    fn refusal(&self, request: &OwnerRequest) -> Option<ErrorCode> {
+    /// Returns the error if this replica must not serve a request other than a read.
+    pub(super) fn refusal(&self, request: &OwnerRequest) -> Option<ErrorCode> {
         let is_all = matches!(
             request,
             OwnerRequest::Append { acks: Acks::All, .. } | OwnerRequest::AppendInTransaction { .. }
@@ -119,12 +122,11 @@ impl Replica {
                 let is_thin = is_all && leading.is_under_min_isr(self.min_isr);
                 is_thin.then_some(ErrorCode::NotEnoughReplicas)
             }
-            // Consumers may read from a follower, up to the high watermark that it knows.
-            Role::Following { .. } if matches!(request, OwnerRequest::Read(read) if read.fetched.is_none()) => {
-                None
-            }
             Role::Following { .. } | Role::Waiting
-                if matches!(request, OwnerRequest::Size | OwnerRequest::Producers) =>
+                if matches!(
+                    request,
+                    OwnerRequest::Read(_) | OwnerRequest::Size | OwnerRequest::Producers
+                ) =>
             {
                 None
             }
@@ -190,6 +192,7 @@ impl Replicas {
             return;
         }
         replica.min_isr = min_isr;
+        self.reports.is_healthy = false;
         let held_sides = Held::of(&image, &topic.name, id.index, me);
         let was_held = std::mem::replace(&mut replica.held_sides, held_sides);
         if known.leader == me {
@@ -262,12 +265,18 @@ impl Replicas {
         let mut proposal = None;
         match &mut replica.role {
             Role::Leading(leading) => {
+                leading
+                    .on_idle_fetches(committed, |id| self.fetched_ms.get(&id).map_or(0, |ms| *ms));
                 let mark = leading.high_watermark(&cx.image, committed, replica.min_isr, times);
                 if let Some(mark) = mark {
                     partition.log.set_high_watermark(Offset(mark));
                 }
                 let mark = partition.log.high_watermark().0;
                 proposal = leading.propose(&cx.image, (committed, mark), times);
+                if !replica.is_listed && !leading.is_replicated_to(committed) {
+                    replica.is_listed = true;
+                    self.reports.lagging.push(id);
+                }
             }
             Role::Following { high_watermark, .. } => {
                 partition.log.set_high_watermark(Offset(*high_watermark));
@@ -277,13 +286,9 @@ impl Replicas {
         let mark = partition.log.high_watermark();
         let settles = !replica.is_settled && replica.is_leading() && mark.0 >= replica.epoch_start;
         replica.is_settled |= settles;
-        let mut released = Vec::new();
-        while let Some((_, end, ..)) = replica.held.front()
-            && *end <= mark.0
+        while let Some((ticket, _, appended, since)) =
+            replica.held.pop_front_if(|(_, end, ..)| *end <= mark.0)
         {
-            released.extend(replica.held.pop_front());
-        }
-        for (ticket, _, appended, since) in released {
             cx.counters.stage(Stage::Replicate).observe(cx.now.mono.since(since));
             cx.respond(ticket, OwnerResponse::Appended(Ok(appended)));
         }
@@ -312,18 +317,35 @@ impl Replicas {
         }
     }
 
-    /// Runs the periodic check, which removes lagging followers from the ISR.
+    /// Runs the periodic check, which removes lagging followers from the ISR. While all replicas are
+    /// healthy, it skips the partitions whose followers have all records.
     pub(super) fn on_replicas_due(&mut self, cx: &mut Context) {
         self.reports.check_at = None;
-        let led = self.partitions.iter().filter(
-            |partition| matches!(&partition.replica, Some(replica) if replica.is_leading()),
-        );
-        for id in led.map(|partition| partition.id).collect::<Vec<_>>() {
-            self.advance_replica(cx, id);
-            self.settle_deletions(cx, id);
+        let is_full = self.reports.needs_full_check(cx);
+        let mut ids = std::mem::take(&mut self.reports.lagging);
+        if is_full {
+            ids = self.partitions.iter().map(|partition| partition.id).collect();
         }
-        self.count_replicas(cx);
-        self.report_replicas(cx);
+        let (mut lag, mut is_deleting) = (0, false);
+        for id in ids {
+            let Some(partition) = self.partitions.get_mut(id) else { continue };
+            let (Some(replica), log) = (&mut partition.replica, &partition.log) else { continue };
+            replica.is_listed = false;
+            is_deleting |= !replica.deletions.is_empty();
+            if let Role::Leading(leading) = &replica.role {
+                lag = lag.max(leading.lag(log.log_start_offset().0..log.written_offset().0));
+                self.advance_replica(cx, id);
+                self.settle_deletions(cx, id);
+            }
+        }
+        cx.counters.replica_lag_records_max.set(lag);
+        if is_full {
+            self.reports.is_healthy = !is_deleting;
+            self.count_replicas(cx);
+            self.report_replicas(cx);
+        } else {
+            self.events.push_back(ReplicaEvent::OutOfSync(0));
+        }
         self.look_at_replicas_later(cx);
     }
 
@@ -333,14 +355,13 @@ impl Replicas {
         let known =
             shared.filter_map(|it| cx.image.topic_by_id(it.id.topic)?.partition(it.id.index));
         let behind = known.filter(|it| !it.isr.contains(&BrokerId(cx.setup.node_id)));
-        self.events.push_back(ReplicaEvent::OutOfSync(behind.count() as u64));
-        let (mut thin, mut refusing, mut followed, mut ahead, mut lag) = (0, 0, 0, 0, 0);
+        let behind = behind.count() as u64;
+        self.events.push_back(ReplicaEvent::OutOfSync(behind));
+        let (mut thin, mut refusing, mut followed, mut ahead, mut waiting) = (0, 0, 0, 0, 0);
         for partition in self.partitions.iter() {
             let Some(replica) = &partition.replica else { continue };
             match &replica.role {
                 Role::Leading(leading) => {
-                    let log = &partition.log;
-                    lag = lag.max(leading.lag(log.log_start_offset().0..log.written_offset().0));
                     thin += u64::from(!leading.is_whole());
                     refusing += u64::from(leading.is_under_min_isr(replica.min_isr));
                 }
@@ -348,14 +369,14 @@ impl Replicas {
                     followed += 1;
                     ahead += u64::from(*is_ahead);
                 }
-                Role::Waiting => {}
+                Role::Waiting => waiting += 1,
             }
         }
         cx.counters.partitions_under_replicated.set(thin);
         cx.counters.partitions_under_min_isr.set(refusing);
         cx.counters.partitions_followed.set(followed);
         cx.counters.replicas_ahead_of_leader.set(ahead);
-        cx.counters.replica_lag_records_max.set(lag);
+        self.reports.is_healthy &= behind + thin + ahead + waiting == 0;
     }
 
     /// Schedules the next periodic check.
@@ -366,6 +387,7 @@ impl Replicas {
 
     /// Moves the next check forward, because there is something to report to the controller.
     pub(super) fn look_at_replicas_soon(&mut self, cx: &Context) {
+        self.reports.is_healthy = false;
         if cx.is_serving() {
             self.look_at_replicas_by(cx, cx.now.mono.plus_ms(SOON_MS));
         }
@@ -375,6 +397,22 @@ impl Replicas {
         if cx.has_peers && self.reports.check_at.is_none_or(|set| at < set) {
             self.deadlines.reset(&mut self.reports.check_at, Some(at), Timer::Replicas);
         }
+    }
+
+    /// Reports to all shards that a follower is fetching, which keeps it caught up on the idle
+    /// partitions of its sessions.
+    pub(crate) fn announce_follower_fetch(&self, cx: &mut Context, follower: BrokerId) {
+        let (now_ms, lag_ms_max) = lag_time(cx);
+        let interval_ms = lag_ms_max / ANNOUNCEMENTS_PER_LAG;
+        if self.fetched_ms.get(&follower).is_none_or(|ms| ms + interval_ms < now_ms)
+            && cx.image.broker(follower).is_some()
+        {
+            cx.send_all(|| FetchMessage::FollowerFetched(follower));
+        }
+    }
+
+    pub(crate) fn on_follower_fetch(&mut self, cx: &Context, follower: BrokerId) {
+        self.fetched_ms.insert(follower, lag_time(cx).0);
     }
 
     /// Records a follower's fetch, which acknowledges all records below the fetch offset.

@@ -41,6 +41,7 @@ impl Replicas {
         network: &mut Network,
         delta: &ImageDelta,
     ) {
+        self.reports.is_healthy = false;
         for topic in &delta.deleted_topics {
             self.drop_cleaned(cx, &topic.name);
             for partition in topic.partitions() {
@@ -58,6 +59,7 @@ impl Replicas {
             }
         }
         for (topic, index) in &delta.changed_partitions {
+            self.wake_partition(cx, PartitionId { topic: topic.id, index: *index });
             if let Some(partition) = topic.partition(*index) {
                 if cx.has_peers {
                     self.change_replica(cx, network, topic, partition);

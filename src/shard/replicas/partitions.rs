@@ -3,6 +3,7 @@
 //! The log itself is in `engine`, and client requests are decoded in `api/handlers`.
 
 pub(crate) mod events;
+mod reads;
 pub(crate) mod recovered;
 mod requests;
 pub(crate) mod scrub;
@@ -11,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use millrace_coordinator::GroupRequest;
-use millrace_engine::{Log, LogEvent, Offset, Opening, ProducerError, ReadOutcome};
+use millrace_engine::{Log, LogEvent, Opening, ProducerError};
 use millrace_io::slab::{Key, Slab};
 use millrace_io::ticket::Ticket;
 use millrace_io::{Mono, Now, Op};
@@ -24,7 +25,7 @@ use crate::config::topic_config;
 use crate::logging::target;
 use crate::shard::context::{
     Acks, AppendFailure, Context, Known, LOG_OWNER_BASE, LogSize, Message, MessageBatch,
-    OwnerRequest, OwnerResponse, PartitionId, PartitionRead, ReadDone, WaiterRef, Watch, owner_of,
+    OwnerRequest, OwnerResponse, PartitionId, PartitionRead, owner_of,
 };
 use crate::shard::replicas::leading::{Replica, Role};
 use crate::shard::replicas::topic_tally::Tallied;
@@ -174,13 +175,6 @@ impl Partitions {
         self.by_id.get(&id).and_then(|key| self.slab.get(*key).map(Box::as_ref))
     }
 
-    /// Registers a read that waits for the disk.
-    fn note_read(&mut self, id: PartitionId, ticket: Ticket, request: PartitionRead) {
-        if let Some(partition) = self.get_mut(id) {
-            partition.reads.push((ticket, request));
-        }
-    }
-
     pub(crate) fn contains(&self, id: PartitionId) -> bool {
         self.by_id.contains_key(&id)
     }
@@ -263,6 +257,8 @@ impl Replicas {
     fn refuse_partition(&mut self, cx: &mut Context, slot: u32) {
         let Some(partition) = self.partitions.slab.at_mut(slot) else { return };
         partition.has_failed = true;
+        self.reports.is_healthy = false;
+        self.followers.activate(partition.id);
         self.end_opening(slot);
         self.end_closing(slot);
         self.note_space(cx, slot, false);
@@ -306,6 +302,7 @@ impl Replicas {
         self.partitions.leaving.insert(id);
         let Some(partition) = self.partitions.slab.get_mut(key) else { return };
         partition.is_deleted = true;
+        self.reports.is_healthy = false;
         let unique = cx.random.uuid().0;
         remove(&mut partition.log, unique, &mut cx.ops);
         self.wake_waiters(cx, key.slot);
@@ -385,7 +382,7 @@ impl Replicas {
             cx.respond(ticket, refuse(request, ErrorCode::KafkaStorageError));
             return None;
         }
-        let Some(response) = partition.respond_instead(&cx.image, request) else {
+        let Some(error) = partition.replica.as_ref().and_then(|it| it.refusal(request)) else {
             return Some(key);
         };
         if let OwnerRequest::Append { batch, .. }
@@ -393,7 +390,7 @@ impl Replicas {
         {
             partition.log.note_refused(&batch.header);
         }
-        cx.respond(ticket, response);
+        cx.respond(ticket, refuse(request, error));
         None
     }
 
@@ -432,8 +429,9 @@ impl Replicas {
             | OwnerRequest::GroupInTransaction { .. }
             | OwnerRequest::Transaction(_)
             | OwnerRequest::Group(_) => Some(refuse(&request, ErrorCode::NotCoordinator)),
-            OwnerRequest::Read(read) => return self.read_here(cx, key, ticket, read),
-
+            OwnerRequest::Read(read) => {
+                self.read_here(cx, key.slot, ticket, &read).map(OwnerResponse::Read)
+            }
             OwnerRequest::Offset { timestamp, read_committed, current_leader_epoch } => {
                 partition.check_epoch(current_leader_epoch).map_or_else(
                     |error| Some(OwnerResponse::Offset(Err(error))),
@@ -459,149 +457,6 @@ impl Replicas {
         };
         if let Some(response) = response {
             cx.respond(ticket, response);
-        }
-    }
-
-    fn read_here(&mut self, cx: &mut Context, key: Key, ticket: Ticket, query: PartitionRead) {
-        let Some(partition) = self.partitions.slab.get_mut(key) else { return };
-        if let Err(error) = partition.check_epoch(query.current_leader_epoch) {
-            cx.respond(ticket, OwnerResponse::Read(Err(error)));
-            return;
-        }
-        let parted = match partition.diverging(&query) {
-            Ok(None) => None,
-            Ok(parted) => Some(Ok(partition.read_done(None, None, parted))),
-            Err(error) => Some(Err(error)),
-        };
-        if let Some(response) = parted {
-            cx.respond(ticket, OwnerResponse::Read(response));
-            return;
-        }
-        let id = partition.id;
-        if let Some(fetched) = query.fetched {
-            return self.read_for_replica(cx, (key, id), (ticket, query), fetched);
-        }
-        let request = partition.request(&query, ticket.pack());
-        let outcome = partition.log.read(cx.now, request, &mut cx.ops);
-        self.end_read(cx, (key, id), ticket, query, outcome);
-    }
-
-    /// Responds to a read, or parks it until the disk read completes.
-    pub(super) fn end_read(
-        &mut self,
-        cx: &mut Context,
-        (key, id): (Key, PartitionId),
-        ticket: Ticket,
-        request: PartitionRead,
-        outcome: ReadOutcome,
-    ) {
-        if matches!(outcome, ReadOutcome::Pending) {
-            self.partitions.note_read(id, ticket, request);
-        } else {
-            self.respond_to_read(cx, key.slot, ticket, request, outcome);
-        }
-    }
-
-    /// Serves a read that needs no file operation, without registering a waiter. Returns `None` if
-    /// the read needs I/O or this shard does not own the partition.
-    pub(crate) fn read_recent_here(
-        &mut self,
-        cx: &Context,
-        id: PartitionId,
-        request: PartitionRead,
-    ) -> Option<Result<ReadDone, ErrorCode>> {
-        let key = self.partitions.by_id.get(&id).copied()?;
-        let partition =
-            self.partitions.slab.get_mut(key).filter(|it| it.is_ready && !it.has_failed)?;
-        let replica = partition.replica.as_ref();
-        if replica.is_some_and(|it| it.instead(&cx.image, &OwnerRequest::Read(request)).is_some())
-            || request.fetched.is_some()
-        {
-            return None;
-        }
-        let parted = partition.check_epoch(request.current_leader_epoch);
-        match parted.and_then(|()| partition.diverging(&request)) {
-            Ok(None) => {}
-            Ok(parted) => return Some(Ok(partition.read_done(None, None, parted))),
-            Err(error) => return Some(Err(error)),
-        }
-        let plan = match partition.log.read_recent(cx.now, partition.request(&request, 0))? {
-            ReadOutcome::Ready(plan) => Some(plan),
-            ReadOutcome::Empty => None,
-            ReadOutcome::OutOfRange => return Some(Err(ErrorCode::OffsetOutOfRange)),
-            ReadOutcome::Failed(_) | ReadOutcome::Pending => return None,
-        };
-        Some(Ok(partition.read_done(plan, None, None)))
-    }
-
-    fn respond_to_read(
-        &mut self,
-        cx: &mut Context,
-        slot: u32,
-        ticket: Ticket,
-        request: PartitionRead,
-        outcome: ReadOutcome,
-    ) {
-        let Some(partition) = self.partitions.slab.at_mut(slot) else { return };
-        let plan = match outcome {
-            ReadOutcome::Ready(plan) => Some(plan),
-            ReadOutcome::Empty => None,
-            ReadOutcome::OutOfRange => {
-                let response = OwnerResponse::Read(Err(ErrorCode::OffsetOutOfRange));
-                return cx.respond(ticket, response);
-            }
-            ReadOutcome::Failed(_) | ReadOutcome::Pending => {
-                let response = OwnerResponse::Read(Err(ErrorCode::KafkaStorageError));
-                return cx.respond(ticket, response);
-            }
-        };
-        let wants_waiter = match request.watch {
-            Watch::No => false,
-            Watch::IfEmpty => plan.is_none(),
-            Watch::Always => true,
-        };
-        let waiter = if wants_waiter && !partition.is_deleted {
-            let key = self.waiters.add(&mut partition.waiters, slot, ticket);
-            key.map(|key| WaiterRef { shard: cx.id, key })
-        } else {
-            None
-        };
-        let (id, offset) = (partition.id, Offset(request.offset));
-        let follower =
-            request.fetched.filter(|_| plan.is_some() && partition.log.is_sealed_at(offset));
-        let done = partition.read_done(plan, waiter, None);
-        if let Some(follower) = follower {
-            self.note_sealed_read(cx, id, follower.broker, offset);
-        }
-        cx.respond(ticket, OwnerResponse::Read(Ok(done)));
-    }
-
-    /// Removes a waiter from its partition's list.
-    pub(crate) fn unwatch_here(&mut self, waiter: Key) {
-        if let Some(slot) = self.waiters.partition_of(waiter)
-            && let Some(partition) = self.partitions.slab.at_mut(slot)
-        {
-            self.waiters.remove(&mut partition.waiters, waiter);
-        }
-    }
-
-    /// Wakes the fetches that wait on a partition of this shard.
-    pub(super) fn wake_partition(&mut self, cx: &mut Context, id: PartitionId) {
-        if let Some(key) = self.partitions.by_id.get(&id).copied() {
-            self.wake_waiters(cx, key.slot);
-        }
-    }
-
-    fn wake_waiters(&mut self, cx: &mut Context, slot: u32) {
-        let Some(partition) = self.partitions.slab.at_mut(slot) else { return };
-        if partition.waiters.is_empty() {
-            return;
-        }
-        let mut woken = Vec::new();
-        self.waiters.drain(&mut partition.waiters, |ticket| woken.push(ticket));
-        cx.counters.waiters_woken.add(woken.len() as u64);
-        for ticket in woken {
-            cx.send(ticket.origin, Message::Wake(ticket));
         }
     }
 

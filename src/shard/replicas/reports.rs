@@ -12,7 +12,7 @@ use millrace_replication::report::{Condition, EPOCHS_MAX, LogSummary, ReplicaRep
 use tracing::{info, warn};
 
 use crate::logging::target;
-use crate::shard::context::Context;
+use crate::shard::context::{Context, PartitionId};
 use crate::shard::replicas::leading::Role;
 use crate::shard::replicas::partitions::Partition;
 use crate::shard::replicas::{ReplicaNotice, Replicas};
@@ -29,9 +29,21 @@ pub(crate) struct Reports {
     unwritable_dirs: BTreeSet<usize>,
     /// The last message to shard 0 was not empty.
     has_reported: bool,
+    /// The last check found all replicas in sync. Any change other than an append resets this.
+    pub(super) is_healthy: bool,
+    /// The led partitions whose followers lacked records at some time since the last check.
+    pub(super) lagging: Vec<PartitionId>,
 }
 
 impl Reports {
+    /// Whether the periodic check must examine every replica.
+    pub(super) fn needs_full_check(&self, cx: &Context) -> bool {
+        !self.is_healthy
+            || self.has_reported
+            || self.has_unwritable()
+            || measured_unwritable(cx).next().is_some()
+    }
+
     /// Whether appends to the replica would fail.
     pub(super) fn is_unwritable(&self, partition: &Partition) -> bool {
         partition.has_failed
@@ -58,14 +70,8 @@ impl Replicas {
     }
 
     fn find_unwritable_dirs(&mut self, cx: &mut Context) {
-        let measured = cx.disk_space.iter().enumerate().filter_map(|(dir, space)| {
-            let space = space.as_ref()?;
-            // Some network file systems report no sizes at all.
-            let is_full = space.bytes_total > 0 && space.bytes_usable < USABLE_BYTES_MIN;
-            (is_full || space.is_read_only).then_some(dir)
-        });
         let failed = self.partitions.iter().filter(|it| it.is_full).map(|it| it.log_dir);
-        let dirs: BTreeSet<usize> = measured.chain(failed).collect();
+        let dirs: BTreeSet<usize> = measured_unwritable(cx).chain(failed).collect();
         let before = std::mem::replace(&mut self.reports.unwritable_dirs, dirs.clone());
         for dir in dirs.symmetric_difference(&before).filter(|_| cx.id == ShardId(0)) {
             let path = cx.setup.log_dirs[*dir].path.display();
@@ -115,6 +121,16 @@ impl Replicas {
             },
         })
     }
+}
+
+/// Returns the log directories whose file system was found full or read-only.
+fn measured_unwritable(cx: &Context) -> impl Iterator<Item = usize> {
+    cx.disk_space.iter().enumerate().filter_map(|(dir, space)| {
+        let space = space.as_ref()?;
+        // Some network file systems report no sizes at all.
+        let is_full = space.bytes_total > 0 && space.bytes_usable < USABLE_BYTES_MIN;
+        (is_full || space.is_read_only).then_some(dir)
+    })
 }
 
 fn summary(log: &Log) -> LogSummary {

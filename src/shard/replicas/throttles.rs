@@ -7,17 +7,13 @@
 
 use std::sync::{Mutex, PoisonError};
 
-use millrace_engine::ReadOutcome;
 use millrace_io::Mono;
-use millrace_io::slab::Key;
-use millrace_io::ticket::Ticket;
 use millrace_net::quota::{Rate, WindowConfig};
-use millrace_replication::isr::Fetched;
 use millrace_replication::{BrokerId, Image};
 
 use crate::config::topic_config;
 use crate::setup::Setup;
-use crate::shard::context::{Context, PartitionId, PartitionRead};
+use crate::shard::context::{Context, PartitionId};
 use crate::shard::replicas::Replicas;
 use crate::shard::replicas::leading::{Replica, Role};
 
@@ -112,33 +108,6 @@ impl Replicas {
         }
     }
 
-    /// Serves a follower's fetch, which acknowledges all records below the fetch offset. A follower
-    /// that is being throttled receives no records.
-    pub(super) fn read_for_replica(
-        &mut self,
-        cx: &mut Context,
-        (key, id): (Key, PartitionId),
-        (ticket, query): (Ticket, PartitionRead),
-        fetched: Fetched,
-    ) {
-        let held_ms = self.held_ms(cx, cx.now.mono, Side::Leader);
-        let Some(partition) = self.partitions.get_mut(id) else { return };
-        let is_held = held_ms > 0
-            && partition.replica.as_ref().is_some_and(|replica| replica.holds(fetched.broker));
-        let request = partition.request(&query, ticket.pack());
-        let log = &partition.log;
-        let is_there = request.offset >= log.log_start_offset() && request.offset <= request.limit;
-        let outcome = if is_held && is_there {
-            ReadOutcome::Empty
-        } else {
-            partition.log.read(cx.now, request, &mut cx.ops)
-        };
-        if !matches!(outcome, ReadOutcome::OutOfRange) {
-            self.note_fetched(cx, id, fetched);
-        }
-        self.end_read(cx, (key, id), ticket, query, outcome);
-    }
-
     /// Takes the replication throttle rates from the image.
     pub(crate) fn update_throttles(&mut self, cx: &Context) {
         if cx.has_peers {
@@ -164,7 +133,7 @@ impl Replicas {
 
 impl Replica {
     /// Whether a follower must wait while the leader throttle is exceeded.
-    fn holds(&self, follower: BrokerId) -> bool {
+    pub(super) fn holds(&self, follower: BrokerId) -> bool {
         let is_in_sync = match &self.role {
             Role::Leading(leading) => leading.is_in_sync(follower),
             Role::Following { .. } | Role::Waiting => false,

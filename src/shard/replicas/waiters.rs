@@ -1,7 +1,7 @@
 //! The fetches that wait on each partition, stored as intrusive lists in one slab.
 //!
-//! A parked fetch waits on each of its partitions. An append wakes only that partition's waiters,
-//! and a fetch that ends removes itself from all its lists. Both cost O(1) per waiter.
+//! A parked fetch or a fetch session waits on each of its partitions. An append wakes and removes
+//! only that partition's waiters. Adding, waking and cancelling cost O(1) per waiter.
 
 use millrace_io::slab::{Key, Slab};
 use millrace_io::ticket::Ticket;
@@ -44,9 +44,8 @@ impl Default for Waiters {
 }
 
 impl Waiters {
-    #[cfg(test)]
-    pub(crate) fn is_empty(&self) -> bool {
-        self.waiters.is_empty()
+    pub(crate) fn count(&self) -> u64 {
+        self.waiters.len() as u64
     }
 
     /// Appends a waiter to the list of `partition`. Returns `None` if the shard already holds
@@ -87,12 +86,14 @@ impl Waiters {
         }
     }
 
-    /// Removes all waiters from `list` in arrival order and passes each ticket to `wake`.
-    pub(crate) fn drain(&mut self, list: &mut WaiterList, mut wake: impl FnMut(Ticket)) {
+    /// Removes all waiters from `list` in arrival order and passes each key and ticket to `wake`.
+    pub(crate) fn drain(&mut self, list: &mut WaiterList, mut wake: impl FnMut(Key, Ticket)) {
         let mut next = list.first.take();
         list.last = None;
-        while let Some(waiter) = next.and_then(|key| self.waiters.remove(key)) {
-            wake(waiter.ticket);
+        while let Some(key) = next
+            && let Some(waiter) = self.waiters.remove(key)
+        {
+            wake(key, waiter.ticket);
             next = waiter.next;
         }
     }
@@ -126,10 +127,10 @@ mod tests {
                     waiters.remove(&mut list, keys[index]);
                 }
                 let mut woken = Vec::new();
-                waiters.drain(&mut list, |ticket| woken.push(ticket.item));
+                waiters.drain(&mut list, |_, ticket| woken.push(ticket.item));
                 let expected: Vec<u32> = (0..5).filter(|item| removed & (1 << item) == 0).collect();
                 assert_eq!(woken, expected);
-                assert!(list.is_empty() && waiters.is_empty());
+                assert!(list.is_empty() && waiters.count() == 0);
             }
         }
     }

@@ -180,12 +180,17 @@ impl Consumer {
         }
     }
 
+    /// Whether the session's current fetch does not wait, and must report all acknowledged records.
+    fn is_probing(&self) -> bool {
+        self.session.is_some_and(|(_, epoch)| epoch % 4 == 0)
+    }
+
     fn fetch<M>(&mut self, world: &mut World<M>, oracle: &Oracle) {
         let in_session =
             self.habits.session == Session::Incremental && self.habits.version >= SESSIONS_FROM;
         let session = self.session.filter(|_| in_session);
         let mut request = FetchRequest {
-            max_wait_ms: self.habits.wait_ms,
+            max_wait_ms: if self.is_probing() { 0 } else { self.habits.wait_ms },
             min_bytes: self.habits.bytes_min,
             max_bytes: 1 << 20,
             session_id: session.map_or(0, |(id, _)| id),
@@ -278,6 +283,7 @@ impl Consumer {
             self.forget_session();
             return Ok(());
         }
+        let is_complete = self.is_probing() && response.throttle_time_ms == 0;
         self.session = match self.session {
             _ if response.session_id == 0 => None,
             Some((id, epoch)) if id == response.session_id => Some((id, epoch + 1)),
@@ -296,7 +302,12 @@ impl Consumer {
                 let lane =
                     lane.ok_or_else(|| format!("unasked: {name} {}", part.partition_index))?;
                 lane.on_data(oracle, part)?;
+                lane.acked_end = 0;
             }
+        }
+        let mut live = self.lanes.iter().filter(|it| !oracle.topics[it.place.topic].is_doomed);
+        if is_complete && let Some(lane) = live.find(|it| it.high_watermark < it.acked_end) {
+            return Err(format!("{:?}: the session omits acknowledged records", lane.place));
         }
         if self.lanes.iter().any(|lane| lane.is_lost) {
             self.wake = world.time() + self.rng.below(50_000_000);

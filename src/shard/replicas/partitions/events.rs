@@ -108,7 +108,9 @@ impl Replicas {
                 let found = partition.reads.iter().position(|(read, _)| *read == ticket);
                 if let Some(index) = found {
                     let (ticket, request) = partition.reads.swap_remove(index);
-                    self.respond_to_read(cx, slot, ticket, request, outcome);
+                    if let Some(result) = self.end_read(cx, slot, ticket, &request, outcome) {
+                        cx.respond(ticket, OwnerResponse::Read(result));
+                    }
                 }
             }
             LogEvent::TimestampReady { ticket, outcome } => {
@@ -129,6 +131,7 @@ impl Replicas {
             LogEvent::Void => self.void_writes(slot),
             LogEvent::CommittedAdvanced => self.on_committed(cx, slot),
             LogEvent::LogStartAdvanced => {
+                self.followers.activate(partition.id);
                 self.partitions.is_changed = true;
                 self.partitions.has_moved = true;
                 self.wake_waiters(cx, slot);
@@ -181,6 +184,9 @@ impl Replicas {
             self.on_recovered(id, &opening, report);
         }
         self.note_recovery(cx, slot, report);
+        // A log that was opened again may have other offsets.
+        self.followers.activate(id);
+        self.wake_waiters(cx, slot);
         if let Some(offset) = report.damaged_from {
             self.suspect_segment(cx, id, offset);
         }

@@ -1,41 +1,21 @@
 //! Serves requests from the log of one partition.
 
 use millrace_engine::{
-    AppendError, AppendOutcome, LeaderEpoch, LogStartError, Offset, ReadRequest, TimestampOutcome,
+    AppendError, AppendOutcome, LeaderEpoch, LogStartError, Offset, TimestampOutcome,
     ValidatedBatch,
 };
 use millrace_io::Now;
 use millrace_io::ticket::Ticket;
 use millrace_net::ErrorCode;
-use millrace_replication::Image;
+use millrace_net::messages::describe_producers::ProducerState;
 
 use super::Partition;
 use crate::error_map;
 use crate::shard::context::{
-    Acks, AppendFailure, Appended, Context, First, FoundOffset, OwnerRequest, OwnerResponse,
-    PartitionRead, ReadDone, WaiterRef,
+    Acks, AppendFailure, Appended, Context, First, FoundOffset, OwnerResponse, PartitionRead,
 };
-use crate::shard::replicas::leading::Instead;
-use crate::shard::replicas::partitions::refuse;
-use millrace_net::messages::describe_producers::ProducerState;
 
 impl Partition {
-    /// Returns an error or a redirect if this replica must not serve the request.
-    #[inline]
-    pub(super) fn respond_instead(
-        &self,
-        image: &Image,
-        request: &OwnerRequest,
-    ) -> Option<OwnerResponse> {
-        let response = match self.replica.as_ref()?.instead(image, request)? {
-            Instead::Refusal(error) => refuse(request, error),
-            Instead::ReadAt(broker) => {
-                OwnerResponse::Read(Ok(self.read_done(None, None, Some(First::ReadAt(broker)))))
-            }
-        };
-        Some(response)
-    }
-
     /// Appends a batch. Returns the response immediately if it need not wait for a write.
     #[inline]
     pub(super) fn append(
@@ -89,27 +69,6 @@ impl Partition {
         if read_committed { self.log.last_stable_offset() } else { self.log.high_watermark() }
     }
 
-    /// Builds the log read for a fetch.
-    pub(in crate::shard::replicas) fn request(
-        &self,
-        request: &PartitionRead,
-        ticket: u64,
-    ) -> ReadRequest {
-        let limit = match request.fetched {
-            // Followers read past the high watermark, which advances once they have the records.
-            Some(_) => self.log.written_offset(),
-            None => self.limit(request.read_committed),
-        };
-        ReadRequest {
-            offset: Offset(request.offset),
-            limit,
-            bytes_max: request.bytes_max,
-            at_least_one_batch: true,
-            skips_aborted: request.read_committed,
-            ticket,
-        }
-    }
-
     /// Returns where the fetcher's log diverges from this one, if it does so before the fetch
     /// offset. An epoch that this log has not reached is out of range. Source: KIP-595.
     pub(super) fn diverging(&self, request: &PartitionRead) -> Result<Option<First>, ErrorCode> {
@@ -130,22 +89,6 @@ impl Partition {
         let is_own = epoch == self.log.spec().leader_epoch.0;
         let without = if is_own { (epoch, self.log.committed_offset().0) } else { (-1, -1) };
         end.map_or(without, |end| (end.epoch.0, end.end_offset.0))
-    }
-
-    pub(super) fn read_done(
-        &self,
-        plan: Option<millrace_engine::ReadPlan>,
-        waiter: Option<WaiterRef>,
-        first: Option<First>,
-    ) -> ReadDone {
-        ReadDone {
-            plan,
-            high_watermark: self.log.high_watermark().0,
-            last_stable_offset: self.log.last_stable_offset().0,
-            log_start_offset: self.log.log_start_offset().0,
-            waiter,
-            first,
-        }
     }
 
     /// Serves ListOffsets. Returns `None` if the log must search on disk first.

@@ -1,0 +1,144 @@
+//! The follower side of incremental fetch sessions, in which a fetch lists only what has changed.
+//!
+//! The first request has session id 0 and epoch 0 and lists all partitions. If the leader has room
+//! for a session, it returns an id, and requests with epochs 1, 2, … list only changed and removed
+//! partitions. The follower starts over if the leader returns id 0, does not know the session, or
+//! disconnects. Source: KIP-227.
+
+use std::collections::BTreeMap;
+
+use millrace_wire::Uuid;
+
+use super::next_epoch;
+use crate::ErrorCode;
+use crate::messages::fetch::{FetchPartition, FetchRequest, FetchTopic, ForgottenTopic};
+
+/// A fetch session with one leader.
+#[derive(Debug, Default)]
+pub struct ClientSession {
+    id: i32,
+    epoch: i32,
+    /// The state of each partition as it was last sent to the leader.
+    reported: BTreeMap<(Uuid, i32), FetchPartition>,
+    request: FetchRequest,
+    /// The topic entries of earlier requests, kept for their memory.
+    spare: Vec<FetchTopic>,
+}
+
+impl ClientSession {
+    /// Whether the next request must list all partitions.
+    pub const fn needs_full_fetch(&self) -> bool {
+        self.id == 0
+    }
+
+    /// Builds the session fields and the partitions of the next request. `changes` has the topic
+    /// id, index and state of each partition that may have changed. `None` removes the partition.
+    pub fn request<'a>(
+        &mut self,
+        changes: impl Iterator<Item = (Uuid, i32, Option<&'a FetchPartition>)>,
+    ) -> &mut FetchRequest {
+        (self.request.session_id, self.request.session_epoch) = (self.id, self.epoch);
+        if self.needs_full_fetch() {
+            self.reported.clear();
+        } else {
+            self.epoch = next_epoch(self.epoch);
+        }
+        let FetchRequest { topics, forgotten_topics_data: forgotten, .. } = &mut self.request;
+        self.spare.extend(topics.drain(..).rev());
+        forgotten.clear();
+        for (topic_id, index, wanted) in changes {
+            if let Some(wanted) = wanted {
+                if self.reported.insert((topic_id, index), wanted.clone()).as_ref() == Some(wanted)
+                {
+                    continue;
+                }
+                if topics.last().is_none_or(|last| last.topic_id != topic_id) {
+                    let mut topic = FetchTopic { topic_id, ..self.spare.pop().unwrap_or_default() };
+                    topic.partitions.clear();
+                    topics.push(topic);
+                }
+                if let Some(topic) = topics.last_mut() {
+                    topic.partitions.push(wanted.clone());
+                }
+            } else if self.reported.remove(&(topic_id, index)).is_some() {
+                match forgotten.last_mut().filter(|last| last.topic_id == topic_id) {
+                    Some(topic) => topic.partitions.push(index),
+                    None => forgotten.push(ForgottenTopic {
+                        topic_id,
+                        partitions: vec![index],
+                        ..ForgottenTopic::default()
+                    }),
+                }
+            }
+        }
+        &mut self.request
+    }
+
+    /// Handles a response. Returns false if the session is invalid and a full fetch must be sent.
+    pub fn on_response(&mut self, error: i16, id: i32) -> bool {
+        let unknown = [
+            ErrorCode::FetchSessionIdNotFound.code(),
+            ErrorCode::InvalidFetchSessionEpoch.code(),
+            ErrorCode::FetchSessionTopicIdError.code(),
+        ];
+        if unknown.contains(&error) {
+            *self = Self::default();
+            return false;
+        }
+        if id == 0 {
+            *self = Self::default();
+        } else if self.id != id {
+            (self.id, self.epoch) = (id, 1);
+        }
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the request's session id, epoch, partitions with offsets, and removed partitions.
+    fn requested(
+        session: &mut ClientSession,
+        offsets: &[(i32, i64)],
+    ) -> (i32, i32, Vec<(i32, i64)>, Vec<i32>) {
+        let one = |&(partition, fetch_offset): &(i32, i64)| {
+            (partition, FetchPartition { partition, fetch_offset, ..Default::default() })
+        };
+        let wanted: BTreeMap<_, _> = offsets.iter().map(one).collect();
+        let request = session.request((0..3).map(|index| (Uuid(7), index, wanted.get(&index))));
+        let partitions = request.topics.iter().flat_map(|topic| &topic.partitions);
+        let forgotten = request.forgotten_topics_data.iter().flat_map(|it| it.partitions.clone());
+        (
+            request.session_id,
+            request.session_epoch,
+            partitions.map(|it| (it.partition, it.fetch_offset)).collect(),
+            forgotten.collect(),
+        )
+    }
+
+    #[test]
+    fn a_leader_is_told_what_is_new() {
+        let mut session = ClientSession::default();
+        let all = [(0, 5), (1, 6), (2, 7)];
+        assert_eq!(requested(&mut session, &all), (0, 0, all.to_vec(), vec![]));
+        assert!(session.on_response(0, 44));
+        let next = requested(&mut session, &[(0, 5), (1, 9)]);
+        assert_eq!(next, (44, 1, vec![(1, 9)], vec![2]));
+        assert!(session.on_response(0, 44));
+        assert_eq!(requested(&mut session, &[(0, 5), (1, 9)]), (44, 2, vec![], vec![]));
+        // The leader has evicted the session.
+        assert!(!session.on_response(ErrorCode::FetchSessionIdNotFound.code(), 0));
+        assert_eq!(requested(&mut session, &[(0, 5)]), (0, 0, vec![(0, 5)], vec![]));
+    }
+
+    #[test]
+    fn a_leader_without_room_is_told_everything_each_time() {
+        let mut session = ClientSession::default();
+        for _ in 0..3 {
+            assert_eq!(requested(&mut session, &[(0, 5)]), (0, 0, vec![(0, 5)], vec![]));
+            assert!(session.on_response(0, 0));
+        }
+    }
+}

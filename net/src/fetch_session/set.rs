@@ -1,0 +1,279 @@
+//! The partitions of a fetch or a fetch session.
+//!
+//! A partition is either *active* or *idle*. A fetch examines only the active ones, so its cost does
+//! not depend on the number of idle ones. A request activates the partitions that it lists. The
+//! caller activates those whose logs change, and decides which become idle after a response.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use millrace_wire::Uuid;
+
+use crate::fetch_request::FetchRequestView;
+use crate::messages::fetch::FetchPartition;
+
+/// Identifies a topic: by id from Fetch version 13, and by name before that.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum TopicKey {
+    /// The topic's name.
+    Name(Arc<str>),
+    /// The topic's id.
+    Id(Uuid),
+}
+
+/// One partition of a [`FetchSet`].
+#[derive(Debug)]
+pub struct Entry<T> {
+    /// The partition's topic.
+    pub topic: TopicKey,
+    /// The parameters that the client last sent.
+    pub request: FetchPartition,
+    /// The caller's state.
+    pub state: T,
+    /// The position in the response order.
+    order: u64,
+    status: Status,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Status {
+    Active,
+    Idle,
+    Removed,
+}
+
+/// A set of partitions. Each keeps its *slot* number until it is removed.
+#[derive(Debug, Default)]
+pub struct FetchSet<T> {
+    entries: Vec<Entry<T>>,
+    free: Vec<u32>,
+    active: Vec<u32>,
+    /// The slot of each partition. The first incremental fetch builds it.
+    index: BTreeMap<(i32, TopicKey), u32>,
+    order_next: u64,
+}
+
+impl<T> Entry<T> {
+    const fn key(&self) -> (&TopicKey, i32) {
+        (&self.topic, self.request.partition)
+    }
+}
+
+impl<T: Default> FetchSet<T> {
+    /// Returns the number of partitions.
+    pub const fn count(&self) -> usize {
+        self.entries.len() - self.free.len()
+    }
+
+    /// Returns the number of partitions for which memory is allocated.
+    pub const fn capacity(&self) -> usize {
+        self.entries.capacity()
+    }
+
+    /// Fills an empty set from a full fetch. `topic_key` converts a topic's name and id. As in Kafka,
+    /// a partition that is listed twice keeps its first position and its last parameters.
+    pub fn fill(
+        &mut self,
+        body: &FetchRequestView<'_>,
+        topic_key: impl Fn(&str, Uuid) -> TopicKey,
+    ) {
+        self.entries.reserve_exact(body.partition_count);
+        for topic in body.topics() {
+            let key = topic_key(topic.name, topic.topic_id);
+            for request in topic.partitions() {
+                self.insert(key.clone(), request);
+            }
+        }
+        let Self { entries, active, free, .. } = self;
+        if entries.is_sorted_by(|a, b| a.key() < b.key()) {
+            return;
+        }
+        active.sort_unstable_by_key(|slot| (entries[*slot as usize].key(), *slot));
+        active.dedup_by(|slot, first| {
+            let (later, first) = (*slot as usize, *first as usize);
+            let is_repeated = entries[later].key() == entries[first].key();
+            if is_repeated {
+                entries[first].request = entries[later].request.clone();
+                entries[later].status = Status::Removed;
+                free.push(*slot);
+            }
+            is_repeated
+        });
+        active.sort_unstable();
+    }
+
+    /// Applies an incremental fetch, and passes the state of each forgotten partition to `removed`.
+    pub fn update(
+        &mut self,
+        body: &FetchRequestView<'_>,
+        topic_key: impl Fn(&str, Uuid) -> TopicKey,
+        mut removed: impl FnMut(T),
+    ) {
+        if self.index.is_empty() {
+            let all = self.entries.iter().zip(0..).filter(|(it, _)| it.status != Status::Removed);
+            self.index =
+                all.map(|(it, slot)| ((it.request.partition, it.topic.clone()), slot)).collect();
+        }
+        for topic in body.topics() {
+            let mut key = (0, topic_key(topic.name, topic.topic_id));
+            for request in topic.partitions() {
+                key.0 = request.partition;
+                let slot = self.index.get(&key).copied();
+                if let Some(entry) = slot.and_then(|slot| self.activate(slot)) {
+                    entry.request = request;
+                } else {
+                    let slot = self.insert(key.1.clone(), request);
+                    self.index.insert(key.clone(), slot);
+                }
+            }
+        }
+        if body.forgotten_topic_count == 0 {
+            return;
+        }
+        for topic in body.forgotten_topics() {
+            let key = topic_key(topic.name, topic.topic_id);
+            for slot in topic.partitions().filter_map(|it| self.index.remove(&(it, key.clone()))) {
+                let entry = &mut self.entries[slot as usize];
+                entry.status = Status::Removed;
+                removed(std::mem::take(&mut entry.state));
+                self.free.push(slot);
+            }
+        }
+        self.active.retain(|slot| self.entries[*slot as usize].status == Status::Active);
+    }
+
+    fn insert(&mut self, topic: TopicKey, request: FetchPartition) -> u32 {
+        self.order_next += 1;
+        let (order, status) = (self.order_next, Status::Active);
+        let entry = Entry { topic, request, state: T::default(), order, status };
+        let slot = if let Some(slot) = self.free.pop() {
+            self.entries[slot as usize] = entry;
+            slot
+        } else {
+            self.entries.push(entry);
+            u32::try_from(self.entries.len() - 1).unwrap_or(u32::MAX)
+        };
+        self.active.push(slot);
+        slot
+    }
+
+    /// Empties the set and keeps its memory. `removed` sees the state of each slot.
+    pub fn clear(&mut self, removed: impl FnMut(&T)) {
+        self.entries.iter().map(|entry| &entry.state).for_each(removed);
+        self.entries.clear();
+        self.free.clear();
+        self.active.clear();
+        self.index.clear();
+    }
+
+    /// Activates and returns the partition in `slot`, if there is one.
+    pub fn activate(&mut self, slot: u32) -> Option<&mut Entry<T>> {
+        let entry =
+            self.entries.get_mut(slot as usize).filter(|it| it.status != Status::Removed)?;
+        if std::mem::replace(&mut entry.status, Status::Active) == Status::Idle {
+            self.active.push(slot);
+        }
+        Some(entry)
+    }
+
+    /// Activates every partition.
+    pub fn activate_all(&mut self) {
+        for slot in (0..).take(self.entries.len()) {
+            self.activate(slot);
+        }
+    }
+
+    /// Iterates over the active partitions and their slots.
+    pub fn active(&self) -> impl ExactSizeIterator<Item = (u32, &Entry<T>)> {
+        self.active.iter().map(|slot| (*slot, &self[*slot]))
+    }
+
+    /// Passes each active partition and its slot to `visit`.
+    pub fn for_each_active(&mut self, mut visit: impl FnMut(u32, &mut Entry<T>)) {
+        for slot in &self.active {
+            visit(*slot, &mut self.entries[*slot as usize]);
+        }
+    }
+
+    /// Makes the active partitions for which `keep` returns false idle.
+    pub fn retain_active(&mut self, mut keep: impl FnMut(&mut T) -> bool) {
+        self.active.retain(|slot| {
+            let entry = &mut self.entries[*slot as usize];
+            if !keep(&mut entry.state) {
+                entry.status = Status::Idle;
+            }
+            entry.status == Status::Active
+        });
+    }
+
+    /// Sorts the active partitions into response order.
+    pub fn sort_active(&mut self) {
+        self.active.sort_unstable_by_key(|slot| self.entries[*slot as usize].order);
+    }
+
+    /// Moves a partition to the end of the response order, so that the others get the first share
+    /// of the next response's size limit.
+    pub fn move_to_end(&mut self, slot: u32) {
+        self.order_next += 1;
+        self.entries[slot as usize].order = self.order_next;
+    }
+}
+
+impl<T> std::ops::Index<u32> for FetchSet<T> {
+    type Output = Entry<T>;
+
+    fn index(&self, slot: u32) -> &Entry<T> {
+        &self.entries[slot as usize]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use millrace_wire::{Reader, Writer};
+
+    use super::*;
+    use crate::messages::fetch::{FetchRequest, FetchTopic, ForgottenTopic};
+
+    /// Applies a request with these partitions and offsets, and returns the active ones in order.
+    fn apply(set: &mut FetchSet<()>, listed: &[(i32, i64)], forgotten: &[i32]) -> Vec<(i32, i64)> {
+        let topic = |&(partition, fetch_offset): &(i32, i64)| FetchTopic {
+            partitions: vec![FetchPartition { partition, fetch_offset, ..Default::default() }],
+            ..Default::default()
+        };
+        let forgotten = ForgottenTopic { partitions: forgotten.to_vec(), ..Default::default() };
+        let request = FetchRequest {
+            topics: listed.iter().map(topic).collect(),
+            forgotten_topics_data: vec![forgotten],
+            ..Default::default()
+        };
+        let mut writer = Writer::new();
+        request.encode(&mut writer, 13);
+        let body = FetchRequestView::decode(&mut Reader::new(writer.as_slice()), 13).unwrap();
+        if set.count() == 0 {
+            set.fill(&body, |_, id| TopicKey::Id(id));
+        } else {
+            set.update(&body, |_, id| TopicKey::Id(id), drop);
+        }
+        set.sort_active();
+        set.active().map(|(_, it)| (it.request.partition, it.request.fetch_offset)).collect()
+    }
+
+    #[test]
+    fn a_repeated_partition_keeps_its_first_position_and_its_last_offset() {
+        let mut set = FetchSet::default();
+        assert_eq!(apply(&mut set, &[(1, 5), (0, 6), (1, 7), (1, 8)], &[]), [(1, 8), (0, 6)]);
+        assert_eq!(apply(&mut set, &[(2, 1), (1, 9), (2, 3)], &[]), [(1, 9), (0, 6), (2, 3)]);
+        assert_eq!(set.count(), 3);
+    }
+
+    #[test]
+    fn an_idle_partition_keeps_its_offset_and_its_position() {
+        let mut set = FetchSet::default();
+        apply(&mut set, &[(0, 5), (1, 6), (2, 7), (3, 8)], &[]);
+        set.move_to_end(0);
+        set.retain_active(|()| false);
+        assert_eq!(apply(&mut set, &[(2, 9), (3, 9)], &[3, 4]), [(2, 9)]);
+        set.activate_all();
+        assert_eq!(apply(&mut set, &[], &[]), [(1, 6), (2, 9), (0, 5)]);
+    }
+}

@@ -1,0 +1,195 @@
+//! Builds the response to a fetch from the results of its reads.
+
+use millrace_engine::{AbortedTxn, ReadPlan};
+use millrace_io::Chunk;
+use millrace_io::slab::Key;
+use millrace_net::ErrorCode;
+use millrace_net::fetch::{FetchResponseHead, FetchResponseWriter};
+use millrace_net::fetch_request::FetchRequestView;
+use millrace_net::fetch_response::TOPIC_IDS_FROM;
+use millrace_net::fetch_session::{Entry, FetchSet, SessionRank, TopicKey};
+use millrace_net::messages::fetch::{
+    AbortedTransaction, EpochEndOffset, FetchResponse, FetchableTopicResponse, LeaderIdAndEpoch,
+    PartitionData,
+};
+use millrace_replication::BrokerId;
+use millrace_wire::Uuid;
+
+use super::find_topic;
+use super::subscription::{Fetch, FetchKind, Part};
+use crate::metrics::counters::Stage;
+use crate::shard::api::Handler;
+use crate::shard::api::requests::Pending;
+use crate::shard::context::{Context, First};
+use crate::shard::network::{Network, ReplyTo};
+
+/// The first version that returns the current leader to a client that used the wrong broker.
+const HINT_FROM: i16 = 16;
+
+impl Handler<'_> {
+    pub(super) fn respond_to_fetch(&mut self, key: Key) {
+        let Some(Pending::Fetch(it)) = self.api.requests.get_mut(key) else { return };
+        let (parts, fetches) = (&mut it.parts, &mut self.api.fetches);
+        let Some(fetch @ Fetch { to, .. }) = &it.fetch else { return };
+        select(parts, fetch.max_bytes, &mut fetches.included);
+        let sent = fetches.included.iter().map(|slot| &parts[*slot]);
+        let sent =
+            sent.filter_map(|entry| Some((entry.state.id?, plan_of(entry)?.length as usize)));
+        let mut session_id = if let FetchKind::Incremental(id) = fetch.kind { id } else { 0 };
+        if fetch.requester.replica != BrokerId::NONE {
+            self.replicas.note_sent(self.cx, sent);
+        } else if let Some(throttle_time_ms) =
+            self.network.throttle_consumer(self.cx, to, || sent.map(|(_, bytes)| bytes).sum())
+        {
+            // An existing session continues. A new one is not created, so the client repeats the
+            // full fetch.
+            let response = FetchResponse { throttle_time_ms, session_id, ..Default::default() };
+            self.network.reply(self.cx, to, &response);
+            return self.end_fetch(key, false);
+        }
+        let mut evicted = None;
+        if fetch.kind == FetchKind::Full {
+            let rank = SessionRank { is_follower: fetch.is_follower, partitions: parts.count() };
+            let by_id = to.version >= TOPIC_IDS_FROM;
+            (session_id, evicted) = fetches.sessions.create(self.cx.now.mono, key, rank, by_id);
+            it.is_cached = session_id != 0;
+        }
+        // Consecutive partitions of a topic share one entry.
+        let topics = fetches.included.chunk_by(|a, b| parts[*a].topic == parts[*b].topic);
+        let head = FetchResponseHead { session_id, ..FetchResponseHead::default() };
+        let count = topics.clone().count();
+        let mut writer = FetchResponseWriter::new(to.correlation_id, to.version, head, count);
+        for slots in topics {
+            match &parts[slots[0]].topic {
+                TopicKey::Name(name) => writer.topic(name, Uuid::ZERO, slots.len()),
+                TopicKey::Id(id) => writer.topic("", *id, slots.len()),
+            }
+            for entry in slots.iter().map(|slot| &parts[*slot]) {
+                let data = partition_data(self.cx, self.network, fetch, entry);
+                writer.partition(
+                    &data,
+                    plan_of(entry).map(|plan| Chunk::File {
+                        file: plan.file.clone(),
+                        position: plan.position,
+                        length: plan.length,
+                    }),
+                );
+            }
+        }
+        let chunks = writer.finish(&[]);
+        self.cx.counters.bytes_out.add(chunks.iter().map(Chunk::len).sum::<usize>() as u64);
+        self.network.reply_chunks(self.cx, to, chunks);
+        if to.park_ns > 0 {
+            self.cx.counters.stage(Stage::Park).observe(to.park_ns);
+        }
+        for slot in &fetches.included {
+            if fetch.kind != FetchKind::Full && plan_of(&parts[*slot]).is_some() {
+                parts.move_to_end(*slot);
+            }
+        }
+        self.end_fetch(key, true);
+        if let Some(evicted) = evicted {
+            self.release_session(evicted);
+        }
+    }
+
+    /// Fails the whole request because its isolation level is invalid. As in Kafka, versions that
+    /// use topic names also get an error entry for each partition.
+    pub(super) fn refuse_isolation(&mut self, to: &ReplyTo, body: &FetchRequestView<'_>) {
+        let error_code = ErrorCode::UnknownServerError.code();
+        let failed = |partition_index: i32| PartitionData {
+            partition_index,
+            error_code,
+            high_watermark: -1,
+            ..PartitionData::default()
+        };
+        let topics = body.topics().filter(|_| to.version < TOPIC_IDS_FROM);
+        let responses = topics.map(|topic| FetchableTopicResponse {
+            topic: topic.name.to_owned(),
+            topic_id: topic.topic_id,
+            partitions: topic.partitions().map(|requested| failed(requested.partition)).collect(),
+        });
+        let responses = responses.collect();
+        let response = FetchResponse { error_code, responses, ..FetchResponse::default() };
+        self.network.reply(self.cx, to, &response);
+    }
+
+    pub(super) fn refuse_fetch(&mut self, to: &ReplyTo, error: ErrorCode) {
+        let response = FetchResponse { error_code: error.code(), ..FetchResponse::default() };
+        self.network.reply(self.cx, to, &response);
+    }
+}
+
+fn plan_of(entry: &Entry<Part>) -> Option<&ReadPlan> {
+    entry.state.done()?.plan.as_ref()
+}
+
+/// Lists the partitions that have something to report, and drops the records beyond `max_bytes`.
+///
+/// The first records are always kept. Others are omitted instead of truncated, because a client
+/// that receives less than one whole batch concludes that the batch exceeds its size limit.
+fn select(parts: &mut FetchSet<Part>, max_bytes: u32, included: &mut Vec<u32>) {
+    let mut total = 0_u32;
+    included.clear();
+    parts.sort_active();
+    parts.for_each_active(|slot, Entry { state: part, .. }| {
+        let mut is_included = part.is_urgent();
+        if let Some(Ok(done)) = &mut part.result {
+            done.plan.take_if(|plan| total > 0 && plan.length > max_bytes.saturating_sub(total));
+            total += done.plan.as_ref().map_or(0, |plan| plan.length);
+            is_included |= done.plan.is_some() || part.reported != Some(done.offsets());
+        }
+        if is_included {
+            included.push(slot);
+        }
+    });
+}
+
+/// Builds a partition's response entry, without its records.
+fn partition_data(
+    cx: &Context,
+    network: &Network,
+    fetch: &Fetch,
+    entry: &Entry<Part>,
+) -> PartitionData {
+    let read_committed = fetch.requester.read_committed;
+    let partition_index = entry.request.partition;
+    let mut data = PartitionData { partition_index, high_watermark: -1, ..Default::default() };
+    if let Some(done) = entry.state.done() {
+        (data.high_watermark, data.log_start_offset) = done.offsets();
+        data.last_stable_offset = done.last_stable_offset;
+        match done.first {
+            None => {}
+            Some(First::Diverging(epoch, end_offset)) => {
+                data.diverging_epoch = EpochEndOffset { epoch, end_offset };
+            }
+            Some(First::ReadAt(broker)) => data.preferred_read_replica = broker.0,
+        }
+        let aborted = done.plan.iter().flat_map(|plan| &plan.aborted).map(aborted_transaction);
+        data.aborted_transactions = read_committed.then(|| aborted.collect());
+    } else if let Some(Err(error)) = entry.state.result {
+        data.error_code = error.code();
+        // As in Kafka, the list is empty for an unknown partition and null for other errors.
+        if (entry.state.id.is_some() || error == ErrorCode::NotLeaderOrFollower) && !read_committed
+        {
+            data.aborted_transactions = None;
+        }
+        // A client that used the wrong broker gets the current leader. Source: KIP-951.
+        if fetch.to.version >= HINT_FROM
+            && matches!(error, ErrorCode::NotLeaderOrFollower | ErrorCode::FencedLeaderEpoch)
+            && let Ok(topic) = find_topic(&cx.image, &entry.topic, |_| true)
+            && let Some(partition) = topic.partition(partition_index)
+        {
+            data.current_leader = LeaderIdAndEpoch {
+                leader_id: network.telling(cx, fetch.to.client).holders(topic, partition).leader,
+                leader_epoch: partition.leader_epoch,
+            };
+        }
+    }
+    data
+}
+
+/// Builds the entry that makes a consumer skip a producer's records up to its next marker.
+const fn aborted_transaction(txn: &AbortedTxn) -> AbortedTransaction {
+    AbortedTransaction { producer_id: txn.producer_id.0, first_offset: txn.first_offset.0 }
+}

@@ -1,0 +1,240 @@
+//! The partitions of a fetch, their read results and their waiters.
+//!
+//! A session keeps its subscription between fetches. A partition whose reader has nothing left to
+//! read becomes idle and keeps its waiter. It is not read again until that waiter is woken or the
+//! client lists the partition (decision 16).
+
+use millrace_io::Mono;
+use millrace_io::slab::Key;
+use millrace_net::ErrorCode;
+use millrace_net::fetch_session::{Entry, FetchSet};
+use millrace_replication::BrokerId;
+use millrace_replication::isr::Fetched;
+
+use crate::shard::context::{
+    Context, FetchMessage, PartitionId, PartitionRead, ReadDone, WaiterRef, Watch,
+};
+use crate::shard::network::ReplyTo;
+use crate::shard::replicas::Replicas;
+
+#[derive(Debug, Default)]
+pub(crate) struct Subscription {
+    pub(super) parts: FetchSet<Part>,
+    /// The request that is being served. It is `None` between the fetches of a session.
+    pub(super) fetch: Option<Fetch>,
+    /// The requester of the latest fetch.
+    pub(super) requester: Option<Requester>,
+    /// Whether the session cache refers to this subscription.
+    pub(super) is_cached: bool,
+    /// The number of reads and [`FetchMessage::Resume`] messages that have yet to arrive.
+    pub(super) in_flight: usize,
+    /// Whether a partition was woken since the last reads began.
+    pub(super) is_woken: bool,
+}
+
+/// Everything besides a partition's own state that decides what a read of it returns. If any of it
+/// changes, a session reads its idle partitions again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Requester {
+    pub client: Key,
+    /// The follower's broker id, or [`BrokerId::NONE`] for a consumer.
+    pub replica: BrokerId,
+    /// The follower's broker epoch, or -1.
+    pub replica_epoch: i64,
+    /// A broker in the consumer's rack, if the consumer may be redirected to a replica there.
+    pub near: BrokerId,
+    pub read_committed: bool,
+    /// See [`Context::access_version`].
+    pub access_version: u64,
+}
+
+/// How a fetch relates to a session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum FetchKind {
+    /// The request and the response list all partitions, and no session is created.
+    Sessionless,
+    /// Like `Sessionless`, but a session is created if the cache has room.
+    Full,
+    /// The session with this id supplies the partitions. The response lists those that changed.
+    Incremental(i32),
+}
+
+/// One Fetch request.
+#[derive(Debug)]
+pub(super) struct Fetch {
+    pub to: ReplyTo,
+    pub kind: FetchKind,
+    pub requester: Requester,
+    /// Whether the requester is authorized as a follower.
+    pub is_follower: bool,
+    pub min_bytes: u64,
+    pub max_bytes: u32,
+    pub has_negative_limit: bool,
+    /// When the fetch responds with whatever is available. `None` if it must not wait any longer.
+    pub deadline: Option<Mono>,
+    /// The time for which the fetch's timer is set.
+    pub timer: Option<Mono>,
+    /// Whether the first reads have begun.
+    pub has_read: bool,
+    /// When the fetch started waiting for records. `None` while it is not waiting.
+    pub parked: Option<Mono>,
+}
+
+/// The state of one partition.
+#[derive(Debug, Default)]
+pub(super) struct Part {
+    /// The partition to read. `None` if it is unknown or was rejected.
+    pub id: Option<PartitionId>,
+    /// The result for the current fetch.
+    pub result: Option<Result<ReadDone, ErrorCode>>,
+    /// The high watermark and log start offset that the client knows.
+    pub reported: Option<(i64, i64)>,
+    /// The waiter that the owning shard holds.
+    pub waiter: Option<WaiterRef>,
+    /// Whether the result of the latest read is missing or outdated.
+    pub is_stale: bool,
+    /// Whether the partition changed during the current fetch. It then stays active, because only
+    /// the start of a fetch checks the metadata and reports a follower's position.
+    pub was_woken: bool,
+}
+
+impl Part {
+    pub(super) fn done(&self) -> Option<&ReadDone> {
+        self.result.as_ref()?.as_ref().ok()
+    }
+
+    /// Whether the result is an error or an instruction, which the client must get at once.
+    pub(super) fn is_urgent(&self) -> bool {
+        self.result.is_some() && self.done().is_none_or(|done| done.first.is_some())
+    }
+}
+
+impl Fetch {
+    /// Returns a partition's byte limit. It is at least 1, because the first batch must always be
+    /// returned for the client to make progress.
+    fn bytes_max(&self, entry: &Entry<Part>) -> u32 {
+        u32::try_from(entry.request.partition_max_bytes).unwrap_or(0).min(self.max_bytes).max(1)
+    }
+
+    fn read_of(&self, entry: &Entry<Part>) -> PartitionRead {
+        let (request, requester) = (&entry.request, &self.requester);
+        let fetched = Fetched {
+            broker: requester.replica,
+            broker_epoch: requester.replica_epoch,
+            offset: request.fetch_offset,
+            log_start: request.log_start_offset,
+        };
+        PartitionRead {
+            fetched: (requester.replica != BrokerId::NONE).then_some(fetched),
+            is_repeated: self.has_read,
+            near: requester.near,
+            offset: request.fetch_offset,
+            bytes_max: self.bytes_max(entry),
+            read_committed: requester.read_committed,
+            // Unlike ListOffsets, Fetch treats every negative epoch as unknown.
+            current_leader_epoch: request.current_leader_epoch.max(-1),
+            last_fetched_epoch: request.last_fetched_epoch,
+            watch: match self.deadline {
+                _ if entry.state.waiter.is_some() => Watch::No,
+                None if self.kind == FetchKind::Sessionless => Watch::No,
+                Some(_) if self.min_bytes > 1 => Watch::Always,
+                _ => Watch::IfEmpty,
+            },
+        }
+    }
+
+    /// Stores a read result. As in Kafka, a negative limit fails only if there is data to read.
+    fn store(&self, entry: &mut Entry<Part>, result: Result<ReadDone, ErrorCode>) {
+        let part = &mut entry.state;
+        if let Ok(done) = part.result.insert(result) {
+            part.waiter = part.waiter.or(done.waiter);
+            let is_negative = self.has_negative_limit || entry.request.partition_max_bytes < 0;
+            if is_negative && done.plan.is_some() {
+                part.result = Some(Err(ErrorCode::UnknownServerError));
+            }
+        }
+    }
+}
+
+impl Subscription {
+    /// Reads the stale partitions. `key` is the subscription's key among the parked requests.
+    pub(super) fn read(&mut self, cx: &mut Context, replicas: &mut Replicas, key: Key) {
+        let Some(fetch) = &mut self.fetch else { return };
+        self.parts.for_each_active(|slot, entry| {
+            let Some(id) = entry.state.id.filter(|_| entry.state.is_stale) else { return };
+            entry.state.is_stale = false;
+            cx.counters.fetch_partition_reads.add(1);
+            match replicas.read(cx, id, cx.ticket(key, slot), &fetch.read_of(entry)) {
+                Some(result) => fetch.store(entry, result),
+                None => self.in_flight += 1,
+            }
+        });
+        (fetch.has_read, self.is_woken) = (true, false);
+    }
+
+    /// Handles a read result that was not available at once. Returns a waiter to cancel.
+    pub(super) fn on_read(
+        &mut self,
+        slot: u32,
+        mut result: Result<ReadDone, ErrorCode>,
+    ) -> Option<WaiterRef> {
+        self.in_flight -= 1;
+        // A result that arrives before the first reads belongs to a fetch that was abandoned.
+        let fetch = self.fetch.as_ref().filter(|fetch| fetch.has_read);
+        let Some((fetch, entry)) = fetch.zip(self.parts.activate(slot)) else {
+            return result.ok()?.waiter;
+        };
+        // A wake-up can overtake the result that names its waiter, so that waiter may be gone.
+        let overtaken = result.as_mut().ok().filter(|_| entry.state.is_stale);
+        let cancelled = overtaken.and_then(|done| done.waiter.take());
+        fetch.store(entry, result);
+        cancelled
+    }
+
+    /// Handles a change of a partition, which has consumed `waiter`.
+    pub(super) fn on_woken(&mut self, cx: &mut Context, key: Key, slot: u32, waiter: WaiterRef) {
+        let Some(Entry { state: part, .. }) = self.parts.activate(slot) else { return };
+        part.waiter.take_if(|own| *own == waiter);
+        (part.is_stale, part.was_woken, self.is_woken) = (true, true, true);
+        cx.counters.waiters_woken.add(u64::from(self.fetch.is_some()));
+        if self.fetch.is_some() && self.in_flight == 0 {
+            // The turn's other wake-ups arrive first, so that one response covers them all.
+            self.in_flight = 1;
+            cx.send(cx.id, FetchMessage::Resume(key));
+        }
+    }
+
+    /// Returns true if the fetch should respond now. This counts the available bytes, not the bytes
+    /// that one read returns, so a lagging reader never waits.
+    pub(super) fn is_enough(&self) -> bool {
+        let Some(fetch) = self.fetch.as_ref().filter(|it| it.deadline.is_some()) else {
+            return true;
+        };
+        let (mut total, mut full) = (0_u64, 0);
+        for (_, entry) in self.parts.active() {
+            let plan = entry.state.done().and_then(|done| done.plan.as_ref());
+            let readable = plan.map_or(0, |plan| plan.readable);
+            total = total.saturating_add(readable);
+            if total >= fetch.min_bytes || entry.state.is_urgent() {
+                return true;
+            }
+            full += usize::from(readable >= u64::from(fetch.bytes_max(entry)));
+        }
+        // Waiting cannot add anything once every partition has reached its limit.
+        full == self.parts.count()
+    }
+
+    /// Drops the results of a fetch that has ended. If the client has received them, partitions
+    /// without anything more to read become idle.
+    pub(super) fn drop_results(&mut self, are_delivered: bool) {
+        self.parts.retain_active(|part| {
+            if are_delivered && part.result.is_some() {
+                // Once an error clears, the client must receive the offsets again.
+                part.reported = part.done().filter(|_| !part.is_urgent()).map(ReadDone::offsets);
+            }
+            let is_at_end = part.done().is_some_and(|done| done.is_at_end);
+            part.result = None;
+            !(are_delivered && is_at_end && part.waiter.is_some() && !part.was_woken)
+        });
+    }
+}

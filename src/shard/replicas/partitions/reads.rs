@@ -1,0 +1,179 @@
+//! Serves the reads of fetches, and wakes the fetches that wait for a partition.
+//!
+//! A fetch session does not read an idle partition again until it is woken. Every change that can
+//! alter the result of a read must therefore wake the partition's waiters.
+
+use millrace_engine::{Offset, ReadOutcome, ReadRequest};
+use millrace_io::ticket::Ticket;
+use millrace_net::ErrorCode;
+
+use super::Partition;
+use crate::shard::context::{
+    Context, FetchMessage, First, OwnerRequest, PartitionId, PartitionRead, ReadDone, WaiterRef,
+    Watch,
+};
+use crate::shard::replicas::Replicas;
+use crate::shard::replicas::throttles::Side;
+
+impl Replicas {
+    /// Reads a partition of any shard. Returns `None` if the result follows with the ticket.
+    pub(crate) fn read(
+        &mut self,
+        cx: &mut Context,
+        id: PartitionId,
+        ticket: Ticket,
+        query: &PartitionRead,
+    ) -> Option<Result<ReadDone, ErrorCode>> {
+        if let Some(key) = self.partitions.by_id.get(&id).copied()
+            && self.partitions.slab.get(key).is_some_and(|it| it.is_ready && !it.has_failed)
+        {
+            return self.read_here(cx, key.slot, ticket, query);
+        }
+        self.request(cx, id, ticket, OwnerRequest::Read(*query));
+        None
+    }
+
+    /// Reads a partition of this shard. Returns `None` if the read waits for the disk.
+    pub(super) fn read_here(
+        &mut self,
+        cx: &mut Context,
+        slot: u32,
+        ticket: Ticket,
+        query: &PartitionRead,
+    ) -> Option<Result<ReadDone, ErrorCode>> {
+        let partition = self.partitions.slab.at(slot)?;
+        let id = partition.id;
+        if let Some(first) = partition.check_read(cx, query).transpose() {
+            return Some(first.map(|first| ReadDone { first: Some(first), ..partition.offsets() }));
+        }
+        let is_throttled =
+            query.fetched.zip(partition.replica.as_ref()).is_some_and(|(it, replica)| {
+                replica.holds(it.broker) && self.held_ms(cx, cx.now.mono, Side::Leader) > 0
+            });
+        let request = ReadRequest {
+            offset: Offset(query.offset),
+            limit: partition.read_limit(query),
+            bytes_max: if is_throttled { 0 } else { query.bytes_max },
+            at_least_one_batch: true,
+            skips_aborted: query.read_committed,
+            ticket: ticket.pack(),
+        };
+        let log = &mut self.partitions.at_mut(slot)?.log;
+        let outcome = if let Some(outcome) = log.read_recent(cx.now, request) {
+            outcome
+        } else {
+            let outcome = log.read(cx.now, request, &mut cx.ops);
+            self.partitions.touch(slot);
+            outcome
+        };
+        if let Some(fetched) = query.fetched
+            && !query.is_repeated
+            && !matches!(outcome, ReadOutcome::OutOfRange)
+        {
+            self.note_fetched(cx, id, fetched);
+        }
+        self.end_read(cx, slot, ticket, query, outcome)
+    }
+
+    /// Turns the log's outcome into a result and registers the waiter, or parks a pending read.
+    pub(super) fn end_read(
+        &mut self,
+        cx: &Context,
+        slot: u32,
+        ticket: Ticket,
+        query: &PartitionRead,
+        outcome: ReadOutcome,
+    ) -> Option<Result<ReadDone, ErrorCode>> {
+        let partition = self.partitions.slab.at_mut(slot)?;
+        let plan = match outcome {
+            ReadOutcome::Ready(plan) => Some(plan),
+            ReadOutcome::Empty => None,
+            ReadOutcome::OutOfRange => return Some(Err(ErrorCode::OffsetOutOfRange)),
+            ReadOutcome::Failed(_) => return Some(Err(ErrorCode::KafkaStorageError)),
+            ReadOutcome::Pending => {
+                partition.reads.push((ticket, *query));
+                return None;
+            }
+        };
+        let (id, offset) = (partition.id, Offset(query.offset));
+        let is_at_end = plan.is_none() && offset == partition.read_limit(query);
+        let mut done = ReadDone { plan, is_at_end, ..partition.offsets() };
+        let is_watched =
+            query.watch == Watch::Always || query.watch == Watch::IfEmpty && done.plan.is_none();
+        if is_watched && !partition.is_deleted {
+            let key = self.waiters.add(&mut partition.waiters, slot, ticket);
+            done.waiter = key.map(|key| WaiterRef { shard: cx.id, key });
+            cx.counters.fetch_waiters.set(self.waiters.count());
+        }
+        if let Some(follower) = query.fetched
+            && done.plan.is_some()
+            && partition.log.is_sealed_at(offset)
+        {
+            self.note_sealed_read(cx, id, follower.broker, offset);
+        }
+        Some(Ok(done))
+    }
+
+    /// Cancels a waiter on any shard, unless it has been woken already.
+    pub(crate) fn unwatch(&mut self, cx: &mut Context, waiter: Option<WaiterRef>) {
+        let Some(waiter) = waiter else { return };
+        if waiter.shard != cx.id {
+            cx.send(waiter.shard, FetchMessage::Unwatch(waiter));
+        } else if let Some(slot) = self.waiters.partition_of(waiter.key)
+            && let Some(partition) = self.partitions.slab.at_mut(slot)
+        {
+            self.waiters.remove(&mut partition.waiters, waiter.key);
+            cx.counters.fetch_waiters.set(self.waiters.count());
+        }
+    }
+
+    /// Wakes the fetches that wait on a partition of this shard.
+    pub(in crate::shard::replicas) fn wake_partition(&mut self, cx: &mut Context, id: PartitionId) {
+        if let Some(key) = self.partitions.by_id.get(&id).copied() {
+            self.wake_waiters(cx, key.slot);
+        }
+    }
+
+    pub(super) fn wake_waiters(&mut self, cx: &mut Context, slot: u32) {
+        let Some(partition) = self.partitions.slab.at_mut(slot) else { return };
+        if partition.waiters.is_empty() {
+            return;
+        }
+        self.waiters.drain(&mut partition.waiters, |key, ticket| {
+            cx.send(ticket.origin, FetchMessage::Wake(ticket, WaiterRef { shard: cx.id, key }));
+        });
+        cx.counters.fetch_waiters.set(self.waiters.count());
+    }
+}
+
+impl Partition {
+    /// Returns the error or the instruction that a reader gets instead of records, if any.
+    fn check_read(&self, cx: &Context, query: &PartitionRead) -> Result<Option<First>, ErrorCode> {
+        if let Some(replica) = &self.replica
+            && let Some(broker) = replica.read_replica(&cx.image, query)?
+        {
+            return Ok(Some(First::ReadAt(broker)));
+        }
+        self.check_epoch(query.current_leader_epoch)?;
+        self.diverging(query)
+    }
+
+    /// Followers read past the high watermark, which advances once they have the records.
+    fn read_limit(&self, query: &PartitionRead) -> Offset {
+        if query.fetched.is_some() {
+            self.log.written_offset()
+        } else {
+            self.limit(query.read_committed)
+        }
+    }
+
+    /// Returns a read result that has only the log's offsets.
+    fn offsets(&self) -> ReadDone {
+        ReadDone {
+            high_watermark: self.log.high_watermark().0,
+            last_stable_offset: self.log.last_stable_offset().0,
+            log_start_offset: self.log.log_start_offset().0,
+            ..ReadDone::default()
+        }
+    }
+}

@@ -1,0 +1,339 @@
+//! A fetch session reads only the partitions that changed, and misses no change of an idle one.
+
+use millrace_authorizer::{Operation, Permission, ResourceKind};
+use millrace_engine::ProducerStamp;
+use millrace_net::ErrorCode;
+use millrace_net::messages::alter_client_quotas::{
+    AlterClientQuotasRequest, EntityData, EntryData, OpData,
+};
+use millrace_net::messages::create_acls::{AclCreation, CreateAclsRequest};
+use millrace_net::messages::fetch::{FetchRequest, FetchResponse, ForgottenTopic, PartitionData};
+use tempfile::TempDir;
+
+use crate::support::replicas::{self, TOPIC, await_state};
+use crate::support::{Broker, Connection, batch, fetch_request, wait_until};
+
+const VERSION: i16 = 12;
+/// Longer than the client's read timeout, so a fetch that waits this long fails the test.
+const FOREVER_MS: i32 = 600_000;
+const READS: &str = "millrace_fetch_partition_reads_total";
+
+/// A consumer of [`TOPIC`] with a fetch session.
+struct Session {
+    connection: Connection,
+    request: FetchRequest,
+}
+
+impl Session {
+    fn open(broker: &Broker, partitions: i32) -> Self {
+        let request = fetch_request(TOPIC, &(0..partitions).collect::<Vec<_>>(), 0, 0);
+        let connection = Connection::open(broker.address).unwrap();
+        let mut it = Self { connection, request: FetchRequest { session_epoch: 0, ..request } };
+        wait_until("the session is idle", || it.fetch(0).is_empty());
+        it
+    }
+
+    fn seek(&mut self, partition: i32, offset: i64) -> &mut Self {
+        self.request.topics.extend(fetch_request(TOPIC, &[partition], offset, 0).topics);
+        self
+    }
+
+    fn forget(&mut self, partitions: &[i32]) -> &mut Self {
+        let (topic, partitions) = (TOPIC.to_owned(), partitions.to_vec());
+        self.request.forgotten_topics_data.push(ForgottenTopic {
+            topic,
+            partitions,
+            ..Default::default()
+        });
+        self
+    }
+
+    fn send(&mut self, wait_ms: i32) {
+        self.request.max_wait_ms = wait_ms;
+        self.connection.send(&self.request, VERSION).unwrap();
+        self.request.session_epoch += 1;
+        self.request.topics.clear();
+        self.request.forgotten_topics_data.clear();
+    }
+
+    fn response(&mut self) -> FetchResponse {
+        self.connection.receive::<FetchRequest>(VERSION).unwrap()
+    }
+
+    fn receive(&mut self) -> Vec<PartitionData> {
+        let response = self.response();
+        assert!(response.error_code == 0 && response.session_id != 0, "{response:?}");
+        self.request.session_id = response.session_id;
+        response.responses.into_iter().flat_map(|topic| topic.partitions).collect()
+    }
+
+    fn fetch(&mut self, wait_ms: i32) -> Vec<PartitionData> {
+        self.send(wait_ms);
+        self.receive()
+    }
+
+    /// Sends a long poll and returns once the broker has begun it.
+    fn park(&mut self, broker: &Broker) {
+        let before = broker.metric(READS);
+        self.seek(0, 0).send(FOREVER_MS);
+        wait_until("the fetch has begun", || broker.metric(READS) > before);
+    }
+}
+
+fn start(arguments: &[&str]) -> (TempDir, Broker) {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = Broker::start(dir.path(), &[&["--admin", "127.0.0.1:0"], arguments].concat());
+    (dir, broker)
+}
+
+fn create(broker: &Broker, partitions: i32) -> Connection {
+    let mut admin = Connection::open(broker.address).unwrap();
+    admin.create_topic(TOPIC, partitions, &[]);
+    admin
+}
+
+fn produce(connection: &mut Connection, partition: i32) {
+    let records = batch(ProducerStamp::default(), [[7; 200]]);
+    assert_eq!(connection.produce(TOPIC, partition, records).unwrap().error_code, 0);
+}
+
+/// Returns the indexes of the partitions that have records.
+fn served(partitions: &[PartitionData]) -> Vec<i32> {
+    let served =
+        partitions.iter().filter(|it| it.records.as_ref().is_some_and(|it| !it.is_empty()));
+    served.map(|it| it.partition_index).collect()
+}
+
+fn errors(partitions: &[PartitionData]) -> Vec<ErrorCode> {
+    partitions.iter().filter_map(|it| ErrorCode::from_code(it.error_code)).collect()
+}
+
+fn await_waiters(broker: &Broker, count: u64) {
+    wait_until(&format!("{count} waiters"), || broker.metric("millrace_fetch_waiters") == count);
+}
+
+#[test]
+fn a_fetch_reads_only_the_partitions_that_changed() {
+    for shards in ["1", "3"] {
+        let (_dir, broker) = start(&["--shards", shards]);
+        let mut admin = create(&broker, 200);
+        let mut session = Session::open(&broker, 200);
+        let before = broker.metric(READS);
+        assert!(session.fetch(0).is_empty() && session.fetch(1).is_empty());
+        assert_eq!(broker.metric(READS), before);
+        for partition in 0..12 {
+            if partition % 2 == 0 {
+                session.send(FOREVER_MS);
+                produce(&mut admin, partition);
+            } else {
+                produce(&mut admin, partition);
+                session.send(0);
+            }
+            assert_eq!(served(&session.receive()), [partition]);
+            assert_eq!(session.seek(partition, 1).fetch(0), []);
+        }
+        assert_eq!(broker.metric(READS), before + 2 * 12);
+        await_waiters(&broker, 200);
+    }
+}
+
+/// The first part covers platformatic/kafka#321, where a client does not advance its offset.
+#[test]
+fn records_are_sent_again_until_the_client_advances_or_forgets_the_partition() {
+    let (_dir, broker) = start(&["--shards", "2"]);
+    let mut admin = create(&broker, 3);
+    let mut session = Session::open(&broker, 3);
+    produce(&mut admin, 1);
+    for min_bytes in [1, 2, 2, 1] {
+        session.request.min_bytes = min_bytes;
+        assert_eq!(served(&session.fetch(FOREVER_MS)), [1]);
+    }
+    assert_eq!(session.forget(&[1, 2]).fetch(0), []);
+    await_waiters(&broker, 1);
+    produce(&mut admin, 2);
+    assert_eq!(session.fetch(0), []);
+    assert_eq!(served(&session.seek(2, 0).seek(1, 1).fetch(0)), [2]);
+    // An idle partition can be rewound.
+    assert_eq!(served(&session.seek(2, 1).seek(1, 0).fetch(0)), [1]);
+}
+
+#[test]
+fn partitions_take_turns_when_a_response_holds_only_one() {
+    let (_dir, broker) = start(&["--shards", "2"]);
+    let mut admin = create(&broker, 5);
+    let mut session = Session::open(&broker, 5);
+    for partition in [4, 1, 2] {
+        produce(&mut admin, partition);
+    }
+    session.request.max_bytes = 300;
+    assert_eq!([(); 5].map(|()| served(&session.fetch(0))), [[1], [2], [4], [1], [2]]);
+}
+
+#[test]
+fn an_idle_session_sees_deleted_records_and_a_recreated_topic() {
+    let (_dir, broker) = start(&["--shards", "2"]);
+    let mut admin = create(&broker, 2);
+    let mut session = Session::open(&broker, 2);
+    produce(&mut admin, 0);
+    assert_eq!(session.seek(0, 1).fetch(0)[0].high_watermark, 1);
+    assert_eq!(session.fetch(0), []);
+    admin.delete_records(TOPIC, 0, 1);
+    assert_eq!(session.fetch(0)[0].log_start_offset, 1);
+    admin.delete_topic(TOPIC);
+    for _ in 0..2 {
+        assert_eq!(errors(&session.fetch(0)), [ErrorCode::UnknownTopicOrPartition; 2]);
+    }
+    admin.create_topic(TOPIC, 2, &[]);
+    assert_eq!(errors(&session.fetch(0)), [ErrorCode::OffsetOutOfRange, ErrorCode::None]);
+    produce(&mut admin, 1);
+    assert_eq!(served(&session.seek(0, 0).fetch(FOREVER_MS)), [1]);
+}
+
+#[test]
+fn an_idle_session_loses_access_when_an_acl_denies_it() {
+    let (_dir, broker) = start(&[
+        "--set=authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+        "--set=allow.everyone.if.no.acl.found=true",
+    ]);
+    let mut admin = create(&broker, 2);
+    let mut session = Session::open(&broker, 2);
+    let creations = vec![AclCreation {
+        resource_type: ResourceKind::Topic.id(),
+        resource_name: TOPIC.to_owned(),
+        principal: "User:*".to_owned(),
+        host: "*".to_owned(),
+        operation: Operation::Read.id(),
+        permission_type: Permission::Deny.id(),
+        ..AclCreation::default()
+    }];
+    admin.request(&CreateAclsRequest { creations }, 3).unwrap();
+    assert_eq!(errors(&session.fetch(FOREVER_MS)), [ErrorCode::TopicAuthorizationFailed; 2]);
+}
+
+/// This covers the scenario of KAFKA-6946.
+#[test]
+fn a_throttled_fetch_keeps_its_session_and_its_records() {
+    let (_dir, broker) = start(&["--shards", "1"]);
+    let mut admin = create(&broker, 2);
+    let mut session = Session::open(&broker, 2);
+    produce(&mut admin, 1);
+    let mut alter_quota = |remove| {
+        let entity = vec![EntityData { entity_type: "client-id".to_owned(), entity_name: None }];
+        let ops = vec![OpData { key: "consumer_byte_rate".to_owned(), value: 25.0, remove }];
+        let entries = vec![EntryData { entity, ops }];
+        admin.request(&AlterClientQuotasRequest { entries, validate_only: false }, 1).unwrap();
+    };
+    alter_quota(false);
+    session.send(0);
+    let throttled = session.response();
+    assert!(throttled.throttle_time_ms > 0 && throttled.responses.is_empty(), "{throttled:?}");
+    assert_eq!(throttled.session_id, session.request.session_id);
+    alter_quota(true);
+    assert_eq!(served(&session.fetch(0)), [1]);
+}
+
+#[test]
+fn a_session_continues_on_another_connection_and_leaves_no_waiter_when_it_is_closed() {
+    let (_dir, broker) = start(&["--shards", "1"]);
+    let mut admin = create(&broker, 4);
+    let mut session = Session::open(&broker, 4);
+    let reconnect = |session: &mut Session| {
+        session.park(&broker);
+        std::mem::replace(&mut session.connection, Connection::open(broker.address).unwrap())
+    };
+    drop(reconnect(&mut session));
+    let mut superseded = reconnect(&mut session);
+    assert_eq!(session.fetch(0), []);
+    let response = superseded.receive::<FetchRequest>(VERSION).unwrap();
+    assert_eq!(response.error_code, ErrorCode::InvalidFetchSessionEpoch.code());
+    // A fetch whose session is closed still completes.
+    session.park(&broker);
+    admin.request(&FetchRequest { session_epoch: -1, ..session.request.clone() }, VERSION).unwrap();
+    produce(&mut admin, 3);
+    assert_eq!(served(&session.receive()), [3]);
+    await_waiters(&broker, 0);
+    // A session without partitions ends.
+    let mut session = Session::open(&broker, 2);
+    session.forget(&[0, 1]).send(FOREVER_MS);
+    assert_eq!(session.response().session_id, 0);
+    await_waiters(&broker, 0);
+}
+
+/// Starts a second broker, and replicates [`TOPIC`] on both.
+fn join(first: &Broker, arguments: &[&str], brokers: [i32; 2]) -> (TempDir, Broker) {
+    let second = start(&[&["--join", &first.address.to_string()], arguments].concat());
+    let mut admin = Connection::open(first.address).unwrap();
+    wait_until("both serve", || admin.metadata().unwrap().brokers.len() == 2);
+    replicas::create(first.address, &brokers);
+    second
+}
+
+/// As in KAFKA-9137, consumers' sessions fill the cache.
+#[test]
+fn a_follower_gets_a_session_in_a_full_cache_and_the_evicted_one_leaves_no_waiter() {
+    let arguments = ["--shards", "1", "--set=max.incremental.fetch.session.cache.slots=1"];
+    let (_dir, leader) = start(&arguments);
+    let mut consumer = Connection::open(leader.address).unwrap();
+    consumer.create_topic("other", 5, &[]);
+    let full = FetchRequest { session_epoch: 0, ..fetch_request("other", &[0, 1, 2, 3, 4], 0, 0) };
+    let session_id = consumer.request(&full, VERSION).unwrap().session_id;
+    assert_eq!(consumer.request(&full, VERSION).unwrap().session_id, 0);
+    await_waiters(&leader, 5);
+    let _follower = join(&leader, &arguments, [1, 2]);
+    await_waiters(&leader, 1);
+    let next = consumer.request(&FetchRequest { session_id, session_epoch: 1, ..full }, VERSION);
+    assert_eq!(next.unwrap().error_code, ErrorCode::FetchSessionIdNotFound.code());
+}
+
+/// This covers the scenario of KAFKA-9338.
+#[test]
+fn an_idle_session_is_fenced_by_a_new_leader_epoch() {
+    let (_dir, first) = start(&[]);
+    let (_other, second) = join(&first, &[], [2, 1]);
+    let mut session = Session::open(&first, 1);
+    session.seek(0, 0).request.topics[0].partitions[0].current_leader_epoch = 0;
+    assert_eq!(session.fetch(0), []);
+    session.send(FOREVER_MS);
+    assert!(second.stop());
+    assert_eq!(errors(&session.receive()), [ErrorCode::FencedLeaderEpoch]);
+}
+
+#[test]
+fn every_fetch_of_a_session_names_the_preferred_read_replica() {
+    let selector =
+        "--set=replica.selector.class=org.apache.kafka.common.replica.RackAwareReplicaSelector";
+    let (_dir, leader) = start(&[selector, "--set=broker.rack=a"]);
+    let _follower = join(&leader, &["--set=broker.rack=b"], [1, 2]);
+    let mut session = Session::open(&leader, 1);
+    replicas::produce(leader.address, &batch(ProducerStamp::default(), ["first"]));
+    wait_until("the session is idle", || session.seek(0, 1).fetch(0).is_empty());
+    session.request.rack_id = "b".to_owned();
+    for _ in 0..2 {
+        assert_eq!(session.fetch(FOREVER_MS)[0].preferred_read_replica, 2);
+    }
+}
+
+#[test]
+fn an_idle_follower_stays_in_the_isr_and_a_stalled_one_leaves_it() {
+    let arguments = [
+        "--shards",
+        "2",
+        "--set=replica.lag.time.max.ms=2000",
+        "--set=replica.fetch.wait.max.ms=20",
+        "--set=broker.session.timeout.ms=600000",
+    ];
+    let (_dir, leader) = start(&arguments);
+    let (_other, follower) = join(&leader, &arguments, [1, 2]);
+    let mut producer = Connection::open(leader.address).unwrap();
+    produce(&mut producer, 0);
+    let before = leader.metric(READS);
+    std::thread::sleep(std::time::Duration::from_millis(2_500));
+    assert!(leader.metric(READS) <= before + 3, "the follower's idle partition is read");
+    produce(&mut producer, 0);
+    follower.signal("STOP");
+    produce(&mut producer, 0);
+    await_state(leader.address, 1, 1);
+    follower.signal("CONT");
+    await_state(leader.address, 1, 2);
+    assert_eq!(leader.metric("millrace_isr_shrinks_total"), 1);
+}

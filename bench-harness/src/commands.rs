@@ -9,6 +9,7 @@ pub(crate) mod perf;
 pub(crate) mod returning;
 pub(crate) mod round_trips;
 pub(crate) mod run;
+pub(crate) mod sessions;
 pub(crate) mod synced;
 mod target;
 

@@ -100,6 +100,8 @@ enum Command {
     Replicas(ReplicasArgs),
     /// Measure topic creation on three nodes, and failover after one is killed.
     Failover(FailoverArgs),
+    /// Measure fetches whose session has many idle partitions.
+    Sessions(commands::sessions::SessionsArgs),
     /// Measure the latency of a connected client while many TLS clients reconnect at once.
     Returning(ReturningArgs),
     /// Count the system calls per round trip with the broker's io_uring loop, epoll and glommio.
@@ -885,6 +887,7 @@ fn main() -> Result<()> {
         Command::Synced(args) => commands::synced::synced_command(&args),
         Command::Replicas(args) => commands::cluster::replicas_command(&args),
         Command::Failover(args) => commands::cluster::failover_command(&args),
+        Command::Sessions(args) => commands::sessions::sessions_command(&args),
         Command::Returning(args) => commands::returning::returning_command(&args),
         Command::RoundTrips(args) => commands::round_trips::round_trips_command(&args),
         Command::Budgets(args) => commands::budgets::budgets_command(&args),

@@ -394,6 +394,16 @@ fn a_start_after_a_kill_under_load_is_measured_for_both_contracts() {
 }
 
 #[test]
+fn small_and_large_fetch_sessions_are_compared() {
+    use millrace_bench::suites::{SessionsOptions, sessions};
+    let dir = tempfile::tempdir().expect("a directory");
+    let options = SessionsOptions { partitions: 20, fetches: 3, pairs: 1 };
+    let costs = sessions(&broker(&[]), options, &place(dir.path())).expect("measured");
+    assert_eq!(costs.rows.len(), 6);
+    assert!(cell::<f64>(&costs, 5, "20 partitions") > 0.0);
+}
+
+#[test]
 fn three_nodes_are_measured_under_load_and_during_a_failover() {
     let dir = tempfile::tempdir().expect("a directory");
     let (specs, place) = ([broker(&[])], place(dir.path()));

@@ -1,8 +1,7 @@
 //! Encodes a Fetch response whose records are not in memory.
 //!
-//! All other fields go into one buffer. Each partition's records are chunks, usually file ranges,
-//! of which only the length is encoded. [`FetchResponseWriter::finish`] splits the buffer where the
-//! records belong and returns the frame as chunks in wire order:
+//! Each partition's records are a chunk, usually a file range, of which only the length is encoded.
+//! The fields in between go into recycled buffers, and the frame is a list of chunks in wire order:
 //!
 //! ```text
 //! length, header, topic, partition 0, records length │ file range
@@ -11,24 +10,25 @@
 
 use crate::api_key::ApiKey;
 use crate::frame::LENGTH_BYTES;
-use crate::header::begin_response;
+use crate::header::append_response_header;
 use crate::messages::fetch::{
     EpochEndOffset, FetchResponse, LeaderIdAndEpoch, NodeEndpoint, PartitionData, SnapshotId,
 };
-use bytes::Bytes;
-use millrace_io::Chunk;
+use millrace_io::{Chunk, recycle};
 use millrace_wire::field::{self, Form, TaggedFields};
 use millrace_wire::{Uuid, Writer};
 
 /// Builds one Fetch response frame, versions 4 to 18.
 #[derive(Debug)]
 pub struct FetchResponseWriter {
+    /// The fields after the last records.
     writer: Writer,
     version: i16,
     form: Form,
-    /// The record chunks and their insertion points in the buffer, in ascending order.
-    holes: Vec<(usize, Chunk)>,
-    holes_bytes: usize,
+    /// The fields before the first records. They begin with the length, which is known last.
+    head: Option<Vec<u8>>,
+    /// The chunks between `head` and `writer`.
+    chunks: Vec<Chunk>,
     topics_due: usize,
     partitions_due: usize,
 }
@@ -57,7 +57,8 @@ impl FetchResponseWriter {
             "FetchResponse has no version {version}"
         );
         let form = field::form(version, FetchResponse::FLEXIBLE_FROM);
-        let mut writer = begin_response(ApiKey::Fetch, version, correlation_id);
+        let mut writer = Writer::over(recycle::take());
+        append_response_header(&mut writer, ApiKey::Fetch, version, correlation_id);
         writer.i32(head.throttle_time_ms);
         if version >= 7 {
             writer.i16(head.error_code);
@@ -68,8 +69,8 @@ impl FetchResponseWriter {
             writer,
             version,
             form,
-            holes: Vec::new(),
-            holes_bytes: 0,
+            head: None,
+            chunks: recycle::take(),
             topics_due: topic_count,
             partitions_due: 0,
         }
@@ -94,12 +95,8 @@ impl FetchResponseWriter {
         }
     }
 
-    /// Writes a partition. The chunks in `records` replace the records field of `partition`.
-    pub fn partition(
-        &mut self,
-        partition: &PartitionData,
-        records: impl IntoIterator<Item = Chunk>,
-    ) {
+    /// Writes a partition. `records` replaces the records field of `partition`.
+    pub fn partition(&mut self, partition: &PartitionData, records: Option<Chunk>) {
         assert!(self.partitions_due > 0, "more partitions than announced");
         let (version, form, writer) = (self.version, self.form, &mut self.writer);
         writer.i32(partition.partition_index);
@@ -116,7 +113,12 @@ impl FetchResponseWriter {
         if version >= 11 {
             writer.i32(partition.preferred_read_replica);
         }
-        self.records(records);
+        // A byte string's length is encoded like an array count.
+        field::write_count(writer, form, Some(records.as_ref().map_or(0, Chunk::len)));
+        if let Some(records) = records.filter(|records| !records.is_empty()) {
+            self.end_fields(recycle::take());
+            self.chunks.push(records);
+        }
         if form == Form::Compact {
             partition_tags(&mut self.writer, partition, version);
         }
@@ -142,41 +144,26 @@ impl FetchResponseWriter {
         } else {
             self.end_struct();
         }
-        let mut bytes = self.writer.into_vec();
-        let length = bytes.len() - LENGTH_BYTES + self.holes_bytes;
+        self.end_fields(Vec::new());
+        let mut head = self.head.unwrap_or_default();
+        let length = head.len() - LENGTH_BYTES + self.chunks.iter().map(Chunk::len).sum::<usize>();
         let length = i32::try_from(length);
         assert!(length.is_ok(), "a Fetch response of 2 GiB or more");
-        bytes[..LENGTH_BYTES].copy_from_slice(&length.unwrap_or_default().to_be_bytes());
-
-        let mut bytes = Bytes::from(bytes);
-        let mut chunks = Vec::with_capacity(2 * self.holes.len() + 1);
-        let mut sent = 0;
-        for (at, chunk) in self.holes {
-            if at > sent {
-                chunks.push(Chunk::Bytes(bytes.split_to(at - sent)));
-                sent = at;
-            }
-            chunks.push(chunk);
-        }
-        if !bytes.is_empty() {
-            chunks.push(Chunk::Bytes(bytes));
-        }
-        chunks
+        head[..LENGTH_BYTES].copy_from_slice(&length.unwrap_or_default().to_be_bytes());
+        self.chunks.insert(0, Chunk::Bytes(recycle::share(head)));
+        self.chunks
     }
 
-    /// Encodes the total length of the chunks and records their insertion point.
-    fn records(&mut self, records: impl IntoIterator<Item = Chunk>) {
-        let first = self.holes.len();
-        let filled = records.into_iter().filter(|chunk| !chunk.is_empty());
-        self.holes.extend(filled.map(|chunk| (0, chunk)));
-        let length = self.holes[first..].iter().map(|(_, chunk)| chunk.len()).sum();
-        // A byte string's length is encoded like an array count.
-        field::write_count(&mut self.writer, self.form, Some(length));
-        let at = self.writer.len();
-        for hole in &mut self.holes[first..] {
-            hole.0 = at;
+    /// Ends the current run of fields. The following ones are written to `next`.
+    fn end_fields(&mut self, next: Vec<u8>) {
+        let fields = std::mem::replace(&mut self.writer, Writer::over(next)).into_vec();
+        if self.head.is_none() {
+            self.head = Some(fields);
+        } else if fields.is_empty() {
+            recycle::put(fields);
+        } else {
+            self.chunks.push(Chunk::Bytes(recycle::share(fields)));
         }
-        self.holes_bytes += length;
     }
 
     fn end_struct(&mut self) {
@@ -203,6 +190,8 @@ fn partition_tags(writer: &mut Writer, partition: &PartitionData, version: i16) 
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+
     use super::*;
     use crate::header::response_frame;
     use crate::messages::fetch::{AbortedTransaction, FetchableTopicResponse};
@@ -255,10 +244,7 @@ mod tests {
             for topic in &plain.responses {
                 writer.topic(&topic.topic, topic.topic_id, topic.partitions.len());
                 for partition in &topic.partitions {
-                    // Splitting checks that several chunks can form one partition's records.
-                    let mut records = partition.records.clone().unwrap();
-                    let first = records.split_to(records.len() / 2);
-                    writer.partition(partition, [Chunk::Bytes(first), Chunk::Bytes(records)]);
+                    writer.partition(partition, partition.records.clone().map(Chunk::Bytes));
                 }
             }
             let mut sent = Vec::new();

@@ -136,11 +136,18 @@ pub fn request_frame<R: Request>(
     client_id: Option<&str>,
 ) -> Vec<u8> {
     let mut writer = Writer::over(Vec::with_capacity(128));
-    writer.i32(0);
     let header = RequestHeader { key: R::KEY, version, correlation_id, client_id };
-    header.encode(&mut writer);
-    request.encode(&mut writer, version);
-    finish_frame(writer)
+    append_request(&mut writer, &header, request);
+    writer.into_vec()
+}
+
+/// Appends a complete request frame, including the length prefix.
+pub fn append_request(writer: &mut Writer, header: &RequestHeader<'_>, request: &impl Request) {
+    let start = writer.len();
+    writer.i32(0);
+    header.encode(writer);
+    request.encode(writer, header.version);
+    set_frame_length(&mut writer.as_mut_slice()[start..]);
 }
 
 /// Decodes the response to `R` from a frame without its prefix. Returns the correlation ID and

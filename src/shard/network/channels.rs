@@ -15,8 +15,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use millrace_io::{Chunk, Mono, Op, PooledBuffer, SocketId, Token};
-use millrace_net::header::{decode_response_header, read_response, request_frame};
+use millrace_io::{Mono, Op, PooledBuffer, SocketId, Token};
+use millrace_net::header::{RequestHeader, append_request, decode_response_header, read_response};
 use millrace_net::messages::api_versions::{ApiVersion, ApiVersionsRequest};
 use millrace_net::{ApiKey, Connection, Message, Request};
 use millrace_replication::BrokerId;
@@ -128,6 +128,10 @@ pub(crate) struct Channels {
     /// worked.
     pub(super) logged: BTreeMap<Route, BTreeSet<String>>,
     seq: u32,
+    /// The client id of all requests, once one has been sent.
+    client_id: Option<String>,
+    /// An empty vector, kept for received frames.
+    frames: Vec<Bytes>,
 }
 
 /// The first request on a connection to another node.
@@ -328,7 +332,8 @@ impl Network {
         (request, version): (&R, i16),
         (number, wait_ms): (u64, u64),
     ) {
-        let client_id = format!("broker-{}", cx.setup.node_id);
+        let client_id =
+            self.peers.client_id.get_or_insert_with(|| format!("broker-{}", cx.setup.node_id));
         let Some(link) = self.peers.links.get_mut(&channel) else { return };
         if link.connection.is_none() {
             return;
@@ -337,10 +342,11 @@ impl Network {
         let due = cx.now.mono.plus_ms(wait_ms);
         let correlation_id = link.correlation_id;
         link.sent.push_back(Sent { key: R::KEY, version, number, correlation_id, due });
-        let frame = request_frame(request, version, correlation_id, Some(&client_id));
+        let header =
+            RequestHeader { key: R::KEY, version, correlation_id, client_id: Some(client_id) };
         link.drive(&mut cx.ops, |connection, ops| {
             let slot = connection.expect_reply();
-            connection.reply(slot, vec![Chunk::Bytes(Bytes::from(frame))]);
+            connection.reply_with(slot, |writer| append_request(writer, &header, request));
             connection.flush(ops);
         });
         self.settle_later(channel);
@@ -395,7 +401,7 @@ impl Network {
     /// Handles plaintext bytes received from a peer.
     pub(super) fn take_received_of(&mut self, cx: &mut Context, channel: Channel, data: Bytes) {
         let Some(link) = self.peers.links.get_mut(&channel) else { return };
-        let mut frames = Vec::new();
+        let mut frames = std::mem::take(&mut self.peers.frames);
         let result = link.drive(&mut cx.ops, |connection, ops| {
             connection.on_received(data, &cx.pool, &mut frames, ops)
         });
@@ -427,7 +433,7 @@ impl Network {
         buffer: PooledBuffer,
     ) {
         let Some(link) = self.peers.links.get_mut(&channel) else { return };
-        let mut frames = Vec::new();
+        let mut frames = std::mem::take(&mut self.peers.frames);
         let result = link.drive(&mut cx.ops, |connection, ops| {
             connection.on_filled(buffer, &cx.pool, &mut frames, ops)
         });
@@ -467,10 +473,10 @@ impl Network {
         &mut self,
         cx: &mut Context,
         channel: Channel,
-        frames: Vec<Bytes>,
+        mut frames: Vec<Bytes>,
         is_right: bool,
     ) {
-        for frame in frames {
+        for frame in frames.drain(..) {
             let Some(link) = self.peers.links.get_mut(&channel) else { return };
             let Some(sent) = link.sent.pop_front() else { return self.fail_channel(cx, channel) };
             let mut reader = Reader::new(&frame);
@@ -487,6 +493,7 @@ impl Network {
                 self.report(channel, PeerEvent::Response(sent, frame));
             }
         }
+        self.peers.frames = frames;
         if !is_right {
             self.fail_channel(cx, channel);
         }

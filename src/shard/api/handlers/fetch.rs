@@ -211,8 +211,8 @@ impl Handler<'_> {
         }
         if it.in_flight == 0 && it.is_enough() {
             self.respond_to_fetch(key);
-        } else if let Some(fetch) = it.fetch.as_mut().filter(|_| it.in_flight == 0) {
-            fetch.parked = Some(now);
+        } else if let Some(fetch) = &mut it.fetch {
+            fetch.parked = (it.in_flight == 0).then_some(now);
             self.api.deadlines.reset(&mut fetch.timer, fetch.deadline, key);
         }
     }

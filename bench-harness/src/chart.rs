@@ -76,9 +76,9 @@ pub(crate) const COLOURS: [RGBColor; 6] = [
     RGBColor(0xb0, 0x17, 0x7d),
     RGBColor(0x6b, 0x72, 0x80),
 ];
-const GRID: RGBColor = RGBColor(0xdf, 0xe3, 0xe8);
+pub(crate) const GRID: RGBColor = RGBColor(0xdf, 0xe3, 0xe8);
 const SHADE: RGBColor = RGBColor(0xf5, 0xf6, 0xf8);
-const MARK: RGBColor = RGBColor(0x5a, 0x63, 0x70);
+pub(crate) const MARK: RGBColor = RGBColor(0x5a, 0x63, 0x70);
 /// The maximum number of points in a line.
 const POINTS_MAX: usize = 400;
 /// The minimum distance between the labels of the x axis, in pixels.

@@ -4,6 +4,7 @@ pub(crate) mod backfill;
 pub(crate) mod budgets;
 pub(crate) mod cluster;
 pub(crate) mod compare;
+pub(crate) mod headline;
 pub(crate) mod max;
 pub(crate) mod perf;
 pub(crate) mod returning;

@@ -13,6 +13,7 @@
 //! - [`compare`] runs A-B-B-A rounds with bootstrap intervals, and [`suites`] builds on it.
 //! - [`versus`] does the same for open-loop [`workloads`] on any targets, and [`raw`] measures the
 //!   baselines' cost for such a workload.
+//! - [`headline`] compares four brokers, which [`hosts`] starts in a [`cgroup`] on any machine.
 //!
 //! This crate may read clocks, open files and sockets and start processes. It has no `unsafe` code.
 
@@ -26,6 +27,8 @@ pub mod chart;
 pub mod client;
 pub mod compare;
 pub mod figures;
+pub mod headline;
+pub mod hosts;
 pub mod html;
 mod leash;
 pub mod load;

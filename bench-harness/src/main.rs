@@ -15,6 +15,7 @@ use clap::{Args, Parser, Subcommand};
 use commands::RecordArgs;
 use commands::cluster::{FailoverArgs, ReplicasArgs};
 use commands::compare::VersusArgs;
+use commands::headline::HeadlineArgs;
 use commands::max::MaxArgs;
 use commands::perf::{ConsumerPerfArgs, EndToEndArgs, ProducerPerfArgs};
 use commands::returning::ReturningArgs;
@@ -59,6 +60,11 @@ enum Command {
     Run(Box<RunArgs>),
     /// Find the highest rate that meets a p99 limit without a growing backlog.
     Max(Box<MaxArgs>),
+    /// Compare Millrace, Apache Kafka, Pulsar and RabbitMQ: capacity per core, p99, CPU and memory.
+    Headline(Box<HeadlineArgs>),
+    /// Run one node for `headline`, which sends requests on standard input.
+    #[command(hide = true)]
+    Agent,
     /// List the named workloads and what they measure.
     Workloads,
     /// Record the timing, sizes and hashed keys of a topic's traffic, for `run --playback`.
@@ -864,6 +870,8 @@ fn main() -> Result<()> {
     match Cli::parse().command {
         Command::Run(args) => commands::run::run_command(&args),
         Command::Max(args) => commands::max::max_command(&args),
+        Command::Headline(args) => commands::headline::headline_command(&args),
+        Command::Agent => commands::headline::agent_command(),
         Command::Record(args) => commands::record_command(&args),
         Command::Workloads => commands::workloads_command(),
         Command::ProducerPerf(args) => commands::perf::producer_command(&args),

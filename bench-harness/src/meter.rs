@@ -69,15 +69,36 @@ pub(crate) fn io_counter(pid: u32, name: &str) -> Option<u64> {
 /// Reads a process's memory.
 pub fn memory(pid: u32) -> Result<Memory> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let field = |name: &str| {
-        let line = status.lines().find_map(|line| line.strip_prefix(name));
-        line.and_then(|rest| rest.split_whitespace().next()?.parse::<u64>().ok()).unwrap_or(0)
-    };
+    let field = |name: &str| field(&status, name);
     Ok(Memory {
         resident: field("VmRSS:") * 1024,
         anonymous: field("RssAnon:") * 1024,
         resident_max: field("VmHWM:") * 1024,
         threads: field("Threads:"),
+    })
+}
+
+/// Returns the resident memory of a process without the page cache, in bytes. It includes shared
+/// memory and counts each page once, because ZGC keeps the Java heap there and maps it three times.
+/// The kernel walks the page tables for this, which is too slow to repeat during a run.
+pub(crate) fn own_memory(pid: u32) -> u64 {
+    let rollup = std::fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).unwrap_or_default();
+    (field(&rollup, "Pss_Anon:") + field(&rollup, "Pss_Shmem:")) * 1024
+}
+
+/// Returns the number after `name` in a file of /proc, or 0.
+fn field(text: &str, name: &str) -> u64 {
+    let line = text.lines().find_map(|line| line.strip_prefix(name));
+    line.and_then(|rest| rest.split_whitespace().next()?.parse().ok()).unwrap_or(0)
+}
+
+/// Returns the ID and the CPU time in ns of each JIT compiler thread of a HotSpot JVM.
+pub(crate) fn compiler_threads(pid: u32) -> impl Iterator<Item = (u64, u64)> {
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    threads.filter_map(|thread| {
+        let read = |file| std::fs::read_to_string(thread.path().join(file)).ok();
+        read("comm").filter(|name| name.contains(" CompilerThre"))?;
+        Some((thread.file_name().to_str()?.parse().ok()?, field(&read("schedstat")?, "")))
     })
 }
 
@@ -189,10 +210,6 @@ pub fn machine_line() -> String {
     let count = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let kernel = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let memory = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    let kib = memory
-        .lines()
-        .find_map(|line| line.strip_prefix("MemTotal:"))
-        .and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok())
-        .unwrap_or(0);
+    let kib = field(&memory, "MemTotal:");
     format!("{count} x {model}, {} GiB, Linux {}", kib >> 20, kernel.trim())
 }

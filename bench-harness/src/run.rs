@@ -68,7 +68,7 @@ use outcome::{Begun, integrity_of};
 use protocol::{Address, without_login};
 use quota::Quota;
 use setup::{Pace, Plan, codec_named};
-use shared::{HEAD_START_NS, Shared, spawn};
+use shared::{HEAD_START_NS, Shared, spawn_worker};
 use trace::Trace;
 use watch::Watch;
 
@@ -168,14 +168,14 @@ fn play(
     let mut threads = Threads::default();
     for worker in producers {
         let shared = Arc::clone(shared);
-        threads.producers.push(spawn("producers", move || {
+        threads.producers.push(spawn_worker("producers", plan, move || {
             let written = worker.run(start_ns);
             shared.producing.fetch_sub(1, Ordering::AcqRel);
             written
         })?);
     }
     for worker in consumers {
-        threads.consumers.push(spawn("consumers", move || worker.run(start_ns))?);
+        threads.consumers.push(spawn_worker("consumers", plan, move || worker.run(start_ns))?);
     }
     let mut log = Log::new(plan, start_ns);
     let events = std::thread::scope(|scope| {

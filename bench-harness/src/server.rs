@@ -253,11 +253,9 @@ impl Server {
         if matches!(self.spec, Spec::Kafka { .. }) { data.join("logs") } else { data }
     }
 
-    /// The end of what it said.
+    /// Returns the last lines that the server has logged.
     pub(crate) fn log_tail(&self) -> String {
-        let log = std::fs::read_to_string(self.root.path().join("server.log")).unwrap_or_default();
-        let lines: Vec<&str> = log.lines().rev().take(15).collect();
-        lines.into_iter().rev().collect::<Vec<_>>().join("\n")
+        log_tail(self.root.path())
     }
 
     /// Returns the broker's metrics by name, summed over labels. The map is empty for a server
@@ -273,6 +271,13 @@ impl Drop for Server {
         let _ended = self.child.kill();
         let _reaped = self.child.wait();
     }
+}
+
+/// Returns the last lines that the server in `root` has logged.
+pub(crate) fn log_tail(root: &Path) -> String {
+    let log = std::fs::read_to_string(root.join("server.log")).unwrap_or_default();
+    let lines: Vec<&str> = log.lines().rev().take(15).collect();
+    lines.into_iter().rev().collect::<Vec<_>>().join("\n")
 }
 
 /// Formats Kafka's log directory, as an administrator does once.

@@ -37,6 +37,7 @@ pub use shards::{ShardsOptions, shards};
 pub use start::{StartOptions, start};
 pub use synced::{SyncedOptions, synced};
 pub use transactions::{TransactionsOptions, transactions};
+pub(crate) use trio::has_nodes;
 
 use anyhow::Result;
 use clap::ValueEnum;

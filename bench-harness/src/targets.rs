@@ -1,5 +1,7 @@
 //! Starts other brokers, using scripts that are embedded in this program.
 
+pub mod node;
+
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::CommandExt as _;

@@ -47,6 +47,7 @@ fetch() {
 }
 [ -n "${KAFKA_HOME:-}" ] || fetch
 exec 9>&-
+[ -z "${BENCH_FETCH_ONLY:-}" ] || { basename "$KAFKA_HOME"/libs/kafka_2*.jar .jar | cut -d- -f2; exit; }
 
 cat >"$data/server.properties" <<PROPS
 process.roles=broker,controller

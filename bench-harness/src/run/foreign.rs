@@ -32,7 +32,7 @@ use super::outcome::{Begun, integrity_of};
 use super::protocol::{Address, Protocol};
 use super::schedule::nanos;
 use super::setup::Plan;
-use super::shared::{HEAD_START_NS, spawn};
+use super::shared::{HEAD_START_NS, spawn_worker};
 use super::tape::Tape;
 use super::target::Target;
 use super::watch::Watch;
@@ -66,7 +66,7 @@ pub(super) fn run(
     let maker = Maker::new(Arc::clone(&books), pool, senders, Tape::new(0, sheets));
     let (ready, start) = channel();
     let theirs = Arc::clone(&books);
-    let clients = spawn("clients", move || {
+    let clients = spawn_worker("clients", plan, move || {
         let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build();
         let (ready, books) = (|start_ns| ready.send(start_ns).is_ok(), &theirs);
         let first = runtime()?;
@@ -93,7 +93,7 @@ pub(super) fn run(
     })?;
     let mut log = None;
     if let Ok(start_ns) = start.recv() {
-        spawn("producers", move || maker.run(start_ns))?;
+        spawn_worker("producers", plan, move || maker.run(start_ns))?;
         let log = log.insert(Log::new(plan, start_ns));
         log.follow(&written, &books.stop, stop, watch.as_mut(), &mut on_second);
     }

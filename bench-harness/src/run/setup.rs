@@ -66,6 +66,11 @@ pub struct Plan {
     pub acks: i16,
     /// The number of producer threads, and of consumer threads.
     pub threads: usize,
+    /// Whether those threads request real-time priority, so that a local broker cannot delay them.
+    pub is_realtime: bool,
+    /// The number of unread records at which producers for RabbitMQ and Pulsar wait. Their consumers
+    /// have a fixed window, so unlike a Kafka consumer they do not read more at once when they lag.
+    pub unread_max: Option<u64>,
     /// The fraction of the run after which the last group starts reading from the run's first
     /// record. With 0, it starts immediately.
     pub late: f64,
@@ -172,6 +177,8 @@ impl Default for Plan {
             codec: "none".to_owned(),
             acks: -1,
             threads: 1,
+            is_realtime: false,
+            unread_max: None,
             late: 0.0,
             reads_from_end: false,
             patience_s: 0.0,

@@ -58,3 +58,19 @@ pub(super) fn spawn<T: Send + 'static>(
 ) -> Result<JoinHandle<T>> {
     Ok(std::thread::Builder::new().name(name.to_owned()).spawn(work)?)
 }
+
+/// Starts a producer or consumer thread with the priority that `plan` requests.
+pub(super) fn spawn_worker<T: Send + 'static>(
+    name: &str,
+    plan: &Plan,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<JoinHandle<T>> {
+    let is_realtime = plan.is_realtime;
+    spawn(name, move || {
+        if is_realtime {
+            // This fails without privileges. The generator check then reports any delay.
+            let _raised = millrace_uring::sys::become_urgent();
+        }
+        work()
+    })
+}

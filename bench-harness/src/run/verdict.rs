@@ -13,7 +13,7 @@ const WAITED_MAX: f64 = 5.0;
 /// The share of its time the busiest thread may run, percent.
 const BUSY_MAX: f64 = 90.0;
 /// The share of the machine's time its hypervisor may give to others, percent.
-const STEAL_MAX: f64 = 1.0;
+pub(crate) const STEAL_MAX: f64 = 1.0;
 /// How far the two halves of a run may lie apart, p50 and throughput.
 const HALVES_MAX: f64 = 1.2;
 /// The share of the asked rate that must be reached.
@@ -30,11 +30,11 @@ pub fn judge(found: &Found) -> Vec<Verdict> {
     verdicts
 }
 
-fn verdict(about: &str, state: State, says: String) -> Verdict {
+pub(crate) fn verdict(about: &str, state: State, says: String) -> Verdict {
     Verdict { about: about.to_owned(), state, says }
 }
 
-fn state(is_good: bool) -> State {
+pub(crate) fn state(is_good: bool) -> State {
     if is_good { State::Passed } else { State::Failed }
 }
 
@@ -136,7 +136,7 @@ fn shortfall(found: &Found) -> Option<String> {
 }
 
 /// Returns the full seconds of the measured time.
-fn steady_seconds(found: &Found) -> Vec<&Second> {
+pub(crate) fn steady_seconds(found: &Found) -> Vec<&Second> {
     let measured = found.plan.warmup_s..=found.plan.warmup_s + found.steady_s - 1.0;
     found.seconds.iter().filter(|one| measured.contains(&(one.second as f64))).collect()
 }
@@ -186,6 +186,16 @@ fn generator(found: &Found) -> Verdict {
 }
 
 fn noise(found: &Found) -> Verdict {
+    compare_halves(found, true)
+}
+
+/// The noise check of a run under a CPU quota, whose latency is not reported. The caller
+/// checks CPU steal.
+pub(crate) fn throughput_noise(found: &Found) -> Verdict {
+    compare_halves(found, false)
+}
+
+fn compare_halves(found: &Found, with_latency: bool) -> Verdict {
     let steady = steady_seconds(found);
     let steal = steady_mean(found, |one| one.steal).unwrap_or(0.0);
     if steady.len() < 6 {
@@ -201,10 +211,13 @@ fn noise(found: &Found) -> Verdict {
     let p50 = |one: &Second| one.publish.or(one.end_to_end).map_or(0.0, |four| four[0]);
     let records = |one: &Second| one.counts.acknowledged.max(one.counts.received) as f64;
     let (p50, records) = (apart(&p50), apart(&records));
-    let is_quiet = steal <= STEAL_MAX && p50 <= HALVES_MAX && records <= HALVES_MAX;
+    let is_quiet =
+        records <= HALVES_MAX && (!with_latency || (steal <= STEAL_MAX && p50 <= HALVES_MAX));
+    let latency =
+        if with_latency { format!("{p50:.2} in median latency and ") } else { String::new() };
     let says = format!(
-        "the two halves of the run differ by a factor of {p50:.2} in median latency and \
-         {records:.2} in throughput; CPU steal was {steal:.1} %"
+        "the two halves of the run differ by a factor of {latency}{records:.2} in throughput; \
+         CPU steal was {steal:.1} %"
     );
     let advice = if is_quiet {
         ""

@@ -2,6 +2,7 @@
 //! baseline with two sinks.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
@@ -54,9 +55,7 @@ impl Trio {
         nodes.iter_mut().try_for_each(Server::await_response)?;
         let trio = Self { nodes };
         if !spec.is_baseline() {
-            wait_for("the cluster needs three nodes", || {
-                Ok(trio.controller()? > 0 && trio.metadata()?.brokers.len() == 3)
-            })?;
+            wait_for("the cluster needs three nodes", || has_nodes(trio.nodes[0].addr(), 3))?;
         }
         Ok(trio)
     }
@@ -68,14 +67,7 @@ impl Trio {
 
     /// Its id, once three vote.
     pub(super) fn controller(&self) -> Result<i32> {
-        let partitions = vec![PartitionData { partition_index: 0 }];
-        let topics = vec![TopicData { topic_name: "__cluster_metadata".to_owned(), partitions }];
-        let response = self.client()?.call(&DescribeQuorumRequest { topics }, 1)?;
-        let mut all = response.topics.iter().flat_map(|topic| &topic.partitions);
-        Ok(all
-            .find(|it| it.current_voters.len() == 3)
-            .context("not all nodes are voters")?
-            .leader_id)
+        controller(&mut self.client()?, 3)
     }
 
     /// Makes topics by one request, each with a partition for each list of replicas.
@@ -159,6 +151,24 @@ impl Trio {
     fn metadata(&self) -> Result<MetadataResponse> {
         self.client()?.call(&MetadataRequest { topics: None, ..Default::default() }, 9)
     }
+}
+
+/// Returns whether a cluster has an active controller, and `count` nodes that serve and vote.
+pub(crate) fn has_nodes(addr: SocketAddr, count: usize) -> Result<bool> {
+    let mut client = Client::connect(addr)?;
+    let metadata = client.call(&MetadataRequest { topics: None, ..Default::default() }, 9)?;
+    Ok(metadata.brokers.len() == count && controller(&mut client, count)? > 0)
+}
+
+fn controller(client: &mut Client, voters: usize) -> Result<i32> {
+    let partitions = vec![PartitionData { partition_index: 0 }];
+    let topics = vec![TopicData { topic_name: "__cluster_metadata".to_owned(), partitions }];
+    let response = client.call(&DescribeQuorumRequest { topics }, 1)?;
+    let mut all = response.topics.iter().flat_map(|topic| &topic.partitions);
+    Ok(all
+        .find(|it| it.current_voters.len() == voters)
+        .context("not all nodes are voters")?
+        .leader_id)
 }
 
 /// Polls until a condition holds. An error counts as "not yet", and is reported if it persists.

@@ -27,6 +27,8 @@ pub(super) struct Books {
     /// Bytes of batches that are not answered, and who waits for them to be fewer.
     pub(super) waiting_bytes: AtomicUsize,
     pub(super) maker: OnceLock<Thread>,
+    /// Whether [`Plan::unread_max`] has been reached.
+    pub(super) has_backlog: AtomicBool,
     pages: Mutex<Pages>,
 }
 
@@ -57,12 +59,21 @@ impl Books {
             is_made: AtomicBool::new(false),
             waiting_bytes: AtomicUsize::new(0),
             maker: OnceLock::new(),
+            has_backlog: AtomicBool::new(false),
             pages: Mutex::new(Pages { tape: Some(tape), readings, ..Pages::default() }),
         }
     }
 
     fn pages(&self) -> MutexGuard<'_, Pages> {
         self.pages.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn update_backlog(&self, pages: &Pages) {
+        let Some(limit) = self.plan.unread_max else { return };
+        let is_reached = pages.acknowledged * pages.readings.len() as u64 >= pages.received + limit;
+        if self.has_backlog.swap(is_reached, Ordering::Relaxed) && !is_reached {
+            self.maker.get().into_iter().for_each(Thread::unpark);
+        }
     }
 
     pub(super) fn begin(&self, start_ns: u64) {
@@ -159,6 +170,7 @@ impl Receipt {
             sheet.service += (now - self.sent_ns).max(1);
             sheet.counts.batches += 1;
             sheet.counts.requests += 1;
+            self.books.update_backlog(pages);
             self.books.maker.get().into_iter().for_each(Thread::unpark);
         }
     }
@@ -194,5 +206,6 @@ impl Inbox {
         if !self.books.plan.is_late(self.group) {
             tape.sheet.end_to_end += now.saturating_sub(stamp.due_ns).max(1);
         }
+        self.books.update_backlog(pages);
     }
 }

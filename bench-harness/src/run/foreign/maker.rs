@@ -86,7 +86,8 @@ impl Maker {
                 break;
             }
             let waiting = books.waiting_bytes.load(Ordering::Relaxed);
-            let is_blocked = waiting >= plan.waiting_bytes_max(plan.producers);
+            let is_blocked = waiting >= plan.waiting_bytes_max(plan.producers)
+                || books.has_backlog.load(Ordering::Relaxed);
             if is_blocked && now >= end_ns {
                 // It has waited until now, and that counts.
                 self.tape.sheet.counts.unmade += 1;

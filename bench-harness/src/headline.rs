@@ -1,0 +1,252 @@
+//! Measures the headline table: capacity per core, and latency, CPU and memory at a fixed rate.
+//!
+//! Each row starts a cluster, warms it up, runs an open loop without a quota, and runs a closed loop
+//! under each quota. A figure comes from the first attempt that passes its checks.
+
+mod attempt;
+mod plot;
+mod results;
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Instant, SystemTime};
+
+use anyhow::{Result, anyhow, ensure};
+use attempt::{Attempt, COMPILER_MAX, compiler_share};
+use results::Row;
+pub use results::{Headline, Method};
+
+use crate::hosts::{Cluster, Deployment};
+use crate::run::protocol::WITHOUT_FOREIGN;
+use crate::run::schedule::Step;
+use crate::run::setup::{Pace, Plan};
+use crate::run::{Target, run};
+use crate::targets::node::Product;
+
+/// The unmeasured start of each run, in seconds.
+const SETTLE_S: f64 = 2.0;
+/// The length of each warm-up run, in seconds.
+const WARMUP_RUN_S: f64 = 5.0;
+/// The record copies that a warm-up run may store, which bounds its use of the disk.
+const WARMUP_RECORDS: u64 = 200_000;
+/// The records by which consumers may lag in the closed loop.
+const UNREAD_MAX: u64 = 2_000;
+
+/// The installed version of each product, or the reason why it is unavailable.
+pub type Versions = BTreeMap<Product, Result<String, String>>;
+
+/// The rows to measure, and the limits on doing so.
+pub struct Session<'a> {
+    /// Where the brokers run.
+    pub deployment: Deployment,
+    /// The product and the number of nodes of each row. Every node holds a replica.
+    pub rows: Vec<(Product, u8)>,
+    /// The maximum number of attempts for one measurement.
+    pub attempts: u8,
+    /// The time for all rows in seconds. It limits warm-ups and retries, but not first attempts.
+    pub budget_s: f64,
+    /// Ends the session early when it is set.
+    pub stop: &'a AtomicBool,
+    /// Receives lines of progress.
+    pub log: &'a dyn Fn(&str),
+}
+
+/// Returns a row's share of the time. JVMs need most of it, to compile.
+const fn weight((product, nodes): (Product, u8)) -> u32 {
+    match (product, nodes) {
+        (Product::Millrace | Product::RabbitmqStream, _) => 3,
+        (Product::Kafka | Product::Pulsar, 1) => 4,
+        (Product::Kafka | Product::Pulsar, _) => 7,
+    }
+}
+
+impl Session<'_> {
+    /// Prepares the hosts. An unusable host is an error, but an unavailable product is not.
+    pub fn install(&self) -> Result<Versions> {
+        self.deployment.upload()?;
+        let mut versions: Versions =
+            self.rows.iter().map(|row| (row.0, Ok(String::new()))).collect();
+        for (product, version) in &mut versions {
+            let hosts = self.deployment.hosts.len().max(1);
+            let mut cluster = Cluster::connect(&self.deployment, *product, hosts)?;
+            *version = if product.protocol().is_none() || cfg!(feature = "foreign") {
+                cluster.install().map_err(|error| format!("{error:#}"))
+            } else {
+                Err(WITHOUT_FOREIGN.to_owned())
+            };
+            let (Ok(text) | Err(text)) = version;
+            (self.log)(&format!("{}: {text}", product.name()));
+        }
+        Ok(versions)
+    }
+
+    /// Adds the rows to `headline`, and calls `save` after each. A row that fails records its error.
+    pub fn measure(
+        &self,
+        versions: &Versions,
+        headline: &mut Headline,
+        save: impl Fn(&Headline) -> Result<()>,
+    ) -> Result<()> {
+        // The short rows run first, and leave their unused time to the others.
+        let mut rows = self.rows.clone();
+        rows.sort_by_key(|row| (weight(*row), *row));
+        rows.dedup();
+        let begun = Instant::now();
+        for (index, &(product, nodes)) in rows.iter().enumerate() {
+            ensure!(!self.stop.load(Ordering::Relaxed), "interrupted");
+            (self.log)(&format!("[{}/{}] {} x {nodes}", index + 1, rows.len(), product.name()));
+            let weights: u32 = rows[index..].iter().copied().map(weight).sum();
+            let share = f64::from(weight((product, nodes))) / f64::from(weights);
+            let budget_s = (self.budget_s - begun.elapsed().as_secs_f64()) * share;
+            let mut row = Row::new(product, nodes);
+            let measured =
+                versions[&product].clone().map_err(|it| anyhow!(it)).and_then(|version| {
+                    row.version = version;
+                    self.measure_row(&headline.method, budget_s, &mut row)
+                });
+            if let Err(error) = measured {
+                (self.log)(&format!("  {}", row.error.insert(format!("{error:#}"))));
+            }
+            headline.insert(row);
+            save(headline)?;
+        }
+        Ok(())
+    }
+
+    fn measure_row(&self, method: &Method, budget_s: f64, row: &mut Row) -> Result<()> {
+        let begun = Instant::now();
+        let mut cluster = Cluster::connect(&self.deployment, row.product, row.nodes.into())?;
+        row.machines.clone_from(&cluster.machines);
+        let target = cluster.start(self.stop)?;
+        let mut runner = Runner { session: self, cluster, target, begun, budget_s };
+        runner.log("started");
+        let (open, closed) = plans(method, row);
+        // Creating the topic and draining it take about a second.
+        let time_for = |runs: usize| runs as f64 * (open.load_s() + 1.0);
+        let quotas = method.quotas.len();
+        row.warmup_s = runner.warm_up([&closed, &open], row.nodes, time_for(quotas + 3))?;
+        runner.repeat(&open, None, time_for(quotas + 1), &mut row.fixed_rate)?;
+        for (index, quota) in method.quotas.iter().enumerate() {
+            let attempts = row.capacity.push_mut(Vec::new());
+            runner.repeat(&closed, Some(*quota), time_for(quotas - index), attempts)?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the workloads for the fixed rate and for capacity.
+fn plans(method: &Method, row: &Row) -> (Plan, Plan) {
+    let mut closed = Plan {
+        pace: Pace::Closed,
+        producers: 8,
+        warmup_s: SETTLE_S,
+        duration_s: f64::from(method.duration_s),
+        is_realtime: true,
+        unread_max: Some(UNREAD_MAX),
+        ..Plan::default()
+    };
+    // The other brokers take the number of replicas from their own configuration.
+    if row.product.protocol().is_none() {
+        closed.replicas = row.nodes.into();
+        closed.topic_configs.push(("min.insync.replicas".to_owned(), row.nodes.min(2).to_string()));
+    }
+    let pace = Pace::Open(vec![Step { rate: f64::from(method.rate), seconds: f64::INFINITY }]);
+    (Plan { pace, producers: 1, linger_ms: 1.0, unread_max: None, ..closed.clone() }, closed)
+}
+
+/// Runs workloads on the cluster of one row.
+struct Runner<'a> {
+    session: &'a Session<'a>,
+    cluster: Cluster,
+    target: Target,
+    begun: Instant,
+    budget_s: f64,
+}
+
+impl Runner<'_> {
+    fn log(&self, text: &str) {
+        (self.session.log)(&format!("  {:>3} s  {text}", self.begun.elapsed().as_secs()));
+    }
+
+    fn has_time(&self, seconds: f64) -> bool {
+        self.begun.elapsed().as_secs_f64() + seconds < self.budget_s
+    }
+
+    /// Alternates the workloads until the compilers are nearly idle or only `reserve_s` is left.
+    /// Returns the time that this took.
+    fn warm_up(&mut self, plans: [&Plan; 2], nodes: u8, reserve_s: f64) -> Result<f64> {
+        let begun = Instant::now();
+        let mut retries = 1..self.session.attempts;
+        // On a small machine, the compilers would otherwise wait behind dozens of busy threads.
+        self.cluster.set_compiler_nice(-10)?;
+        self.cluster.usage()?;
+        for plan in plans.into_iter().cycle() {
+            let plan = Plan {
+                warmup_s: 0.0,
+                duration_s: WARMUP_RUN_S.min(plan.duration_s),
+                records_max: Some(WARMUP_RECORDS / u64::from(nodes)),
+                ..plan.clone()
+            };
+            let found = run(&self.target, &plan, self.session.stop, |_| {});
+            let share = compiler_share(&self.cluster.usage()?);
+            ensure!(!self.session.stop.load(Ordering::Relaxed), "interrupted");
+            let found = match found {
+                Err(error) if retries.next().is_some() && self.has_time(reserve_s) => {
+                    self.log(&format!("warm-up: {error:#}"));
+                    continue;
+                }
+                found => found?,
+            };
+            ensure!(found.integrity.is_whole(), "the warm-up failed the integrity check");
+            let (records, percent) = (found.totals.acknowledged, share * 100.0);
+            self.log(&format!("warm-up: {records} records, {percent:.0} % of the CPU time in JIT"));
+            if share <= COMPILER_MAX / 2.0 || !self.has_time(reserve_s) {
+                break;
+            }
+        }
+        self.cluster.set_compiler_nice(0)?;
+        Ok(begun.elapsed().as_secs_f64())
+    }
+
+    /// Repeats a measurement until it is valid. A retry needs `reserve_s` of remaining time.
+    fn repeat(
+        &mut self,
+        plan: &Plan,
+        quota: Option<f64>,
+        reserve_s: f64,
+        attempts: &mut Vec<Attempt>,
+    ) -> Result<()> {
+        self.cluster.set_quota(quota)?;
+        for _ in 0..self.session.attempts {
+            let attempt = attempts.push_mut(self.attempt(plan, quota)?);
+            self.log(&attempt.summary());
+            ensure!(!attempt.is_damaged(), "a run failed the integrity check");
+            if attempt.failures(&[]).is_empty() || !self.has_time(reserve_s) {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn attempt(&mut self, plan: &Plan, quota: Option<f64>) -> Result<Attempt> {
+        // A run reports its progress on every whole second, which includes both ends of its
+        // measured time. The second reading therefore covers that time.
+        let (ends, mut readings) = ([plan.warmup_s, plan.load_s()], Vec::new());
+        let found = run(&self.target, plan, self.session.stop, |progress| {
+            let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+            let second = now.saturating_sub(progress.began).as_secs_f64().round();
+            if ends.get(readings.len()).is_some_and(|end| second >= *end) {
+                readings.push(self.cluster.usage());
+            }
+        });
+        // If a node has exited, this error explains more than that of the run.
+        let memory = self.cluster.memory()?;
+        ensure!(!self.session.stop.load(Ordering::Relaxed), "interrupted");
+        let found = match found {
+            Ok(found) => found,
+            Err(error) => return Ok(Attempt::failed(quota, &error)),
+        };
+        ensure!(readings.len() == ends.len(), "the run ended early");
+        Ok(Attempt::new(&found, quota, readings.remove(1)?, memory))
+    }
+}

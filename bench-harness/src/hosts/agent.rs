@@ -1,0 +1,221 @@
+//! Runs one node in a cgroup, and answers requests with one line of JSON each.
+//!
+//! When its input ends, the agent kills the node and removes its data and its cgroup. A lost
+//! connection or a killed benchmark therefore leaves nothing running.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{BufRead, Write};
+use std::net::{Ipv4Addr, TcpListener};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::cgroup::{Cgroup, CpuUsage};
+use crate::meter::{self, Machine};
+use crate::server::{DIRECTORY_PREFIX, free_port, log_tail};
+use crate::targets::node::{Endpoint, Node};
+
+/// The first request. The response is the node's [`Endpoint`] and a description of its machine.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Setup {
+    pub(super) dir: PathBuf,
+    pub(super) ip: Ipv4Addr,
+    /// The ports that other nodes have chosen but not yet opened.
+    pub(super) taken: Vec<u16>,
+}
+
+/// Any later request. It fails if the node has exited.
+#[derive(Serialize, Deserialize)]
+pub(super) enum Request {
+    /// Installs the broker, and returns its version.
+    Install(Node),
+    Start(Node),
+    /// Returns whether the node's script has created this file.
+    Exists(String),
+    Quota(Option<f64>),
+    /// Sets the nice value of the JIT compiler threads, if that is permitted.
+    CompilerNice(i8),
+    /// Returns the [`Usage`] since the previous such request.
+    Usage,
+    /// Returns the node's memory in bytes.
+    Memory,
+}
+
+/// What a node has used during an interval.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Usage {
+    pub(crate) seconds: f64,
+    pub(crate) cpu: CpuUsage,
+    /// The part of the CPU time that a JVM's compiler threads used.
+    pub(crate) compiler_s: f64,
+    /// The growth of the node's files in bytes.
+    pub(crate) stored: u64,
+    /// The CPU steal of the host, in percent.
+    pub(crate) steal: f64,
+}
+
+impl Usage {
+    pub(crate) fn cores(&self) -> f64 {
+        self.cpu.cpu_s / self.seconds
+    }
+}
+
+/// Answers requests until `input` ends.
+pub fn serve(input: impl BufRead, mut output: impl Write) -> Result<()> {
+    let mut agent: Option<Agent> = None;
+    for line in input.lines() {
+        let response = match &mut agent {
+            Some(agent) => agent.handle(serde_json::from_str(&line?)?),
+            None => Agent::new(&serde_json::from_str(&line?)?)
+                .map(|new| json!((agent.insert(new).endpoint, meter::machine_line()))),
+        };
+        // The first line break ends any text that the login shell has printed.
+        writeln!(output, "\n{}", json!(response.map_err(|error| format!("{error:#}"))))?;
+        output.flush()?;
+    }
+    Ok(())
+}
+
+struct Agent {
+    endpoint: Endpoint,
+    cgroup: Cgroup,
+    root: TempDir,
+    child: Option<Child>,
+    counters: Counters,
+}
+
+impl Agent {
+    fn new(setup: &Setup) -> Result<Self> {
+        let Setup { dir, ip, taken } = setup;
+        TcpListener::bind((*ip, 0))
+            .with_context(|| format!("{ip} is not an address of this host"))?;
+        let mut ports = [0; 3];
+        for port in &mut ports {
+            while *port == 0 || taken.contains(port) {
+                *port = free_port()?;
+            }
+        }
+        let cgroup = Cgroup::cpu()?;
+        fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
+        let root = tempfile::Builder::new().prefix(DIRECTORY_PREFIX).tempdir_in(dir)?;
+        let counters = Counters::read(&cgroup, root.path())?;
+        Ok(Self { endpoint: Endpoint { ip: *ip, ports }, cgroup, root, child: None, counters })
+    }
+
+    fn handle(&mut self, request: Request) -> Result<Value> {
+        let root = self.root.path();
+        if let Some(status) = self.child.as_mut().map(Child::try_wait).transpose()?.flatten() {
+            bail!("the broker ended with {status}:\n{}", log_tail(root));
+        }
+        Ok(match request {
+            Request::Install(node) => {
+                let output = node.install_command(root)?.stderr(Stdio::inherit()).output()?;
+                let text = String::from_utf8_lossy(&output.stdout);
+                ensure!(output.status.success(), "cannot install the broker\n{text}");
+                let mut words = text.lines().last().unwrap_or_default().split_whitespace();
+                json!(words.find(|word| word.contains('.')).unwrap_or_default())
+            }
+            Request::Start(node) => {
+                let (mut command, log) =
+                    (node.command(root)?, File::create(root.join("server.log"))?);
+                command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+                self.cgroup.add(self.child.insert(command.spawn()?).id())?;
+                Value::Null
+            }
+            Request::Exists(file) => json!(root.join(file).exists()),
+            Request::Quota(cores) => {
+                self.cgroup.set_quota(cores)?;
+                Value::Null
+            }
+            Request::CompilerNice(nice) => {
+                let threads =
+                    self.cgroup.processes()?.into_iter().flat_map(meter::compiler_threads);
+                let ids = threads.map(|(id, _)| id.to_string());
+                let _set =
+                    Command::new("renice").arg(nice.to_string()).arg("-p").args(ids).output();
+                Value::Null
+            }
+            Request::Usage => {
+                let now = Counters::read(&self.cgroup, root)?;
+                let earlier = std::mem::replace(&mut self.counters, now);
+                json!(self.counters.since(&earlier))
+            }
+            Request::Memory => {
+                json!(self.cgroup.processes()?.into_iter().map(meter::own_memory).sum::<u64>())
+            }
+        })
+    }
+}
+
+impl Drop for Agent {
+    fn drop(&mut self) {
+        let Some(child) = &mut self.child else { return };
+        // A throttled process is slow to exit. Other errors mean that a process has already exited.
+        let _released = self.cgroup.set_quota(None);
+        let _ended = child.kill().and_then(|()| child.wait());
+        for _ in 0..200 {
+            let processes = self.cgroup.processes().unwrap_or_default();
+            if processes.is_empty() {
+                break;
+            }
+            let pids = processes.iter().map(u32::to_string);
+            let _killed =
+                Command::new("sh").args(["-c", "kill -9 \"$@\"", "sh"]).args(pids).output();
+            std::thread::sleep(Duration::from_millis(50));
+        }
+    }
+}
+
+struct Counters {
+    at: Instant,
+    cpu: CpuUsage,
+    machine: Machine,
+    /// The CPU time in ns by thread, and the size by inode. Both kinds of entries can disappear.
+    compilers: BTreeMap<u64, u64>,
+    files: BTreeMap<u64, u64>,
+}
+
+impl Counters {
+    fn read(cgroup: &Cgroup, root: &Path) -> Result<Self> {
+        Ok(Self {
+            at: Instant::now(),
+            cpu: cgroup.usage()?,
+            machine: Machine::read()?,
+            files: file_sizes(root),
+            compilers: cgroup.processes()?.into_iter().flat_map(meter::compiler_threads).collect(),
+        })
+    }
+
+    fn since(&self, earlier: &Self) -> Usage {
+        let growth = |now: &BTreeMap<u64, u64>, then: &BTreeMap<u64, u64>| -> u64 {
+            now.iter().map(|(key, value)| value.saturating_sub(*then.get(key).unwrap_or(&0))).sum()
+        };
+        Usage {
+            seconds: (self.at - earlier.at).as_secs_f64(),
+            cpu: self.cpu.since(earlier.cpu),
+            compiler_s: growth(&self.compilers, &earlier.compilers) as f64 / 1e9,
+            stored: growth(&self.files, &earlier.files),
+            steal: self.machine.steal_percent_since(earlier.machine),
+        }
+    }
+}
+
+fn file_sizes(directory: &Path) -> BTreeMap<u64, u64> {
+    let mut sizes = BTreeMap::new();
+    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+        let Ok(metadata) = entry.metadata() else { continue };
+        if metadata.is_dir() {
+            sizes.extend(file_sizes(&entry.path()));
+        } else {
+            sizes.insert(metadata.ino(), metadata.len());
+        }
+    }
+    sizes
+}

@@ -1,0 +1,182 @@
+//! Starts, limits and measures the nodes of a cluster through their agents.
+
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::Ipv4Addr;
+use std::os::unix::process::CommandExt as _;
+use std::process::{Child, ChildStdout, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::Deployment;
+use super::agent::{Request, Setup, Usage};
+use crate::run::Target;
+use crate::suites::has_nodes;
+use crate::targets::node::{Endpoint, Node, Product};
+
+const START_TIMEOUT: Duration = Duration::from_mins(3);
+/// The variables that configure the brokers' scripts on every host.
+const FORWARDED: [&str; 5] =
+    ["KAFKA_VERSION", "KAFKA_HEAP", "PULSAR_VERSION", "PULSAR_MEM", "RABBITMQ_MEMORY"];
+
+/// A cluster. Dropping it stops the nodes and removes their data.
+pub(crate) struct Cluster {
+    agents: Vec<Connection>,
+    /// The configuration of the first node.
+    first: Node,
+    /// A description of each node's machine.
+    pub(crate) machines: Vec<String>,
+}
+
+impl Cluster {
+    /// Starts the agents, but not yet the nodes.
+    pub(crate) fn connect(deployment: &Deployment, product: Product, nodes: usize) -> Result<Self> {
+        let (mut agents, mut machines, mut peers) =
+            (Vec::new(), Vec::new(), Vec::<Endpoint>::new());
+        for node in 0..nodes {
+            let agent = agents.push_mut(Connection::open(deployment, node)?);
+            let taken = peers.iter().flat_map(|peer| peer.ports).collect();
+            let (endpoint, machine) =
+                agent.call(&Setup { dir: deployment.dir.clone(), ip: agent.ip, taken })?;
+            peers.push(endpoint);
+            machines.push(machine);
+        }
+        let variable = |name: &str| Some((name.to_owned(), std::env::var(name).ok()?));
+        let first = Node {
+            product,
+            peers,
+            index: 0,
+            secret: std::fs::read_to_string("/proc/sys/kernel/random/uuid")?.trim().to_owned(),
+            millrace: deployment.millrace.clone().filter(|_| deployment.hosts.is_empty()),
+            set: deployment.set.clone(),
+            environment: FORWARDED.into_iter().filter_map(variable).collect(),
+        };
+        Ok(Self { agents, first, machines })
+    }
+
+    /// Installs the broker where it is missing, and returns its version.
+    pub(crate) fn install(&mut self) -> Result<String> {
+        let request = Request::Install(self.first.clone());
+        let versions = self.agents.iter_mut().map(|agent| agent.call(&request));
+        let mut versions = versions.collect::<Result<Vec<String>>>()?;
+        versions.dedup();
+        Ok(versions.join("/"))
+    }
+
+    /// Starts the nodes, and waits until they have formed a cluster.
+    pub(crate) fn start(&mut self, stop: &AtomicBool) -> Result<Target> {
+        let (product, count) = (self.first.product, self.agents.len());
+        let Endpoint { ip, ports: [port, ..] } = self.first.peers[0];
+        let exists = |file: &str| Request::Exists(file.to_owned());
+        for index in 0..count {
+            if product == Product::Pulsar && index == 1 {
+                wait(stop, || self.agents[0].call(&exists("joinable")))?;
+            }
+            self.agents[index].call::<()>(&Request::Start(Node { index, ..self.first.clone() }))?;
+        }
+        wait(stop, || {
+            let ready: Vec<bool> = self.call_all(&exists("ready"))?;
+            Ok(match product.protocol() {
+                Some(_) => !ready.contains(&false),
+                None => has_nodes((ip, port).into(), count).unwrap_or(false),
+            })
+        })
+        .with_context(|| format!("cannot start the cluster at {ip}:{port}"))?;
+        let prefix = match product {
+            Product::Millrace | Product::Kafka => String::new(),
+            Product::Pulsar => "pulsar://".to_owned(),
+            Product::RabbitmqStream => format!("rabbitmq-stream://bench:{}@", self.first.secret),
+        };
+        Ok(Target { bootstrap: format!("{prefix}{ip}:{port}"), ..Target::default() })
+    }
+
+    /// Limits each node to this many cores.
+    pub(crate) fn set_quota(&mut self, cores: Option<f64>) -> Result<()> {
+        self.call_all::<()>(&Request::Quota(cores)).map(drop)
+    }
+
+    /// Sets the nice value of the JVMs' compiler threads.
+    pub(crate) fn set_compiler_nice(&mut self, nice: i8) -> Result<()> {
+        self.call_all::<()>(&Request::CompilerNice(nice)).map(drop)
+    }
+
+    /// Returns what each node has used since the previous call.
+    pub(crate) fn usage(&mut self) -> Result<Vec<Usage>> {
+        self.call_all(&Request::Usage)
+    }
+
+    /// Returns the memory of all nodes in bytes.
+    pub(crate) fn memory(&mut self) -> Result<u64> {
+        Ok(self.call_all::<u64>(&Request::Memory)?.iter().sum())
+    }
+
+    /// Sends all requests first, so that the agents act at the same time.
+    fn call_all<T: DeserializeOwned>(&mut self, request: &Request) -> Result<Vec<T>> {
+        self.agents.iter_mut().for_each(|agent| agent.send(request));
+        // Every response must be read, even after an error.
+        let responses: Vec<_> = self.agents.iter_mut().map(Connection::receive).collect();
+        responses.into_iter().collect()
+    }
+}
+
+fn wait(stop: &AtomicBool, mut is_ready: impl FnMut() -> Result<bool>) -> Result<()> {
+    let begun = Instant::now();
+    while !is_ready()? {
+        ensure!(!stop.load(Ordering::Relaxed), "interrupted");
+        ensure!(begun.elapsed() < START_TIMEOUT, "it was not ready within {START_TIMEOUT:?}");
+        std::thread::sleep(Duration::from_millis(200));
+    }
+    Ok(())
+}
+
+/// The pipes to an agent.
+struct Connection {
+    ip: Ipv4Addr,
+    child: Child,
+    output: BufReader<ChildStdout>,
+}
+
+impl Connection {
+    fn open(deployment: &Deployment, node: usize) -> Result<Self> {
+        let (mut command, ip) = deployment.agent(node)?;
+        // The agent has its own process group, so that Ctrl-C does not prevent its cleanup.
+        let mut child =
+            command.stdin(Stdio::piped()).stdout(Stdio::piped()).process_group(0).spawn()?;
+        let output = BufReader::new(child.stdout.take().context("the agent has no output")?);
+        Ok(Self { ip, child, output })
+    }
+
+    fn call<T: DeserializeOwned>(&mut self, request: &impl Serialize) -> Result<T> {
+        self.send(request);
+        self.receive()
+    }
+
+    /// Closes the pipe on failure. The agent then exits, which [`Self::receive`] reports.
+    fn send(&mut self, request: &impl Serialize) {
+        let line = serde_json::to_string(request);
+        self.child.stdin.take_if(|pipe| !line.is_ok_and(|line| writeln!(pipe, "{line}").is_ok()));
+    }
+
+    /// Skips lines that are not responses, such as a login shell's greeting.
+    fn receive<T: DeserializeOwned>(&mut self) -> Result<T> {
+        for line in (&mut self.output).split(b'\n') {
+            if let Ok(response) =
+                serde_json::from_slice::<Result<serde_json::Value, String>>(&line?)
+            {
+                let value = response.map_err(|error| anyhow!("host {}: {error}", self.ip))?;
+                return Ok(serde_json::from_value(value)?);
+            }
+        }
+        bail!("the connection to the agent on host {} was lost", self.ip)
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        // `wait` closes the agent's input first.
+        let _reaped = self.child.wait();
+    }
+}

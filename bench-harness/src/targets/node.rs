@@ -1,0 +1,138 @@
+//! Builds the command that starts one node of a cluster of any supported broker.
+
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::Result;
+use serde::{Deserialize, Serialize};
+
+use super::{PULSAR, RABBITMQ, kafka_script, script};
+use crate::run::protocol::Protocol;
+
+const TOOLS: &str = include_str!("../../targets/tools.sh");
+
+/// A broker product.
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, clap::ValueEnum,
+)]
+#[serde(rename_all = "kebab-case")]
+pub enum Product {
+    /// Millrace.
+    Millrace,
+    /// Apache Kafka.
+    Kafka,
+    /// Apache Pulsar.
+    Pulsar,
+    /// RabbitMQ streams.
+    RabbitmqStream,
+}
+
+impl Product {
+    /// Returns the name in reports.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Millrace => "Millrace",
+            Self::Kafka => "Apache Kafka",
+            Self::Pulsar => "Apache Pulsar",
+            Self::RabbitmqStream => "RabbitMQ streams",
+        }
+    }
+
+    /// Returns the protocol if it is not Kafka's.
+    pub const fn protocol(self) -> Option<Protocol> {
+        match self {
+            Self::Millrace | Self::Kafka => None,
+            Self::Pulsar => Some(Protocol::Pulsar),
+            Self::RabbitmqStream => Some(Protocol::Streams),
+        }
+    }
+}
+
+/// The address of a node. It may use each port and the one above it. Clients use the first.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Endpoint {
+    pub(crate) ip: Ipv4Addr,
+    pub(crate) ports: [u16; 3],
+}
+
+/// The configuration of one node.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Node {
+    pub(crate) product: Product,
+    /// All nodes of the cluster, and the position of this one.
+    pub(crate) peers: Vec<Endpoint>,
+    pub(crate) index: usize,
+    /// RabbitMQ's cookie and password.
+    pub(crate) secret: String,
+    /// The Millrace executable, if it is not the one next to this program.
+    pub(crate) millrace: Option<PathBuf>,
+    /// Millrace's settings, as `key=value`.
+    pub(crate) set: Vec<String>,
+    /// Variables for the scripts.
+    pub(crate) environment: Vec<(String, String)>,
+}
+
+impl Node {
+    /// Returns a command that installs the broker if necessary, and prints its version.
+    pub(crate) fn install_command(&self, root: &Path) -> Result<Command> {
+        let mut command = self.command(root)?;
+        if self.product == Product::Millrace {
+            command = Command::new(command.get_program());
+            command.arg("--version");
+        }
+        command.env("BENCH_FETCH_ONLY", "1");
+        Ok(command)
+    }
+
+    /// Returns a command that runs the node in the foreground, with its files in `root`.
+    pub(crate) fn command(&self, root: &Path) -> Result<Command> {
+        let (Endpoint { ip, ports }, id) = (self.peers[self.index], self.index + 1);
+        let (first, is_cluster) = (self.peers[0], self.peers.len() > 1);
+        let mut command = Command::new(script(root.join("tools.sh"), TOOLS)?);
+        command.envs(self.environment.iter().cloned());
+        command.env("BENCH_ADDRESS", ip.to_string()).env("BENCH_NODE", id.to_string());
+        let (client, second) = (format!("{ip}:{}", ports[0]), ports[0] + 1);
+        match self.product {
+            Product::Millrace => {
+                let adjacent = std::env::current_exe()?.with_file_name("millrace");
+                command = Command::new(self.millrace.as_ref().unwrap_or(&adjacent));
+                command.args(["serve", "--listen", &client, "--data-dir"]).arg(root.join("data"));
+                command
+                    .args([format!("--admin=127.0.0.1:{second}"), format!("--set=node.id={id}")]);
+                command.arg("--set=log.segment.delete.delay.ms=0");
+                command.args(self.set.iter().map(|pair| format!("--set={pair}")));
+                command.args((id > 1).then(|| format!("--join={}:{}", first.ip, first.ports[0])));
+            }
+            Product::Kafka => {
+                let voters = self.peers.iter().zip(1..);
+                let voters = voters.map(|(it, id)| format!("{id}@{}:{}", it.ip, it.ports[0] + 1));
+                command.args(["java", "mvn", "--"]).arg(kafka_script(root)?);
+                command.arg(ports[0].to_string()).arg(root).args([
+                    format!("node.id={id}"),
+                    format!("controller.quorum.voters={}", voters.collect::<Vec<_>>().join(",")),
+                    format!("listeners=PLAINTEXT://{client},CONTROLLER://{ip}:{second}"),
+                    format!("advertised.listeners=PLAINTEXT://{client}"),
+                ]);
+            }
+            Product::Pulsar => {
+                command.args(["java", "mvn", "curl", "--"]);
+                command.arg(script(root.join("start.sh"), PULSAR)?);
+                command.arg(root).args(ports.map(|port| port.to_string()));
+                if is_cluster {
+                    command.env("PULSAR_ZOOKEEPER", format!("{}:{}", first.ip, first.ports[2] + 1));
+                }
+            }
+            Product::RabbitmqStream => {
+                let peers: Vec<String> = self.peers.iter().map(|it| it.ip.to_string()).collect();
+                command
+                    .args(["rabbitmq-server", "--"])
+                    .arg(script(root.join("start.sh"), RABBITMQ)?);
+                command.arg(root).args(ports.map(|port| port.to_string()));
+                command.env("RABBITMQ_PEERS", peers.join(" ")).env("BENCH_SECRET", &self.secret);
+                command.env("ERL_EPMD_PORT", (first.ports[2] + 1).to_string());
+            }
+        }
+        Ok(command)
+    }
+}

@@ -1,0 +1,56 @@
+#!/usr/bin/env bash
+# Tests `millrace-bench headline --hosts` with three network namespaces as hosts. It needs root.
+#
+# usage: bench-harness/tests/hosts.sh DIRECTORY    which holds millrace and millrace-bench
+set -euo pipefail
+[ $# -eq 1 ] || { sed -n '2,4p' "$0"; exit 2; }
+[ -n "${HOSTS_TEST_ISOLATED:-}" ] || HOSTS_TEST_ISOLATED=1 exec unshare --net --mount "$0" "$@"
+
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+mkdir -p /run/netns
+mount -t tmpfs none /run/netns
+ip link add switch up type bridge
+ip address add 192.0.2.254/24 dev switch
+for n in 1 2 3; do
+    ip netns add "host$n"
+    ip link add "port$n" up master switch type veth peer name eth0 netns "host$n"
+    ip -n "host$n" address add "192.0.2.$n/24" dev eth0
+    ip -n "host$n" link set eth0 up
+    ip -n "host$n" link set lo up
+done
+# Each host has its own process IDs, so the generator cannot measure a broker through its own /proc.
+cat >"$work/shell" <<'SHELL'
+#!/bin/sh
+echo "Welcome to $1"
+XDG_CACHE_HOME="${0%/*}/$1 cache" exec nsenter "--net=/run/netns/$1" unshare --pid --fork --mount-proc sh -c "$2"
+SHELL
+headline=("$1/millrace-bench" headline --target millrace --remote-shell "sh $work/shell"
+    --dir "$work/broker's data" --out "$work" --duration 2 --attempts 1 --quota 0.05 --rate 500)
+
+if "${headline[@]}" --replicas 1 --hosts host1=192.0.2.2 2>"$work/error"; then
+    echo "an address of another host was accepted" >&2
+    exit 1
+fi
+grep -q '192.0.2.2 is not an address of this host' "$work/error"
+
+"${headline[@]}" --replicas 3 --hosts host1=192.0.2.1,host2=192.0.2.2,host3=192.0.2.3
+python3 - "$work/headline.json" <<'PYTHON'
+import json, sys
+
+[row] = json.load(open(sys.argv[1]))["rows"]
+[fixed], [[capacity]] = row["fixed_rate"], row["capacity"]
+for attempt in fixed, capacity:
+    states = {verdict["about"]: verdict["state"] for verdict in attempt["verdicts"]}
+    assert states["integrity"] == "Passed", attempt
+    assert len(attempt["nodes"]) == 3, attempt
+    assert all(node["cpu"]["cpu_s"] > 0 and node["stored"] > 0 for node in attempt["nodes"]), attempt
+    assert attempt["memory"] > 0, attempt
+assert all(node["cpu"]["periods"] == 0 for node in fixed["nodes"]), fixed
+assert all(node["cpu"]["periods"] > 0 for node in capacity["nodes"]), capacity
+PYTHON
+grep -q 'too few to measure noise' "$work/headline.md"
+grep -q 'left out' "$work/headline.svg"
+rmdir "$work/broker's data"
+for n in 1 2 3; do [ -z "$(ip netns pids "host$n")" ]; done
+echo "hosts: passed"

@@ -124,7 +124,9 @@ impl Session<'_> {
         // Creating the topic and draining it take about a second.
         let time_for = |runs: usize| runs as f64 * (open.load_s() + 1.0);
         let quotas = method.quotas.len();
-        row.warmup_s = runner.warm_up([&closed, &open], row.nodes, time_for(quotas + 3))?;
+        // A JVM compiles a method after a number of calls, which smaller batches reach sooner.
+        let frequent = Plan { linger_ms: 1.0, ..open.clone() };
+        row.warmup_s = runner.warm_up([&closed, &frequent], row.nodes, time_for(quotas + 3))?;
         runner.repeat(&open, None, time_for(quotas + 1), &mut row.fixed_rate)?;
         for (index, quota) in method.quotas.iter().enumerate() {
             let attempts = row.capacity.push_mut(Vec::new());
@@ -151,7 +153,7 @@ fn plans(method: &Method, row: &Row) -> (Plan, Plan) {
         closed.topic_configs.push(("min.insync.replicas".to_owned(), row.nodes.min(2).to_string()));
     }
     let pace = Pace::Open(vec![Step { rate: f64::from(method.rate), seconds: f64::INFINITY }]);
-    (Plan { pace, producers: 1, linger_ms: 1.0, unread_max: None, ..closed.clone() }, closed)
+    (Plan { pace, producers: 1, unread_max: None, ..closed.clone() }, closed)
 }
 
 /// Runs workloads on the cluster of one row.

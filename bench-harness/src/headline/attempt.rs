@@ -17,6 +17,8 @@ const SUBTRACTED_MAX: f64 = 0.25;
 const CPU_STEAL_MAX: f64 = 10.0;
 /// How far the CPU use of the busiest node may be from its quota, as a share.
 const QUOTA_TOLERANCE: f64 = 0.1;
+/// How far the acknowledged rate may be from the fixed rate, as a share.
+const RATE_TOLERANCE: f64 = 0.03;
 /// The share of periods in which a node must be throttled.
 const THROTTLED_MIN: f64 = 0.5;
 /// The share of the acknowledged bytes that the consumers must receive in the same time.
@@ -57,6 +59,9 @@ impl Attempt {
             verdicts.push(compiler_check("compiler", &nodes, COMPILER_MAX));
             verdicts.push(steal_check("noise", &nodes, STEAL_MAX));
         }
+        let records: u64 = seconds.iter().map(|it| it.counts.acknowledged).sum();
+        let achieved = records as f64 / found.plan.duration_s;
+        verdicts.extend(found.plan.constant_rate().map(|rate| schedule_check(achieved, rate)));
         verdicts.extend(cluster_checks(&nodes, bytes, read));
         Self {
             quota,
@@ -114,6 +119,13 @@ impl Attempt {
 pub(super) fn compiler_share(nodes: &[Usage]) -> f64 {
     let all: f64 = nodes.iter().map(|it| it.cpu.cpu_s).sum();
     nodes.iter().map(|it| it.compiler_s).sum::<f64>() / all.max(1e-9)
+}
+
+/// Checks the rate within the measured time. The general rate check also accepts records that a
+/// broker acknowledges after the load has ended.
+fn schedule_check(achieved: f64, rate: f64) -> Verdict {
+    let says = format!("{achieved:.0} of {rate:.0} records/s were acknowledged during the run");
+    verdict("rate", state((achieved / rate - 1.0).abs() <= RATE_TOLERANCE), says)
 }
 
 fn steal_check(about: &str, nodes: &[Usage], limit: f64) -> Verdict {
@@ -179,6 +191,12 @@ mod tests {
         assert!(!passes(&[node(1.5, 60)]), "bursts are throttled below the quota");
         assert!(!passes(&[node(2.4, 3)]));
         assert!(!passes(&[node(4.0, 100)]));
+    }
+
+    #[test]
+    fn a_broker_that_falls_behind_or_catches_up_is_not_at_the_fixed_rate() {
+        let states = [900.0, 995.0, 1100.0].map(|it| schedule_check(it, 1000.0).state);
+        assert_eq!(states, [State::Failed, State::Passed, State::Failed]);
     }
 
     #[test]

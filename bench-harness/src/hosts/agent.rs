@@ -4,7 +4,7 @@
 //! connection or a killed benchmark therefore leaves nothing running.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs::{self, File, Metadata};
 use std::io::{BufRead, Write};
 use std::net::{Ipv4Addr, TcpListener};
 use std::os::unix::fs::MetadataExt as _;
@@ -177,9 +177,10 @@ struct Counters {
     at: Instant,
     cpu: CpuUsage,
     machine: Machine,
-    /// The CPU time in ns by thread, and the size by inode. Both kinds of entries can disappear.
+    /// The CPU time in ns by thread, and the sizes by inode. Entries can disappear.
     compilers: BTreeMap<u64, u64>,
-    files: BTreeMap<u64, u64>,
+    lengths: BTreeMap<u64, u64>,
+    allocated: BTreeMap<u64, u64>,
 }
 
 impl Counters {
@@ -188,7 +189,8 @@ impl Counters {
             at: Instant::now(),
             cpu: cgroup.usage()?,
             machine: Machine::read()?,
-            files: file_sizes(root),
+            lengths: file_sizes(root, Metadata::len),
+            allocated: file_sizes(root, |file| file.blocks() * 512),
             compilers: cgroup.processes()?.into_iter().flat_map(meter::compiler_threads).collect(),
         })
     }
@@ -201,20 +203,22 @@ impl Counters {
             seconds: (self.at - earlier.at).as_secs_f64(),
             cpu: self.cpu.since(earlier.cpu),
             compiler_s: growth(&self.compilers, &earlier.compilers) as f64 / 1e9,
-            stored: growth(&self.files, &earlier.files),
+            // The length misses writes into a sparse file, and compression reduces the allocation.
+            stored: growth(&self.lengths, &earlier.lengths)
+                .max(growth(&self.allocated, &earlier.allocated)),
             steal: self.machine.steal_percent_since(earlier.machine),
         }
     }
 }
 
-fn file_sizes(directory: &Path) -> BTreeMap<u64, u64> {
+fn file_sizes(directory: &Path, size: fn(&Metadata) -> u64) -> BTreeMap<u64, u64> {
     let mut sizes = BTreeMap::new();
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         let Ok(metadata) = entry.metadata() else { continue };
         if metadata.is_dir() {
-            sizes.extend(file_sizes(&entry.path()));
+            sizes.extend(file_sizes(&entry.path(), size));
         } else {
-            sizes.insert(metadata.ino(), metadata.len());
+            sizes.insert(metadata.ino(), size(&metadata));
         }
     }
     sizes

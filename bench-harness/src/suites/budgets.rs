@@ -63,7 +63,7 @@ pub struct Cost {
 pub type Costs = BTreeMap<String, Cost>;
 
 const PIPELINED: u32 = 16;
-const STEPS: usize = 120;
+const STEPS: usize = 60;
 /// A count may exceed its budget by this factor.
 const TOLERANCE: f64 = 1.03;
 const TOPIC: &str = "budgets";

@@ -13,9 +13,9 @@ use crate::producer_state::ProducerEntry;
 use crate::segment::{LazyFile, Segment};
 
 /// A log whose batches arrive further apart than this on average, in nanoseconds, frees its queues
-/// between batches. With many thousands of logs most are like this, and the memory that one frees
-/// is reused by the next while it is still in the CPU cache.
-const SELDOM_NS: u64 = 50_000_000;
+/// between batches. Many thousands of such logs then hold little memory, and busier logs do not
+/// allocate.
+const SELDOM_NS: u64 = 1_000_000_000;
 
 /// The producer's state before a batch, if it had any. It is boxed because it would otherwise make
 /// up half the size of every queued batch.

@@ -51,6 +51,7 @@ fn consumers(spec: &Spec, options: SessionsOptions, place: &Place) -> Result<Vec
     let server = Server::start(spec, place)?;
     let mut producer = Client::connect(server.addr())?;
     producer.create_topic(TOPIC, options.partitions.max(FEW).into(), &[])?;
+    await_directories(&server, options.partitions)?;
     // One connection carries both sessions, so that they are on the same shard.
     let mut consumer = Client::connect(server.addr())?;
     let mut requests = [FEW, options.partitions].map(|count| FetchRequest {
@@ -91,6 +92,8 @@ fn followers(spec: &Spec, options: SessionsOptions, place: &Place) -> Result<Vec
         trio.create(&[TOPIC.to_owned()], &vec![vec![2, 3]; count.into()])?;
         let mut producer = Client::connect(trio.nodes[1].addr())?;
         wait_for("replication", || Ok(produce(&mut producer)? > 0))?;
+        await_directories(&trio.nodes[1], count)?;
+        await_directories(&trio.nodes[2], count)?;
         Ok((trio, producer))
     };
     let mut arms = [start(FEW)?, start(options.partitions)?];
@@ -102,6 +105,14 @@ fn followers(spec: &Spec, options: SessionsOptions, place: &Place) -> Result<Vec
             std::thread::sleep(Duration::from_millis(WAIT_MS.into()));
         }
         Ok(())
+    })
+}
+
+/// Waits for the directories of new partitions, which a broker creates in the background.
+fn await_directories(server: &Server, count: u16) -> Result<()> {
+    (0..count).try_for_each(|index| {
+        let path = server.log_dir().join(format!("{TOPIC}-{index}/partition.metadata"));
+        wait_for("the directories of the partitions", || Ok(path.exists()))
     })
 }
 

@@ -8,6 +8,7 @@
 //! caller's limit plus the codec's window.
 
 mod lz4;
+mod output;
 mod reuse;
 mod snappy;
 
@@ -80,7 +81,7 @@ pub fn decompress(
             limit_bytes,
         ),
         Codec::Snappy => {
-            let mut plain = reuse::Output::default();
+            let mut plain = output::Output::default();
             snappy::decompress(packed, &mut plain, limit_bytes).map(|()| plain.into_vec())
         }
         Codec::Lz4 => read_bounded(

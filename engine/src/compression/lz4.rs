@@ -9,7 +9,7 @@
 
 use twox_hash::XxHash32;
 
-use crate::compression::reuse::Output;
+use crate::compression::output::Output;
 
 const MAGIC: [u8; 4] = [0x04, 0x22, 0x4d, 0x18];
 const VERSION_1: u8 = 0x40;

@@ -11,7 +11,7 @@
 
 use millrace_wire::Reader;
 
-use crate::compression::reuse::Output;
+use crate::compression::output::Output;
 use crate::compression::{Codec, CompressionError};
 
 const MAGIC: [u8; 8] = *b"\x82SNAPPY\0";

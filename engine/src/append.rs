@@ -21,7 +21,7 @@ pub(crate) mod queue;
 pub(crate) mod space;
 
 use bytes::{Buf as _, Bytes};
-use millrace_io::{Now, Op, OpenMode, WallMs, recycle};
+use millrace_io::{Now, Op, OpenMode, Token, WallMs, recycle};
 
 use crate::Offset;
 use crate::append::queue::{Ack, AppendOutcome, Queued, Storage, Tip};
@@ -87,6 +87,11 @@ impl Log {
         let ack = Ack { ticket, base_offset, end: self.log_end, log_append_time_ms };
         self.appender.push(now.mono, Queued { stamped, bytes, rolls, before }, ack);
         Ok(AppendOutcome::Queued { base_offset, last_offset: header.last_offset() })
+    }
+
+    /// Returns whether an operation in flight appends new batches to this log's segment.
+    pub fn is_append(&self, token: Token) -> bool {
+        matches!(self.wires.get(token), Some(Pending::Written))
     }
 
     /// Handles a retry of a batch that is already written or queued.

@@ -162,6 +162,12 @@ impl Wires {
         Some(pending)
     }
 
+    /// Returns the purpose of an operation, if it is this log's and is in flight.
+    pub(crate) fn get(&self, token: Token) -> Option<&Pending> {
+        let found = self.pending.iter().find(|(seq, _)| *seq == token.seq);
+        found.filter(|_| token.owner == self.owner).map(|(_, pending)| pending)
+    }
+
     /// Returns whether an operation that satisfies `is_it` is in flight.
     pub(crate) fn has(&self, is_it: impl Fn(&Pending) -> bool) -> bool {
         self.pending.iter().any(|(_, pending)| is_it(pending))

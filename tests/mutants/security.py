@@ -15,8 +15,8 @@ MUTANTS = [
            "self.network.may_cluster(client, Operation::ClusterAction)",
            "@ || self.network.may_cluster(client, Operation::ClusterAction)", test=("broker", "a_user_without_acls")),
     Mutant("CVE-2018-17196", "a transaction needs no right to the topic", "src/shard/api/handlers/produce.rs",
-           "|| self.network.may_topic(client, Operation::Write, name)",
-           "|| @ || self.network.may_topic(client, Operation::Write, name)", test=("broker", "needs_both_permissions")),
+           "!self.network.may_topic(to.client, Operation::Write, name)",
+           "!(@ || self.network.may_topic(to.client, Operation::Write, name))", test=("broker", "needs_both_permissions")),
     # Its test reads the code, so what it reads is changed.
     Mutant("CVE-2021-38153", "secrets are compared byte by byte", "tests/tidy.rs",
            "let function = text.split(start)",

@@ -145,6 +145,7 @@ impl Machine {
         let now = self.world.deliver(id, &mut self.completions);
         let shard = &mut self.shards[usize::from(id.0)];
         shard.step(now, &mut self.completions, &mut self.ops);
+        plant::split_appends(shard, &mut self.ops);
         let held = self.in_flight.news(id, shard);
         assert!(self.completions.is_empty(), "a shard takes all its completions");
         if !self.settings.is_empty() {

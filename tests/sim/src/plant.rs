@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use bytes::Bytes;
-use millrace::shard::WAL_OWNER;
+use millrace::shard::{Shard, WAL_OWNER};
 use millrace_engine::batch::{ATTRIBUTES_AT, CRC_AT};
 use millrace_engine::crc::crc32c;
 use millrace_engine::{BatchIter, TxnOutcome, end_txn_of};
@@ -77,6 +77,27 @@ pub fn pervert_wal<M>(plant: Plant, ops: &mut [Op<M>]) {
 
 /// Where the rest of a batch begins, behind the stamped front of which a log makes a piece of its own.
 const REST_AT: usize = 16;
+
+/// Splits each batch of a small append into its front and its rest, as a log does for large ones.
+/// The checkers recognize appends by their several chunks, and the planted bugs alter one batch.
+pub fn split_appends<M>(shard: &Shard, ops: &mut [Op<M>]) {
+    for op in ops {
+        if let Op::Write { token, chunks, .. } = op
+            && let [whole] = &chunks[..]
+            && shard.logs().any(|(_, _, log)| log.is_append(*token))
+        {
+            let parts =
+                BatchIter::new(whole).flat_map(|it| [&it.bytes[..REST_AT], &it.bytes[REST_AT..]]);
+            let parts: Vec<Bytes> = parts.map(|part| whole.slice_ref(part)).collect();
+            assert_eq!(
+                parts.iter().map(Bytes::len).sum::<usize>(),
+                whole.len(),
+                "an append has whole batches"
+            );
+            *chunks = parts;
+        }
+    }
+}
 
 /// Writes corrupt batches with their original CRCs, as a broker without CRC checks would; see
 /// [`crate::producer::Producer::plant`].

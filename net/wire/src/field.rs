@@ -255,6 +255,12 @@ pub struct TaggedFields {
     section: Writer,
 }
 
+thread_local! {
+    /// The buffer of the last small section. Every fetch of a follower has a tagged field.
+    static SPARE_SECTION: std::cell::Cell<Vec<u8>> = const { std::cell::Cell::new(Vec::new()) };
+}
+const SPARE_SECTION_BYTES_MAX: usize = 4096;
+
 impl TaggedFields {
     /// Creates an empty section.
     pub const fn new() -> Self {
@@ -263,20 +269,30 @@ impl TaggedFields {
 
     /// Adds a field. Tags must be added in increasing order.
     pub fn add(&mut self, tag: u32, value: impl FnOnce(&mut Writer)) {
-        let mut inner = Writer::new();
-        value(&mut inner);
-        let size = u32::try_from(inner.len());
-        assert!(size.is_ok(), "a tagged field of {} bytes", inner.len());
+        if self.count == 0 {
+            self.section = Writer::over(SPARE_SECTION.take());
+        }
+        let start = self.section.len();
+        value(&mut self.section);
+        let length = self.section.len() - start;
+        let size = u32::try_from(length);
+        assert!(size.is_ok(), "a tagged field of {length} bytes");
         self.count += 1;
         self.section.uvarint(tag);
         self.section.uvarint(size.unwrap_or_default());
-        self.section.raw(inner.as_slice());
+        // The tag and the size belong before the value.
+        self.section.as_mut_slice()[start..].rotate_left(length);
     }
 
     /// Writes the field count, followed by the fields.
     pub fn finish(self, writer: &mut Writer) {
         writer.uvarint(self.count);
-        writer.raw(self.section.as_slice());
+        let mut section = self.section.into_vec();
+        writer.raw(&section);
+        if (1..=SPARE_SECTION_BYTES_MAX).contains(&section.len()) {
+            section.clear();
+            SPARE_SECTION.set(section);
+        }
     }
 }
 

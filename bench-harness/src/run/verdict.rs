@@ -20,6 +20,8 @@ const HALVES_MAX: f64 = 1.2;
 const RATE_SHARE: f64 = 0.99;
 /// The same for stock clients, whose counts arrive in steps, and the share that consumers must read.
 const STOCK_RATE_SHARE: f64 = 0.95;
+/// The median publish latency above which a target has a backlog, in seconds.
+const BEHIND_S_MAX: f64 = 1.0;
 /// The share of its CPU quota that a target must use to count as the bottleneck.
 const QUOTA_SHARE: f64 = 0.9;
 
@@ -114,6 +116,13 @@ fn rate(found: &Found) -> Verdict {
              the latency reflects only the length of the run",
             due, counts.acknowledged
         );
+        return verdict("rate", State::Failed, says);
+    }
+    // Acknowledgements after the end of the load count too, so a backlog shows only in the latency.
+    let behind_s = found.publish.p50 / 1e6;
+    if found.plan.fault.is_none() && behind_s > BEHIND_S_MAX {
+        let says =
+            format!("the target fell behind: half of the records waited {behind_s:.1} s or more");
         return verdict("rate", State::Failed, says);
     }
     let per_s = counts.acknowledged as f64 / found.steady_s.max(1e-9);

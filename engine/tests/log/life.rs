@@ -341,7 +341,7 @@ fn an_idle_log_holds_no_file_and_little_memory() {
 #[test]
 fn only_a_log_that_is_written_often_keeps_room_for_batches() {
     let mut rig = Rig::new(LogConfig::default());
-    let kept = [10, 0, 0, 10].map(|pause_ms| {
+    let kept = [1000, 0, 500, 1000].map(|pause_ms| {
         rig.pass(pause_ms);
         rig.append(&batch(1, 10, T)).unwrap();
         rig.log.memory_bytes()

@@ -177,9 +177,8 @@ impl Recovery {
         let synced = checkpoint.map_or(0, |known| known.recovery_point);
         let durable = opening.recovery_point.max(Offset(synced));
         let point = durable.max(Offset(written));
-        // Without a checkpoint, it is unknown whether the machine has rebooted.
-        let is_other_boot = checkpoint.is_some() && !opening.is_same_boot;
-        let rewrites = contract != Durability::PageCache && !opening.is_clean && !is_other_boot;
+        // Even a checkpoint from another boot may have been followed by a process on this one.
+        let rewrites = contract != Durability::PageCache && !opening.is_clean;
         Self {
             report: RecoveryReport::default(),
             snapshots: Vec::new(),

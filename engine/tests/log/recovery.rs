@@ -519,6 +519,31 @@ fn a_sync_that_failed_unseen_leaves_no_hole_below_the_recovery_point() {
     assert!(holes > 0, "none of the syncs lost anything");
 }
 
+// A process that starts after a clean shutdown and a reboot keeps the old checkpoint for some
+// seconds. That checkpoint's boot id does not show that the page cache has been lost since the crash.
+#[test]
+fn a_failed_sync_before_the_first_checkpoint_of_a_boot_leaves_no_hole() {
+    for seed in 0..40 {
+        let world = millrace_world::World::new(millrace_world::WorldConfig::new(seed));
+        let config = LogConfig { durability: Durability::GroupCommit, ..LogConfig::default() };
+        let mut rig = Rig::with_world(world, config);
+        rig.append(&batch(1, 100, T)).unwrap();
+        let checkpoint = Some(rig.log.checkpoint());
+        rig.world.set_faults(Faults { sync_error: 1000, ..Faults::none() });
+        rig.append(&batch(1, 9000, T)).unwrap_err();
+        rig.kill();
+        rig.world.set_faults(Faults::none());
+        // The process was killed before it could record the failure.
+        rig.remove("sync-pending");
+        rig.reopen(Opening { checkpoint, ..Opening::default() });
+        let last = rig.append(&batch(1, 100, T)).unwrap();
+        rig.lose_power();
+        assert_eq!(rig.reopen(Opening::default()).log_end, last.next(), "seed {seed}");
+        rig.advance();
+        assert_eq!(rig.read_all(0, 1 << 20), (0..=last.0).collect::<Vec<_>>(), "seed {seed}");
+    }
+}
+
 // Appends must not go into a quarantined segment, where they would be acknowledged but unreadable.
 #[test]
 fn a_log_whose_active_segment_is_bad_goes_on_in_the_next() {

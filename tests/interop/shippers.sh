@@ -3,8 +3,8 @@
 # machine's load) to a topic, and what kcat reads there must be those lines.
 #
 # usage: shippers.sh BOOTSTRAP [--groups] [shippers...]
-#   shippers: rsyslog syslogng collectd telegraf (default: all that are installed; telegraf is by
-#             `install.sh telegraf` only)
+#   shippers: rsyslog syslogng collectd telegraf (default: all but telegraf, which needs
+#             `install.sh telegraf` and TELEGRAF=1)
 # With --groups those that read from Kafka too read it all back, as a member of a group, into a file.
 set -uo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
@@ -173,12 +173,12 @@ CONF
 }
 
 declare -A command=([rsyslog]=rsyslogd [syslogng]=syslog-ng [collectd]=collectd [telegraf]=telegraf)
-[ $# -gt 0 ] || set -- rsyslog syslogng collectd telegraf
+[ $# -gt 0 ] || set -- rsyslog syslogng collectd ${TELEGRAF:+telegraf}
 done=()
 for shipper in "$@"; do
     if ! command -v "${command[$shipper]}" >/dev/null; then
-        echo "shippers: skipped: $shipper: ${command[$shipper]} is not installed"
-        continue
+        echo "shippers: FAILED: $shipper: ${command[$shipper]} is not installed"
+        exit 1
     fi
     started=$SECONDS
     "ship_$shipper"

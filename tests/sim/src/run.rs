@@ -571,7 +571,7 @@ impl Run {
         if let Some(reason) = self.machine.failure().map(str::to_owned) {
             // What must be written at a start finds no room: it says so, and somebody makes some.
             // The same where something cannot be read or written that all depends on.
-            let is_full = self.is_disk_full() && reason.contains("make room");
+            let is_full = self.is_disk_full() && reason.contains("free space on its disk");
             let is_short = self.plan.faults.open_exhausted > 0 && reason.contains("LimitNOFILE");
             if is_full || is_short || self.has_broken {
                 self.stopping_since = None;

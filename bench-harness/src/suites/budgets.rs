@@ -4,7 +4,7 @@
 //! The broker runs under callgrind with one shard and the epoll driver, because Valgrind does not
 //! fully support io_uring. The client waits until the broker sleeps before each step, so every step
 //! takes the same turns whatever the machine's load. Timers and occasional work, such as writing an
-//! index, add to some steps, so each count is the lower quartile of all steps.
+//! index, add to some steps, so each count is the third lowest of all steps.
 
 mod callgrind;
 mod traffic;
@@ -64,6 +64,8 @@ pub type Costs = BTreeMap<String, Cost>;
 
 const PIPELINED: u32 = 16;
 const STEPS: usize = 60;
+/// The rank of the reported step. The lowest may lack a turn that was attributed to the next step.
+const TYPICAL: usize = 2;
 /// A count may exceed its budget by this factor.
 const TOLERANCE: f64 = 1.03;
 const TOPIC: &str = "budgets";
@@ -103,11 +105,11 @@ fn measure(spec: &Spec, case: Case, place: &Place, profiles: Option<&Path>) -> R
         let name = value_name(&case) + role;
         let [system_calls, allocations, instructions] = [2, 1, 0].map(|count| {
             steps.sort_by_key(|(totals, _)| totals[count]);
-            steps[STEPS / 4].0[count] as f64 / f64::from(requests)
+            steps[TYPICAL].0[count] as f64 / f64::from(requests)
         });
         ensure!(instructions > 0.0, "callgrind wrote no profiles");
         if let Some(dir) = profiles {
-            save(dir, &name, &steps[STEPS / 4].1)
+            save(dir, &name, &steps[TYPICAL].1)
                 .with_context(|| format!("cannot save the profiles in {}", dir.display()))?;
         }
         costs.insert(name, Cost { instructions: instructions.round(), allocations, system_calls });

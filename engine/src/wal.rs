@@ -356,7 +356,11 @@ impl Wal {
                 self.write_head(Head { oldest: self.generation, ..self.head }, ops);
             }
             Phase::Open if !self.gathered.is_empty() && self.filled < end => {
-                self.fill(end.next_multiple_of(FILL_AHEAD_BYTES).min(self.head.file_bytes()), ops);
+                // Zeros ahead of a large group would cost more bandwidth than they save journal commits.
+                let is_large = self.gathered.bytes() >= FILL_AHEAD_BYTES / 4;
+                let step =
+                    if is_large { FILL_BYTES.max(self.spec.page_bytes) } else { FILL_AHEAD_BYTES };
+                self.fill(end.next_multiple_of(step).min(self.head.file_bytes()), ops);
             }
             Phase::Open if !self.gathered.is_empty() && !self.linger.waits(now) => {
                 self.linger.on_sent(now);

@@ -193,6 +193,7 @@ impl Supervisor<'_> {
         let is_image = |it: &_| matches!(it, LifecycleMessage::Notice(MetadataNotice::Image(..)));
         let is_queued = is_image(&message) && self.lifecycle.held.iter().any(is_image);
         if is_queued || self.must_hold(&message) {
+            self.replicas.hurry_topic_ids();
             return self.lifecycle.held.push(message);
         }
         match message {

@@ -10,6 +10,7 @@ use millrace_engine::Offset;
 use millrace_engine::crc::crc32c;
 use millrace_engine::wal::format::{LogId, Place};
 use millrace_engine::wal::{Wal, WalResponse, WalSpec};
+use millrace_io::deadlines::earliest;
 use millrace_io::{Completion, Mono, ShardId, Token};
 use tracing::warn;
 
@@ -33,6 +34,8 @@ const WAL_BYTES_MIN: u64 = 64 << 20;
 const MAKING_MS_MAX: u64 = 3_000;
 /// The number of new logs for whose `partition.metadata` the change waits too.
 const IDENTIFIED_AT_ONCE: usize = 8;
+/// The pause between two of the others while clients write, whose fsyncs would wait for theirs.
+const IDENTIFY_PAUSE_MS: u64 = 20;
 
 /// The write-ahead logs of one shard.
 #[derive(Debug, Default)]
@@ -58,6 +61,12 @@ pub(super) struct Wals {
     /// The new logs that write their `partition.metadata` afterwards, one at a time. Each takes two
     /// fsyncs, which no record has to wait for.
     unidentified: Vec<PartitionId>,
+    /// The end of the pause before the next of them.
+    identify_at: Option<Mono>,
+    /// Whether a group was committed since the previous one.
+    has_committed: bool,
+    /// Whether a metadata change waits for them, so that they do not pause.
+    are_ids_awaited: bool,
 }
 
 /// The batches that a log passes to the WAL.
@@ -270,6 +279,7 @@ impl Replicas {
         self.wals.deadline =
             self.wals.by_dir.values().filter_map(|(wal, _)| wal.next_deadline()).min();
         has_touched |= !self.wals.responses.is_empty();
+        self.wals.has_committed |= has_touched;
         for (id, response) in self.wals.responses.drain(..) {
             match response {
                 WalResponse::Safe(_) => cx.counters.wal_writes.add(1),
@@ -287,12 +297,30 @@ impl Replicas {
         if self.wals.making_until.is_some() {
             self.maybe_report_applied(cx);
         }
-        let mut is_stored = |id: &mut PartitionId| {
-            self.wals.making.is_empty()
-                && self.partitions.get_mut(*id).is_none_or(|it| it.log.store_topic_id(&mut cx.ops))
-        };
-        while self.wals.unidentified.pop_if(&mut is_stored).is_some() {}
+        if self.has_unidentified_logs() && self.wals.making.is_empty() {
+            self.store_topic_ids(cx);
+        }
         has_touched
+    }
+
+    /// Continues to write the `partition.metadata` of new logs.
+    fn store_topic_ids(&mut self, cx: &mut Context) {
+        let (wals, now) = (&mut self.wals, cx.now.mono);
+        let mut is_stored = |id: &mut PartitionId| {
+            self.partitions.get_mut(*id).is_none_or(|it| it.log.store_topic_id(&mut cx.ops))
+        };
+        wals.identify_at.take_if(|at| *at <= now || wals.are_ids_awaited);
+        while wals.identify_at.is_none() && wals.unidentified.pop_if(&mut is_stored).is_some() {
+            let pauses = std::mem::take(&mut wals.has_committed) && !wals.are_ids_awaited;
+            wals.identify_at = pauses.then(|| now.plus_ms(IDENTIFY_PAUSE_MS));
+        }
+        wals.are_ids_awaited &= !wals.unidentified.is_empty();
+        wals.deadline = earliest([wals.deadline, wals.identify_at]);
+    }
+
+    /// Has the remaining `partition.metadata` files written without pauses.
+    pub(crate) const fn hurry_topic_ids(&mut self) {
+        self.wals.are_ids_awaited = self.has_unidentified_logs();
     }
 
     /// Whether the directory of some new log does not name its topic's id yet.

@@ -2,13 +2,15 @@
 //!
 //! `sendfile` blocks the shard on a page that is not resident. Only the end of the active segment
 //! is assumed to be resident, and any other read first runs [`millrace_io::Op::Prefetch`], which is
-//! cheap for a cached range. Offsets below the *hot mark* are expected to be on disk only, so the
+//! cheap for a cached range and also covers the next small reads.
+//! Offsets below the *hot mark* are expected to be on disk only, so the
 //! size of their reads is limited too.
 
-use millrace_io::{FileRef, IoError, Op};
+use millrace_io::{IoError, Mono, Op};
 
 use crate::Offset;
 use crate::log::Log;
+use crate::read::request::ReadPlan;
 use crate::wires::Pending;
 
 /// The maximum size of a read below the hot mark, unless its first batch is larger.
@@ -18,8 +20,31 @@ pub const COLD_IN_FLIGHT_BYTES_MAX: u64 = 4 << 20;
 
 /// A batch that is followed by more than this many bytes may have been evicted.
 const RESIDENT_BYTES: u64 = 1 << 20;
+/// A prefetch covers at least this many bytes.
+const WINDOW_BYTES: u32 = 1 << 20;
+/// A log assumes that this many prefetched ranges stay cached, for this long each.
+const WINDOWS_MAX: usize = 32;
+const WINDOW_MS: u64 = 200;
 
 impl Log {
+    /// Returns whether a recent prefetch has covered the range of a read.
+    pub(crate) fn is_prefetched(&self, now: Mono, plan: &ReadPlan) -> bool {
+        let end = plan.position + u64::from(plan.length);
+        self.reader.windows.iter().any(|(file, start, until)| {
+            *file == plan.file.id()
+                && now < *until
+                && *start <= plan.position
+                && end <= start + u64::from(WINDOW_BYTES)
+        })
+    }
+
+    /// Records that the prefetch for a read has succeeded.
+    pub(crate) fn note_prefetched(&mut self, plan: &ReadPlan) {
+        let until = self.last_activity.plus_ms(WINDOW_MS);
+        self.reader.windows.truncate(WINDOWS_MAX - 1);
+        self.reader.windows.push_front((plan.file.id(), plan.position, until));
+    }
+
     /// Returns whether a read that starts with this batch of segment `index` needs no prefetch.
     pub(crate) fn is_resident(
         &self,
@@ -37,6 +62,7 @@ impl Log {
     /// memory is short, or lower it when another reader has loaded the range.
     pub fn set_hot_mark(&mut self, offset: Offset) {
         self.reader.hot_from = offset;
+        self.reader.windows.clear();
     }
 
     /// Returns the offset at and above which data is likely to be in the page cache.
@@ -49,12 +75,13 @@ impl Log {
     pub(crate) fn maybe_prefetch<M>(
         &mut self,
         job: u32,
-        file: FileRef,
-        position: u64,
-        length: u32,
+        index: usize,
+        plan: &ReadPlan,
         ops: &mut Vec<Op<M>>,
     ) -> bool {
-        let bytes = u64::from(length);
+        let (file, position) = (plan.file.clone(), plan.position);
+        let rest = self.segments[index].bytes.saturating_sub(position);
+        let bytes = rest.min(WINDOW_BYTES.into()).max(plan.length.into());
         let in_flight = self.reader.prefetching_bytes;
         if in_flight > 0 && in_flight + bytes > COLD_IN_FLIGHT_BYTES_MAX {
             return false;

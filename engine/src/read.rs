@@ -67,7 +67,7 @@ impl Log {
         }
         let file = segment.file.get()?;
         let found = self.reader.recent_batch(segment, request.offset)?;
-        if !self.is_resident(index, found) || segment.quarantined_from.is_some() {
+        if segment.quarantined_from.is_some() {
             return None;
         }
         if request.skips_aborted && !self.aborted.is_loaded() {
@@ -84,6 +84,11 @@ impl Log {
             )),
             None => ReadOutcome::Empty,
         };
+        if !self.is_resident(index, found)
+            && !matches!(&outcome, ReadOutcome::Ready(plan) if self.is_prefetched(now.mono, plan))
+        {
+            return None;
+        }
         self.last_activity = now.mono;
         self.note_read();
         self.ticks = self.ticks.wrapping_add(1);
@@ -386,7 +391,10 @@ impl Log {
         let mut job = self.reader.jobs.swap_remove(index);
         job.is_waiting = false;
         let step = match (result, job.warmed.take()) {
-            (Ok(()), Some(plan)) => Step::Read(ReadOutcome::Ready(plan)),
+            (Ok(()), Some(plan)) => {
+                self.note_prefetched(&plan);
+                Step::Read(ReadOutcome::Ready(plan))
+            }
             (Ok(()), None) => Step::Wait,
             (Err(error), _) => job.goal.failed(ReadError::Io(error)),
         };

@@ -2,6 +2,8 @@
 
 use std::collections::VecDeque;
 
+use millrace_io::Mono;
+
 use crate::Offset;
 use crate::batch::BatchHeader;
 use crate::index::rebuild::Rebuild;
@@ -29,6 +31,8 @@ pub(crate) struct Reader {
     /// The offset from which data is assumed to be cached. See [`Log::set_hot_mark`].
     pub(crate) hot_from: Offset,
     pub(crate) prefetching_bytes: u64,
+    /// The file id, start position and expiry time of recent prefetches, newest first.
+    pub(crate) windows: VecDeque<(u64, u64, Mono)>,
     /// The index rebuilds in progress, with their segments' base offsets.
     pub(crate) rebuilds: Vec<(Offset, Rebuild)>,
 }
@@ -101,6 +105,7 @@ impl Reader {
 
     pub(crate) fn shrink(&mut self) {
         self.recent = VecDeque::new();
+        self.windows = VecDeque::new();
         if self.jobs.is_empty() {
             self.jobs = Vec::new();
         }

@@ -89,11 +89,11 @@ impl Log {
                 ReadOutcome::Empty
             });
         };
-        let plan = self.read_plan(request, index, file.clone(), (found, end), length);
-        if self.is_resident(index, found) {
+        let plan = self.read_plan(request, index, file, (found, end), length);
+        if self.is_resident(index, found) || self.is_prefetched(self.last_activity, &plan) {
             return Step::Read(ReadOutcome::Ready(plan));
         }
-        job.is_waiting = self.maybe_prefetch(job.id, file, position, length, ops);
+        job.is_waiting = self.maybe_prefetch(job.id, index, &plan, ops);
         if job.is_waiting {
             job.warmed = Some(plan);
         }

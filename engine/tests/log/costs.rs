@@ -69,3 +69,17 @@ fn a_lagging_read_is_prefetched_even_if_this_process_wrote_its_records() {
         assert_eq!(rig.prefetches, prefetches, "offset {offset}");
     }
 }
+
+#[test]
+fn one_prefetch_serves_the_small_reads_that_follow_it_soon() {
+    let mut rig = Rig::new(LogConfig::default());
+    write(&mut rig, 40);
+    for (pause_ms, offset, prefetches) in
+        [(0, 1, 1), (0, 10, 0), (0, 11, 1), (0, 0, 1), (200, 2, 1)]
+    {
+        rig.pass(pause_ms);
+        rig.prefetches = 0;
+        assert_eq!(rig.read(offset, 1), Ok(vec![offset]));
+        assert_eq!(rig.prefetches, prefetches, "offset {offset}");
+    }
+}

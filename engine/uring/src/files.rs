@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::thread;
 use std::time::UNIX_EPOCH;
@@ -30,8 +30,8 @@ pub struct FileHandle {
     /// nanoseconds.
     slow_until: AtomicU64,
     bytes_at_open: u64,
-    /// Whether a prefetch has needed the disk. See [`is_cached`].
-    is_cold: AtomicBool,
+    /// The bytes that must be prefetched without the disk before [`is_cached`] applies again.
+    cold_bytes: AtomicU64,
     /// Whether most of the file was cached before its first background read. See
     /// [`FileHandle::begin_behind`].
     cached: OnceLock<bool>,
@@ -110,7 +110,7 @@ impl FileHandle {
     }
 
     pub(crate) fn is_cold(&self) -> bool {
-        self.is_cold.load(Ordering::Relaxed)
+        self.cold_bytes.load(Ordering::Relaxed) > 0
     }
 
     pub(crate) fn is_slow(&self, now: Mono) -> bool {
@@ -205,7 +205,7 @@ pub(crate) fn open(
         slow_streak: AtomicU32::new(0),
         slow_until: AtomicU64::new(0),
         bytes_at_open: length,
-        is_cold: AtomicBool::new(false),
+        cold_bytes: AtomicU64::new(0),
         cached: OnceLock::new(),
         ahead: AtomicU64::new(0),
         closer,
@@ -329,9 +329,9 @@ const PARTS_SMALL: usize = 64;
 /// Returns whether a whole range is in the page cache, if the kernel can report that cheaply. A
 /// range on tmpfs always is.
 ///
-/// After one miss, no range of the file counts as cached. The kernel also counts pages that its
-/// readahead is still loading, and the thread that touches them first starts the next readahead.
-/// Both would fall to the shard.
+/// While prefetches need the disk, no range of the file counts as cached. The kernel also counts
+/// pages that its readahead is still loading, and the thread that touches them first starts the next
+/// readahead. Both would fall to the shard.
 pub(crate) fn is_cached(handle: &FileHandle, position: u64, length: u64) -> bool {
     if handle.fs() == FsKind::Tmpfs || length == 0 {
         return true;
@@ -348,7 +348,7 @@ const fn pages_of(position: u64, length: u64, page_bytes: u64) -> u64 {
 
 /// Loads a range into the page cache, blocking. Any part beyond the end of the file is ignored.
 pub(crate) fn prefetch(handle: &FileHandle, position: u64, length: u64) -> io::Result<()> {
-    handle.is_cold.store(true, Ordering::Relaxed);
+    let blocks_before = sys::thread_blocks_read();
     let length = length + PREFETCH_MARGIN_BYTES;
     let mut scratch = Vec::with_capacity(PREFETCH_STEP_BYTES);
     let mut done = 0;
@@ -363,9 +363,15 @@ pub(crate) fn prefetch(handle: &FileHandle, position: u64, length: u64) -> io::R
             Err(error) => return Err(error),
         }
     }
+    let used_disk = sys::thread_blocks_read() > blocks_before;
+    handle.cold_bytes.update(Ordering::Relaxed, Ordering::Relaxed, |left| {
+        if used_disk { COLD_BYTES } else { left.saturating_sub(length) }
+    });
     Ok(())
 }
 
+/// A file stays cold for this many bytes after a read from disk, which spans several readaheads.
+const COLD_BYTES: u64 = 64 << 20;
 /// The size of one prefetch read. A shard that wakes on the same CPU may have to wait for the call.
 /// The thread does not yield between reads, because on a busy CPU each yield loses a time slice.
 const PREFETCH_STEP_BYTES: usize = 64 << 10;

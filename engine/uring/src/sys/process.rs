@@ -129,11 +129,7 @@ pub struct Usage {
 
 /// Returns the resource usage of this process so far.
 pub fn usage() -> Usage {
-    // SAFETY: an all-zero rusage is a valid value of its plain integers.
-    let mut raw = unsafe { std::mem::zeroed::<libc::rusage>() };
-    // SAFETY: `raw` is valid for a write of one rusage for the length of the call.
-    let response = unsafe { libc::getrusage(libc::RUSAGE_SELF, &raw mut raw) };
-    assert_eq!(response, 0, "RUSAGE_SELF is always known");
+    let raw = rusage(libc::RUSAGE_SELF);
     let ns = |time: libc::timeval| time.tv_sec as u64 * 1_000_000_000 + time.tv_usec as u64 * 1000;
     Usage {
         user_ns: ns(raw.ru_utime),
@@ -144,6 +140,20 @@ pub fn usage() -> Usage {
         voluntary_switches: raw.ru_nvcsw as u64,
         involuntary_switches: raw.ru_nivcsw as u64,
     }
+}
+
+/// Returns the number of blocks that the calling thread has read from disk, including readahead.
+pub(crate) fn thread_blocks_read() -> libc::c_long {
+    rusage(libc::RUSAGE_THREAD).ru_inblock
+}
+
+fn rusage(who: libc::c_int) -> libc::rusage {
+    // SAFETY: an all-zero rusage is a valid value of its plain integers.
+    let mut raw = unsafe { std::mem::zeroed::<libc::rusage>() };
+    // SAFETY: `raw` is valid for a write of one rusage for the length of the call.
+    let response = unsafe { libc::getrusage(who, &raw mut raw) };
+    assert_eq!(response, 0, "getrusage accepts {who}");
+    raw
 }
 
 /// Returns the CPU time of process `pid`, or of this process for 0. It includes exited threads and

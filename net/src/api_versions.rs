@@ -135,9 +135,16 @@ pub const TABLE: &[Advertised] = &[
     row(ApiKey::AssignReplicasToDirs, 0, 0, Listeners::Controller),
     row(ApiKey::ListConfigResources, 0, 1, Listeners::Broker),
     row(ApiKey::DescribeTopicPartitions, 0, 0, Listeners::Broker),
+    row(ApiKey::ShareGroupHeartbeat, 1, 1, Listeners::Broker),
+    row(ApiKey::ShareGroupDescribe, 1, 1, Listeners::Broker),
     row(ApiKey::AddRaftVoter, 0, 1, Listeners::All),
     row(ApiKey::RemoveRaftVoter, 0, 0, Listeners::All),
     row(ApiKey::UpdateRaftVoter, 0, 0, Listeners::Controller),
+    row(ApiKey::StreamsGroupHeartbeat, 0, 1, Listeners::Broker),
+    row(ApiKey::StreamsGroupDescribe, 0, 1, Listeners::Broker),
+    row(ApiKey::DescribeShareGroupOffsets, 0, 1, Listeners::Broker),
+    row(ApiKey::AlterShareGroupOffsets, 0, 0, Listeners::Broker),
+    row(ApiKey::DeleteShareGroupOffsets, 0, 0, Listeners::Broker),
     row(ApiKey::UnregisterController, 0, 0, Listeners::All),
 ];
 

@@ -30,6 +30,9 @@ pub mod alter_partition_reassignments;
 /// Moves replicas between the log directories of a broker.
 pub mod alter_replica_log_dirs;
 #[rustfmt::skip]
+/// Resets the start offsets of an empty share group.
+pub mod alter_share_group_offsets;
+#[rustfmt::skip]
 /// Changes SCRAM credentials of users.
 pub mod alter_user_scram_credentials;
 #[rustfmt::skip]
@@ -78,6 +81,9 @@ pub mod delete_groups;
 /// Advances the log start offset of partitions.
 pub mod delete_records;
 #[rustfmt::skip]
+/// Deletes the state of an empty share group for whole topics.
+pub mod delete_share_group_offsets;
+#[rustfmt::skip]
 /// Deletes topics by name or id.
 pub mod delete_topics;
 #[rustfmt::skip]
@@ -107,6 +113,9 @@ pub mod describe_producers;
 #[rustfmt::skip]
 /// Describes the state of the metadata quorum.
 pub mod describe_quorum;
+#[rustfmt::skip]
+/// Returns the start offsets and the lag of share groups.
+pub mod describe_share_group_offsets;
 #[rustfmt::skip]
 /// Describes the partitions of topics, page by page.
 pub mod describe_topic_partitions;
@@ -201,6 +210,18 @@ pub mod sasl_authenticate;
 /// Chooses a SASL mechanism.
 pub mod sasl_handshake;
 #[rustfmt::skip]
+/// Describes share groups and their members.
+pub mod share_group_describe;
+#[rustfmt::skip]
+/// Maintains membership in a share group and returns the member's assignment.
+pub mod share_group_heartbeat;
+#[rustfmt::skip]
+/// Describes streams groups, their topologies and their members.
+pub mod streams_group_describe;
+#[rustfmt::skip]
+/// Maintains membership in a streams group and returns the member's tasks.
+pub mod streams_group_heartbeat;
+#[rustfmt::skip]
 /// Distributes the partition assignments of a classic group.
 pub mod sync_group;
 #[rustfmt::skip]
@@ -239,6 +260,7 @@ pub const CATALOGUE: &[Entry] = &[
     entry::<alter_partition::AlterPartitionRequest>(),
     entry::<alter_partition_reassignments::AlterPartitionReassignmentsRequest>(),
     entry::<alter_replica_log_dirs::AlterReplicaLogDirsRequest>(),
+    entry::<alter_share_group_offsets::AlterShareGroupOffsetsRequest>(),
     entry::<alter_user_scram_credentials::AlterUserScramCredentialsRequest>(),
     entry::<api_versions::ApiVersionsRequest>(),
     entry::<assign_replicas_to_dirs::AssignReplicasToDirsRequest>(),
@@ -255,6 +277,7 @@ pub const CATALOGUE: &[Entry] = &[
     entry::<delete_acls::DeleteAclsRequest>(),
     entry::<delete_groups::DeleteGroupsRequest>(),
     entry::<delete_records::DeleteRecordsRequest>(),
+    entry::<delete_share_group_offsets::DeleteShareGroupOffsetsRequest>(),
     entry::<delete_topics::DeleteTopicsRequest>(),
     entry::<describe_acls::DescribeAclsRequest>(),
     entry::<describe_client_quotas::DescribeClientQuotasRequest>(),
@@ -265,6 +288,7 @@ pub const CATALOGUE: &[Entry] = &[
     entry::<describe_log_dirs::DescribeLogDirsRequest>(),
     entry::<describe_producers::DescribeProducersRequest>(),
     entry::<describe_quorum::DescribeQuorumRequest>(),
+    entry::<describe_share_group_offsets::DescribeShareGroupOffsetsRequest>(),
     entry::<describe_topic_partitions::DescribeTopicPartitionsRequest>(),
     entry::<describe_transactions::DescribeTransactionsRequest>(),
     entry::<describe_user_scram_credentials::DescribeUserScramCredentialsRequest>(),
@@ -296,6 +320,10 @@ pub const CATALOGUE: &[Entry] = &[
     entry::<renew_delegation_token::RenewDelegationTokenRequest>(),
     entry::<sasl_authenticate::SaslAuthenticateRequest>(),
     entry::<sasl_handshake::SaslHandshakeRequest>(),
+    entry::<share_group_describe::ShareGroupDescribeRequest>(),
+    entry::<share_group_heartbeat::ShareGroupHeartbeatRequest>(),
+    entry::<streams_group_describe::StreamsGroupDescribeRequest>(),
+    entry::<streams_group_heartbeat::StreamsGroupHeartbeatRequest>(),
     entry::<sync_group::SyncGroupRequest>(),
     entry::<txn_offset_commit::TxnOffsetCommitRequest>(),
     entry::<unregister_broker::UnregisterBrokerRequest>(),

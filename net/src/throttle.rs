@@ -20,6 +20,7 @@ pub const fn throttle_time_leads_from(key: ApiKey) -> Option<i16> {
         | ApiKey::AlterPartition
         | ApiKey::AlterPartitionReassignments
         | ApiKey::AlterReplicaLogDirs
+        | ApiKey::AlterShareGroupOffsets
         | ApiKey::AlterUserScramCredentials
         | ApiKey::AssignReplicasToDirs
         | ApiKey::BrokerHeartbeat
@@ -33,6 +34,7 @@ pub const fn throttle_time_leads_from(key: ApiKey) -> Option<i16> {
         | ApiKey::DeleteAcls
         | ApiKey::DeleteGroups
         | ApiKey::DeleteRecords
+        | ApiKey::DeleteShareGroupOffsets
         | ApiKey::DeleteTopics
         | ApiKey::DescribeAcls
         | ApiKey::DescribeClientQuotas
@@ -40,6 +42,7 @@ pub const fn throttle_time_leads_from(key: ApiKey) -> Option<i16> {
         | ApiKey::DescribeConfigs
         | ApiKey::DescribeLogDirs
         | ApiKey::DescribeProducers
+        | ApiKey::DescribeShareGroupOffsets
         | ApiKey::DescribeTopicPartitions
         | ApiKey::DescribeTransactions
         | ApiKey::DescribeUserScramCredentials
@@ -54,6 +57,10 @@ pub const fn throttle_time_leads_from(key: ApiKey) -> Option<i16> {
         | ApiKey::ListTransactions
         | ApiKey::OffsetForLeaderEpoch
         | ApiKey::RemoveRaftVoter
+        | ApiKey::ShareGroupDescribe
+        | ApiKey::ShareGroupHeartbeat
+        | ApiKey::StreamsGroupDescribe
+        | ApiKey::StreamsGroupHeartbeat
         | ApiKey::TxnOffsetCommit
         | ApiKey::UnregisterBroker
         | ApiKey::UnregisterController

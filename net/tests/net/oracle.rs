@@ -34,8 +34,10 @@ const ONE_SIDED: [(&str, i16, &[&str]); 11] = [
     ("InitProducerId", 7, &INIT_PRODUCER_ID_6),
 ];
 
-/// The number of APIs that `kafka-protocol` lacks: UnregisterController, which `golden.rs` covers.
-const LACKED: usize = 1;
+/// The number of APIs that `kafka-protocol` lacks in their current versions: UnregisterController,
+/// which `golden.rs` covers, and DescribeShareGroupOffsets and the two APIs of streams groups, which the
+/// recorded responses of Apache Kafka cover.
+const LACKED: usize = 4;
 
 const INIT_PRODUCER_ID_6: [&str; 4] =
     ["enable_2_pc", "keep_prepared_txn", "ongoing_txn_producer_id", "ongoing_txn_producer_epoch"];
@@ -173,6 +175,7 @@ pairs! {
     alter_partition: AlterPartitionRequest, AlterPartitionResponse;
     alter_partition_reassignments: AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse;
     alter_replica_log_dirs: AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse;
+    alter_share_group_offsets: AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse;
     alter_user_scram_credentials: AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse;
     api_versions: ApiVersionsRequest, ApiVersionsResponse;
     assign_replicas_to_dirs: AssignReplicasToDirsRequest, AssignReplicasToDirsResponse;
@@ -189,6 +192,7 @@ pairs! {
     delete_acls: DeleteAclsRequest, DeleteAclsResponse;
     delete_groups: DeleteGroupsRequest, DeleteGroupsResponse;
     delete_records: DeleteRecordsRequest, DeleteRecordsResponse;
+    delete_share_group_offsets: DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsResponse;
     delete_topics: DeleteTopicsRequest, DeleteTopicsResponse;
     describe_acls: DescribeAclsRequest, DescribeAclsResponse;
     describe_client_quotas: DescribeClientQuotasRequest, DescribeClientQuotasResponse;
@@ -230,6 +234,8 @@ pairs! {
     renew_delegation_token: RenewDelegationTokenRequest, RenewDelegationTokenResponse;
     sasl_authenticate: SaslAuthenticateRequest, SaslAuthenticateResponse;
     sasl_handshake: SaslHandshakeRequest, SaslHandshakeResponse;
+    share_group_describe: ShareGroupDescribeRequest, ShareGroupDescribeResponse;
+    share_group_heartbeat: ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse;
     sync_group: SyncGroupRequest, SyncGroupResponse;
     txn_offset_commit: TxnOffsetCommitRequest, TxnOffsetCommitResponse;
     unregister_broker: UnregisterBrokerRequest, UnregisterBrokerResponse;

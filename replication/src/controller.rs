@@ -41,8 +41,8 @@ pub use directories::{FoundReplica, assign_directories, assign_replicas};
 pub use elect_leaders::{ElectionDecision, ElectionType, elect_leaders};
 pub use features::{
     ELR_VERSION, FeatureDecision, FeatureUpdate, GROUP_VERSION, KRAFT_VERSION, METADATA_VERSION,
-    METADATA_VERSION_LEVEL, UpgradeType, bootstrap, feature_level, metadata_version_check,
-    supported_features, update_features,
+    METADATA_VERSION_LEVEL, SHARE_VERSION, STREAMS_VERSION, UpgradeType, bootstrap, feature_level,
+    metadata_version_check, supported_features, update_features,
 };
 pub use heartbeats::{HeartbeatOutcome, HeartbeatRequest, Heartbeats, heartbeat};
 pub use leaderships::{

@@ -20,6 +20,12 @@ pub const METADATA_VERSION_LEVEL: i16 = 30;
 /// The feature that allows the consumer group protocol of KIP-848.
 pub const GROUP_VERSION: &str = "group.version";
 
+/// The feature that allows share groups (level 1) and their dead-letter topics (level 2).
+pub const SHARE_VERSION: &str = "share.version";
+
+/// The feature that allows the streams groups of KIP-1071.
+pub const STREAMS_VERSION: &str = "streams.version";
+
 /// The feature that determines whether voters are configured statically (0) or stored in the
 /// metadata log (1). Source: KIP-853.
 pub const KRAFT_VERSION: &str = "kraft.version";
@@ -48,8 +54,8 @@ const FEATURES: [Feature; 7] = [
     Feature { name: KRAFT_VERSION, min: 0, max: 1, initial: 0, needs: 0 },
     // These levels are 3.3-IV3 to 4.4-IV2.
     Feature { name: METADATA_VERSION, min: 7, max: 33, initial: METADATA_VERSION_LEVEL, needs: 0 },
-    Feature { name: "share.version", min: 0, max: 2, initial: 0, needs: 0 },
-    Feature { name: "streams.version", min: 0, max: 1, initial: 0, needs: 0 },
+    Feature { name: SHARE_VERSION, min: 0, max: 2, initial: 1, needs: 0 },
+    Feature { name: STREAMS_VERSION, min: 0, max: 1, initial: 1, needs: 0 },
     Feature { name: "transaction.version", min: 0, max: 2, initial: 2, needs: 0 },
 ];
 
@@ -99,8 +105,8 @@ pub fn bootstrap(image: &Image, formatted: Option<Vec<Record>>, min_isr: &str) -
     records
 }
 
-/// The features that `kafka-storage format` enables and that a Millrace broker does not implement.
-const OPTIONAL: [&str; 2] = ["share.version", "streams.version"];
+/// The features that a new cluster has and that brokers of earlier Millrace versions do not implement.
+const OPTIONAL: [&str; 2] = [SHARE_VERSION, STREAMS_VERSION];
 
 /// The optional features to disable so that a broker with these `features` can register. Only the first
 /// broker of a cluster disables any: until then, no client can have used them.

@@ -27,7 +27,7 @@ use millrace_quorum::{
     Voters,
 };
 use millrace_replication::control::{Voter, read_kraft_voters};
-use millrace_replication::{BrokerId, Image, Record};
+use millrace_replication::{BrokerId, Image};
 use millrace_wire::Uuid;
 use tracing::info;
 
@@ -40,7 +40,6 @@ use crate::shard::context::{
 use crate::shard::metadata::controller::{Controller, snapshot};
 use crate::shard::metadata::controller_role::configured_voters;
 use crate::shard::metadata::member::Member;
-use crate::shard::metadata::registration::NOT_SERVED;
 use crate::shard::metadata::{
     Metadata, MetadataEvent, MetadataMessage, MetadataMut, MetadataNotice, MetadataReply, Timer,
 };
@@ -405,14 +404,7 @@ impl MetadataMut<'_> {
         let (seed, now) = (self.cx.random.u64(), (self.cx.now, quorum.before.take()));
         let mut controller = Controller::leading(&self.cx.setup, seed, image, now);
         controller.set_next_offset(next_offset);
-        let mut formatted = self.state.formatted.clone();
-        if let Some(records) = formatted.as_mut().filter(|_| self.cx.setup.has_broker()) {
-            // These features would keep this node's broker from starting, and no other broker would
-            // be there to disable them.
-            records.retain(
-                |it| !matches!(it, Record::FeatureLevel(it) if NOT_SERVED.contains(&&*it.name)),
-            );
-        }
+        let formatted = self.state.formatted.clone();
         controller.activate(self.cx.now, &mut self.cx.ops, formatted);
         self.state.controller = Some(controller);
         self.update_mutation_quotas();

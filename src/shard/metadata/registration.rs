@@ -21,8 +21,8 @@ use millrace_net::messages::broker_heartbeat::BrokerHeartbeatRequest;
 use millrace_net::messages::broker_registration::{BrokerRegistrationRequest, Feature, Listener};
 use millrace_net::messages::controller_registration::ControllerRegistrationRequest;
 use millrace_net::{ApiKey, ErrorCode};
-use millrace_replication::controller::{feature_level, supported_features};
-use millrace_replication::{BrokerId, Image};
+use millrace_replication::BrokerId;
+use millrace_replication::controller::supported_features;
 use millrace_wire::Uuid;
 use tracing::warn;
 
@@ -43,9 +43,6 @@ pub(super) const LEAVE_MS_MAX: u64 = 300_000;
 const UNHEARD_MS_MAX: u64 = 10_000;
 /// How long a controlled shutdown waits if this node is in the quorum and knows it has no leader.
 const LEADERLESS_MS_MAX: u64 = 3_000;
-
-/// The features whose coordinators this broker lacks. Any broker may be chosen as a coordinator.
-pub(super) const NOT_SERVED: [&str; 2] = ["share.version", "streams.version"];
 
 /// The lifecycle state, as shown in the module's diagram.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -100,19 +97,10 @@ impl MetadataMut<'_> {
 
     fn register_with_controller(&mut self) {
         let Some(member) = &self.state.member else { return };
-        // A Millrace controller disables these features for the first broker of a cluster.
-        let image = member.observer.image();
-        let has_brokers = image.brokers().next().is_some();
-        if let Some(reason) = feature_in_the_way(image).filter(|_| has_brokers) {
-            return self.cx.fail(reason);
-        }
-        let features = supported_features().into_iter().map(|feature| {
-            let is_served = !NOT_SERVED.contains(&feature.name.as_str());
-            Feature {
-                min_supported_version: feature.min_supported_version,
-                max_supported_version: if is_served { feature.max_supported_version } else { 0 },
-                name: feature.name,
-            }
+        let features = supported_features().into_iter().map(|feature| Feature {
+            min_supported_version: feature.min_supported_version,
+            max_supported_version: feature.max_supported_version,
+            name: feature.name,
         });
         let listeners = self.cx.setup.endpoints.iter().map(|endpoint| Listener {
             name: endpoint.name.clone(),
@@ -125,7 +113,7 @@ impl MetadataMut<'_> {
             cluster_id: self.cx.cluster_id.to_string(),
             incarnation_id: member.incarnation,
             listeners: listeners.collect(),
-            features: features.filter(|it| it.max_supported_version > 0).collect(),
+            features: features.collect(),
             rack: self.cx.setup.rack.clone(),
             is_migrating_zk_broker: false,
             log_dirs: member.own.log_dirs.clone(),
@@ -295,15 +283,9 @@ impl MetadataMut<'_> {
                 self.next_heartbeat(retry_ms);
             }
             _ if key == ApiKey::BrokerRegistration => {
-                let reason = feature_in_the_way(member.observer.image());
-                let reason = reason.filter(|_| error == ErrorCode::UnsupportedVersion);
-                self.cx.fail(reason.unwrap_or_else(|| {
-                    format!(
-                        "the controller refuses this broker: {}; see the controller's log for the \
-                         reason",
-                        error.name()
-                    )
-                }));
+                self.cx.fail(format!(
+                    "the controller refuses this broker: {}; see the controller's log for the reason",
+                    error.name()));
             }
             _ => self.next_heartbeat(retry_ms),
         }
@@ -441,23 +423,6 @@ impl MetadataMut<'_> {
         self.settle_controller_requests();
         self.settle_quorum();
     }
-}
-
-/// Returns an error with a remedy if the cluster has enabled a feature that this broker lacks.
-fn feature_in_the_way(image: &Image) -> Option<String> {
-    let is_on = |name: &&str| feature_level(image, name) > 0;
-    let on: Vec<&str> = NOT_SERVED.into_iter().filter(is_on).collect();
-    if on.is_empty() {
-        return None;
-    }
-    let options: Vec<String> = on.iter().map(|name| format!("--feature {name}=0")).collect();
-    Some(format!(
-        "the cluster has {} enabled, which every broker must support and this one does not; if \
-         the feature is unused, disable it and restart: kafka-features.sh --bootstrap-server \
-         HOST:PORT downgrade {} (with no broker up: --bootstrap-controller)",
-        on.join(" and "),
-        options.join(" ")
-    ))
 }
 
 fn heartbeat_ms(cx: &Context) -> u64 {

@@ -120,7 +120,7 @@ fn registrations_are_refused_as_by_kafka() {
         assert_eq!(refusal.code(), code, "{}", refusal.message);
         assert!(refusal.message.contains(text), "{}", refusal.message);
     }
-    assert!(cluster.register(&without("share.version")).is_ok(), "its level is 0");
+    assert!(cluster.register(&without("kraft.version")).is_ok(), "its level is 0");
 }
 
 #[test]

@@ -30,6 +30,7 @@ pub mod message;
 pub mod messages;
 pub mod produce;
 pub mod quota;
+pub mod share_fetch;
 pub mod throttle;
 
 pub use api_key::ApiKey;

@@ -84,6 +84,9 @@ pub mod delete_records;
 /// Deletes the state of an empty share group for whole topics.
 pub mod delete_share_group_offsets;
 #[rustfmt::skip]
+/// Deletes the stored state of share partitions.
+pub mod delete_share_group_state;
+#[rustfmt::skip]
 /// Deletes topics by name or id.
 pub mod delete_topics;
 #[rustfmt::skip]
@@ -159,6 +162,9 @@ pub mod incremental_alter_configs;
 /// Assigns a producer id and epoch.
 pub mod init_producer_id;
 #[rustfmt::skip]
+/// Creates or resets the stored state of share partitions.
+pub mod initialize_share_group_state;
+#[rustfmt::skip]
 /// Joins a classic group and takes part in a rebalance.
 pub mod join_group;
 #[rustfmt::skip]
@@ -198,6 +204,12 @@ pub mod offset_for_leader_epoch;
 /// Appends record batches to partitions.
 pub mod produce;
 #[rustfmt::skip]
+/// Reads the stored state of share partitions, and fences their earlier leaders.
+pub mod read_share_group_state;
+#[rustfmt::skip]
+/// Reads the start offsets and epochs of share partitions.
+pub mod read_share_group_state_summary;
+#[rustfmt::skip]
 /// Removes a voter from the metadata quorum.
 pub mod remove_raft_voter;
 #[rustfmt::skip]
@@ -209,6 +221,12 @@ pub mod sasl_authenticate;
 #[rustfmt::skip]
 /// Chooses a SASL mechanism.
 pub mod sasl_handshake;
+#[rustfmt::skip]
+/// Acknowledges records that a member of a share group has acquired.
+pub mod share_acknowledge;
+#[rustfmt::skip]
+/// Acquires records for a member of a share group, and acknowledges earlier ones.
+pub mod share_fetch;
 #[rustfmt::skip]
 /// Describes share groups and their members.
 pub mod share_group_describe;
@@ -242,6 +260,9 @@ pub mod update_raft_voter;
 #[rustfmt::skip]
 /// Requests a vote in a leader election of the metadata quorum.
 pub mod vote;
+#[rustfmt::skip]
+/// Merges changes into the stored state of share partitions.
+pub mod write_share_group_state;
 #[rustfmt::skip]
 /// Writes commit and abort markers to partitions.
 pub mod write_txn_markers;
@@ -278,6 +299,7 @@ pub const CATALOGUE: &[Entry] = &[
     entry::<delete_groups::DeleteGroupsRequest>(),
     entry::<delete_records::DeleteRecordsRequest>(),
     entry::<delete_share_group_offsets::DeleteShareGroupOffsetsRequest>(),
+    entry::<delete_share_group_state::DeleteShareGroupStateRequest>(),
     entry::<delete_topics::DeleteTopicsRequest>(),
     entry::<describe_acls::DescribeAclsRequest>(),
     entry::<describe_client_quotas::DescribeClientQuotasRequest>(),
@@ -303,6 +325,7 @@ pub const CATALOGUE: &[Entry] = &[
     entry::<heartbeat::HeartbeatRequest>(),
     entry::<incremental_alter_configs::IncrementalAlterConfigsRequest>(),
     entry::<init_producer_id::InitProducerIdRequest>(),
+    entry::<initialize_share_group_state::InitializeShareGroupStateRequest>(),
     entry::<join_group::JoinGroupRequest>(),
     entry::<leave_group::LeaveGroupRequest>(),
     entry::<list_config_resources::ListConfigResourcesRequest>(),
@@ -316,10 +339,14 @@ pub const CATALOGUE: &[Entry] = &[
     entry::<offset_fetch::OffsetFetchRequest>(),
     entry::<offset_for_leader_epoch::OffsetForLeaderEpochRequest>(),
     entry::<produce::ProduceRequest>(),
+    entry::<read_share_group_state::ReadShareGroupStateRequest>(),
+    entry::<read_share_group_state_summary::ReadShareGroupStateSummaryRequest>(),
     entry::<remove_raft_voter::RemoveRaftVoterRequest>(),
     entry::<renew_delegation_token::RenewDelegationTokenRequest>(),
     entry::<sasl_authenticate::SaslAuthenticateRequest>(),
     entry::<sasl_handshake::SaslHandshakeRequest>(),
+    entry::<share_acknowledge::ShareAcknowledgeRequest>(),
+    entry::<share_fetch::ShareFetchRequest>(),
     entry::<share_group_describe::ShareGroupDescribeRequest>(),
     entry::<share_group_heartbeat::ShareGroupHeartbeatRequest>(),
     entry::<streams_group_describe::StreamsGroupDescribeRequest>(),
@@ -331,5 +358,6 @@ pub const CATALOGUE: &[Entry] = &[
     entry::<update_features::UpdateFeaturesRequest>(),
     entry::<update_raft_voter::UpdateRaftVoterRequest>(),
     entry::<vote::VoteRequest>(),
+    entry::<write_share_group_state::WriteShareGroupStateRequest>(),
     entry::<write_txn_markers::WriteTxnMarkersRequest>(),
 ];

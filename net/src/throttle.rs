@@ -57,6 +57,8 @@ pub const fn throttle_time_leads_from(key: ApiKey) -> Option<i16> {
         | ApiKey::ListTransactions
         | ApiKey::OffsetForLeaderEpoch
         | ApiKey::RemoveRaftVoter
+        | ApiKey::ShareAcknowledge
+        | ApiKey::ShareFetch
         | ApiKey::ShareGroupDescribe
         | ApiKey::ShareGroupHeartbeat
         | ApiKey::StreamsGroupDescribe

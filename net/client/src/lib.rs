@@ -3,6 +3,7 @@
 //! - [`Connection`] sends requests in the versions that the caller chooses.
 //! - [`Client`] adds version negotiation and authenticates when it connects.
 //! - [`Security`] holds the TLS and SASL settings, which are read from Kafka's client [`Properties`].
+//! - [`share`] has the protocol state of a share consumer.
 //!
 //! The crate has no retry policy and does not track partition leaders: its users differ in both.
 
@@ -16,6 +17,7 @@ mod partitioner;
 mod properties;
 mod random;
 mod security;
+pub mod share;
 
 pub use client::{Client, Versions};
 pub use connection::{Connection, Sent};

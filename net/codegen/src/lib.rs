@@ -18,10 +18,11 @@ use std::path::Path;
 
 /// The schema directories and their output directories, relative to the repository root. A missing
 /// schema directory is skipped. Each output directory `x/` gets a module file `x.rs` next to it.
-pub const DIRECTORIES: [(&str, &str); 4] = [
+pub const DIRECTORIES: [(&str, &str); 5] = [
     ("net/schema", "net/src/messages"),
     ("replication/schema", "replication/src/records"),
     ("replication/coordinator/schema", "replication/coordinator/src/records"),
+    ("replication/share/schema", "replication/share/src/records"),
     ("replication/transactions/schema", "replication/transactions/src/records"),
 ];
 

@@ -1,0 +1,355 @@
+//! The share coordinator: the state machine of one partition of `__share_group_state`.
+//!
+//! The state changes only when a record is committed, so a failed append needs no rollback. Each
+//! share partition has at most one append in flight, and its other requests are queued.
+//!
+//! The topic cannot be compacted, because updates share a key. The coordinator prunes it instead:
+//! it writes a snapshot of every share partition, and then deletes the records before them.
+
+use std::cmp::Ordering;
+use std::collections::{BTreeMap, VecDeque};
+
+use millrace_io::deadlines::earliest;
+use millrace_io::ticket::Ticket;
+use millrace_io::{Mono, Now};
+use millrace_net::ErrorCode;
+use millrace_wire::{Uuid, WireError};
+
+use crate::record::{Record, Stored};
+use crate::records::share_update_value::ShareUpdateValue;
+use crate::wire::convert;
+use crate::{ShareError, ShareKey, ShareState, StateOperation, StateRequest, StateResult};
+
+/// Pruning starts early after this many records, and ten more for each share partition. This bounds
+/// the time that the next coordinator needs to load.
+const UNPRUNED_RECORDS_MAX: usize = 200_000;
+
+const UNINITIALIZED: ShareError =
+    ShareError::new(ErrorCode::InvalidRequest, "The share partition is not initialized.");
+
+/// The settings of a share coordinator.
+#[derive(Clone, Copy, Debug)]
+pub struct CoordinatorConfig {
+    /// `share.coordinator.snapshot.update.records.per.snapshot`.
+    pub updates_per_snapshot: u64,
+    /// `share.coordinator.write.timeout.ms`.
+    pub write_timeout_ms: u64,
+    /// `share.coordinator.state.topic.prune.interval.ms`.
+    pub prune_interval_ms: u64,
+}
+
+/// What the host of a coordinator must do.
+#[derive(Debug)]
+pub enum Effect {
+    /// Append a record, and pass the result to [`ShareCoordinator::on_appended`].
+    Append {
+        /// The share partition that the record describes.
+        of: ShareKey,
+        /// The record's key.
+        key: Vec<u8>,
+        /// The record's value, or `None` for a tombstone.
+        value: Option<Vec<u8>>,
+        /// The record must be fsynced, because the records that it replaces will be deleted.
+        needs_sync: bool,
+    },
+    /// Respond to a request.
+    Reply(Ticket, StateResult),
+    /// Delete the records below this offset.
+    Prune(i64),
+}
+
+#[derive(Debug)]
+struct Job {
+    /// `None` stands for a snapshot that pruning needs.
+    operation: Option<StateOperation>,
+    /// The request that waits for the job, and when it times out.
+    requester: Option<(Ticket, Mono)>,
+}
+
+/// A share partition with an append in flight.
+#[derive(Debug)]
+struct Busy {
+    record: Record,
+    job: Job,
+    queued: VecDeque<Job>,
+}
+
+/// The stored state of the share partitions whose keys map to one partition of the topic.
+#[derive(Debug)]
+pub struct ShareCoordinator {
+    config: CoordinatorConfig,
+    is_loaded: bool,
+    stored: BTreeMap<ShareKey, Stored>,
+    busy: BTreeMap<ShareKey, Busy>,
+    effects: VecDeque<Effect>,
+    /// The offset after the last committed record.
+    end_offset: i64,
+    /// The number of records since pruning last began.
+    unpruned: usize,
+    /// The number of snapshots that pruning waits for.
+    snapshots_left: usize,
+    /// The offset below which those snapshots replace the log, unless one of them has failed.
+    prune_to: Option<i64>,
+    prune_at: Option<Mono>,
+    /// No request times out before this.
+    timeout_at: Option<Mono>,
+}
+
+impl ShareCoordinator {
+    /// Creates a coordinator that refuses requests until [`Self::on_loaded`].
+    pub const fn new(config: CoordinatorConfig) -> Self {
+        Self {
+            config,
+            is_loaded: false,
+            stored: BTreeMap::new(),
+            busy: BTreeMap::new(),
+            effects: VecDeque::new(),
+            end_offset: 0,
+            unpruned: 0,
+            snapshots_left: 0,
+            prune_to: None,
+            prune_at: None,
+            timeout_at: None,
+        }
+    }
+
+    /// Applies a record of the log while loading.
+    pub fn replay(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), WireError> {
+        if let Some((key, record)) = Record::decode(key, value)? {
+            self.apply(key, &record);
+        }
+        Ok(())
+    }
+
+    fn apply(&mut self, key: ShareKey, record: &Record) {
+        self.unpruned += 1;
+        match record {
+            Record::Snapshot(it) => drop(self.stored.insert(key, Stored::from_snapshot(it))),
+            Record::Update(it) => self.stored.entry(key).or_default().update(it),
+            Record::Tombstone => drop(self.stored.remove(&key)),
+        }
+    }
+
+    /// Starts serving after the log was replayed up to `end_offset`.
+    pub fn on_loaded(&mut self, now: Now, end_offset: i64) {
+        (self.is_loaded, self.end_offset) = (true, end_offset);
+        self.prune_at = Some(now.mono.plus_ms(self.config.prune_interval_ms));
+    }
+
+    /// Runs a request. The caller has checked that its partition exists.
+    pub fn on_request(&mut self, now: Now, ticket: Ticket, request: StateRequest) {
+        let StateRequest { key, operation } = request;
+        let result = if !self.is_loaded {
+            Err(ErrorCode::CoordinatorLoadInProgress.into())
+        } else if operation == StateOperation::ReadSummary {
+            Ok(self.stored.get(&key).map(|it| it.state.summary()).unwrap_or_default())
+        } else {
+            let until = now.mono.plus_ms(self.config.write_timeout_ms);
+            self.timeout_at.get_or_insert(until);
+            return self.run(
+                now,
+                &key,
+                Job { operation: Some(operation), requester: Some((ticket, until)) },
+            );
+        };
+        self.effects.push_back(Effect::Reply(ticket, result));
+    }
+
+    fn run(&mut self, now: Now, of: &ShareKey, job: Job) {
+        if let Some(busy) = self.busy.get_mut(of) {
+            return busy.queued.push_back(job);
+        }
+        match self.decide(now, self.stored.get(of), job.operation.as_ref()) {
+            Ok(Some(record)) => {
+                let ((key, value), needs_sync) = (record.encode(of), job.operation.is_none());
+                self.effects.push_back(Effect::Append { of: of.clone(), key, value, needs_sync });
+                self.busy.insert(of.clone(), Busy { record, job, queued: VecDeque::new() });
+            }
+            result => self.finish(of, &job, result.map(drop)),
+        }
+    }
+
+    /// Returns the record that an operation appends, if it needs one.
+    fn decide(
+        &self,
+        now: Now,
+        stored: Option<&Stored>,
+        operation: Option<&StateOperation>,
+    ) -> Result<Option<Record>, ShareError> {
+        let record = match operation {
+            None => return Ok(stored.map(|it| it.next_snapshot(now.wall))),
+            Some(StateOperation::ReadSummary) => return Ok(None),
+            Some(StateOperation::Delete) => return Ok(stored.map(|_| Record::Tombstone)),
+            Some(&StateOperation::Initialize { state_epoch, start_offset }) => {
+                let current = stored.map_or(state_epoch, |it| it.state.state_epoch);
+                check_epoch(state_epoch, current, ErrorCode::FencedStateEpoch)?;
+                let delivery_complete_count = if start_offset == -1 { -1 } else { 0 };
+                let state = ShareState {
+                    state_epoch,
+                    start_offset,
+                    delivery_complete_count,
+                    ..ShareState::default()
+                };
+                let snapshot_epoch = stored.map_or(-1, |it| it.snapshot_epoch);
+                Stored { state, snapshot_epoch, created: now.wall, updates: 0 }
+                    .next_snapshot(now.wall)
+            }
+            // A read appends even if the epoch is unchanged. A coordinator that has been replaced
+            // cannot commit, and so never returns an outdated state.
+            Some(&StateOperation::Read { leader_epoch }) => {
+                let stored = stored.ok_or(UNINITIALIZED)?;
+                check_epoch(leader_epoch, stored.state.leader_epoch, ErrorCode::FencedLeaderEpoch)?;
+                self.record_of(now, stored, leader_epoch, &stored.state.summary())
+            }
+            Some(StateOperation::Write(change)) => {
+                let stored @ Stored { state, .. } = stored.ok_or(UNINITIALIZED)?;
+                check_epoch(change.leader_epoch, state.leader_epoch, ErrorCode::FencedLeaderEpoch)?;
+                check_epoch(change.state_epoch, state.state_epoch, ErrorCode::FencedStateEpoch)?;
+                self.record_of(now, stored, state.leader_epoch, change)
+            }
+        };
+        Ok(Some(record))
+    }
+
+    /// Returns the update, or the snapshot if one is due, that stores a change.
+    fn record_of(
+        &self,
+        now: Now,
+        stored: &Stored,
+        leader_epoch: i32,
+        change: &ShareState,
+    ) -> Record {
+        let (old, new) = (stored.state.delivery_complete_count, change.delivery_complete_count);
+        let update = ShareUpdateValue {
+            snapshot_epoch: stored.snapshot_epoch,
+            leader_epoch,
+            // Writes may arrive out of order, and an earlier one must not undo a later one.
+            start_offset: change.start_offset.max(stored.state.start_offset),
+            delivery_complete_count: match change.start_offset.cmp(&stored.state.start_offset) {
+                Ordering::Less => old,
+                Ordering::Equal => old.max(new),
+                Ordering::Greater => new,
+            },
+            state_batches: convert(&change.batches),
+        };
+        if stored.updates < self.config.updates_per_snapshot {
+            return Record::Update(update);
+        }
+        let mut next = stored.clone();
+        next.update(&update);
+        next.next_snapshot(now.wall)
+    }
+
+    /// Takes the offset at which an [`Effect::Append`] was committed, or its error.
+    pub fn on_appended(&mut self, now: Now, of: &ShareKey, result: Result<i64, ErrorCode>) {
+        let Some(Busy { record, job, mut queued }) = self.busy.remove(of) else { return };
+        if let Ok(offset) = result {
+            self.end_offset = self.end_offset.max(offset + 1);
+            self.apply(of.clone(), &record);
+        }
+        let result = result.map(drop).map_err(|error| {
+            let has_moved =
+                matches!(error, ErrorCode::NotLeaderOrFollower | ErrorCode::KafkaStorageError);
+            let code = if has_moved {
+                ErrorCode::NotCoordinator
+            } else {
+                ErrorCode::CoordinatorNotAvailable
+            };
+            ShareError::new(code, error.name())
+        });
+        self.finish(of, &job, result);
+        while let Some(job) = queued.pop_front() {
+            self.run(now, of, job);
+            if let Some(busy) = self.busy.get_mut(of) {
+                busy.queued = std::mem::take(&mut queued);
+            }
+        }
+        if self.unpruned > UNPRUNED_RECORDS_MAX + 10 * self.stored.len() {
+            self.begin_pruning(now);
+        }
+    }
+
+    fn finish(&mut self, of: &ShareKey, job: &Job, result: Result<(), ShareError>) {
+        if job.operation.is_none() {
+            self.prune_to.take_if(|_| result.is_err());
+            self.snapshots_left -= 1;
+            self.maybe_prune();
+        } else if let Some((ticket, _)) = job.requester {
+            let is_read = matches!(job.operation, Some(StateOperation::Read { .. }));
+            let state = is_read.then(|| self.stored.get(of)).flatten().map(|it| it.state.clone());
+            self.effects
+                .push_back(Effect::Reply(ticket, result.map(|()| state.unwrap_or_default())));
+        }
+    }
+
+    fn begin_pruning(&mut self, now: Now) {
+        if self.snapshots_left > 0 || self.unpruned <= self.stored.len() {
+            return;
+        }
+        (self.unpruned, self.snapshots_left) = (0, self.stored.len());
+        self.prune_to = Some(self.end_offset);
+        for key in self.stored.keys().cloned().collect::<Vec<_>>() {
+            self.run(now, &key, Job { operation: None, requester: None });
+        }
+        self.maybe_prune();
+    }
+
+    fn maybe_prune(&mut self) {
+        if self.snapshots_left == 0 {
+            self.effects.extend(self.prune_to.take().map(Effect::Prune));
+        }
+    }
+
+    /// Deletes the state of the topics that `is_deleted` selects.
+    pub fn delete_topics(&mut self, now: Now, is_deleted: impl Fn(Uuid) -> bool) {
+        let keys = self.stored.keys().filter(|key| self.is_loaded && is_deleted(key.topic));
+        for key in keys.cloned().collect::<Vec<_>>() {
+            self.run(now, &key, Job { operation: Some(StateOperation::Delete), requester: None });
+        }
+    }
+
+    /// The time at which [`Self::on_timer`] must be called.
+    pub fn next_deadline(&self) -> Option<Mono> {
+        earliest([self.prune_at, self.timeout_at])
+    }
+
+    /// Times out requests and starts pruning, which also drops the topics that `is_deleted` selects.
+    pub fn on_timer(&mut self, now: Now, is_deleted: impl Fn(Uuid) -> bool) {
+        self.fail_requests(now.mono, ErrorCode::CoordinatorNotAvailable);
+        if self.prune_at.is_some_and(|at| at <= now.mono) {
+            self.prune_at = Some(now.mono.plus_ms(self.config.prune_interval_ms));
+            self.delete_topics(now, is_deleted);
+            self.begin_pruning(now);
+        }
+    }
+
+    /// Fails all waiting requests, because this broker no longer leads the partition.
+    pub fn resign(&mut self) {
+        self.fail_requests(Mono(u64::MAX), ErrorCode::NotCoordinator);
+    }
+
+    /// Fails the requests that time out by `due`. An append in flight may still be committed.
+    fn fail_requests(&mut self, due: Mono, error: ErrorCode) {
+        self.timeout_at = None;
+        let mut keep = |job: &mut Job| {
+            let late = job.requester.take_if(|(_, until)| *until <= due);
+            self.effects.extend(late.map(|(ticket, _)| Effect::Reply(ticket, Err(error.into()))));
+            self.timeout_at = earliest([self.timeout_at, job.requester.map(|(_, until)| until)]);
+            late.is_none()
+        };
+        for busy in self.busy.values_mut() {
+            keep(&mut busy.job);
+            busy.queued.retain_mut(&mut keep);
+        }
+    }
+
+    /// Removes the oldest pending effect.
+    pub fn next_effect(&mut self) -> Option<Effect> {
+        self.effects.pop_front()
+    }
+}
+
+/// An epoch of -1 is not checked.
+fn check_epoch(epoch: i32, current: i32, fenced: ErrorCode) -> Result<(), ShareError> {
+    if epoch != -1 && epoch < current { Err(fenced.into()) } else { Ok(()) }
+}

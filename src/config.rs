@@ -27,6 +27,7 @@ pub mod listeners;
 mod logging;
 pub mod markdown;
 pub mod membership;
+pub mod offset_reset;
 pub mod peers;
 mod providers;
 pub mod resources;

@@ -330,6 +330,7 @@ fn setup(
         inter_broker: config.listeners.inter_broker.clone(),
         rack: config.rack.clone(),
         replication_use: Arc::default(),
+        share_sessions: Arc::default(),
         log_levels: logging::levels(),
         tables: TABLES,
         statics: loaded.statics.clone(),

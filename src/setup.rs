@@ -139,6 +139,8 @@ pub struct Setup {
     pub rack: Option<String>,
     /// The recent traffic of throttled replicas. All shards add to it.
     pub replication_use: Arc<ReplicationUse>,
+    /// The share sessions. A member may use its session on connections of different shards.
+    pub share_sessions: Arc<std::sync::Mutex<millrace_share::Sessions>>,
     /// The log levels, which the `BROKER_LOGGER` resource describes and changes.
     pub log_levels: Arc<crate::logging::LogLevels>,
     /// The definitions of all settings.

@@ -39,9 +39,9 @@ use crate::setup::Setup;
 use crate::shard::api::{Api, Handler};
 use crate::shard::context::{
     AdminResponse, CERTIFICATES_OWNER, CHANNEL_OWNER, COMPACTION_OWNER, CONTROLLER_OWNER, Context,
-    GROUP_TASKS_OWNER, GROUPS_OWNER, LIFECYCLE_OWNER, LOG_OWNER_BASE, LOGINS_OWNER, METADATA_OWNER,
-    Message, OwnerResponse, PEERS_OWNER, Phase, QUORUM_OWNER, REPLAY_OWNER, Recipient, SCRUB_OWNER,
-    TRANSACTIONS_OWNER,
+    FetchMessage, GROUP_TASKS_OWNER, GROUPS_OWNER, LIFECYCLE_OWNER, LOG_OWNER_BASE, LOGINS_OWNER,
+    METADATA_OWNER, Message, OwnerResponse, PEERS_OWNER, Phase, QUORUM_OWNER, REPLAY_OWNER,
+    Recipient, SCRUB_OWNER, SHARE_LOG_OWNER, SHARES_OWNER, TRANSACTIONS_OWNER,
 };
 use crate::shard::coordinators::{Coordinators, CoordinatorsMut};
 use crate::shard::lifecycle::{Lifecycle, LifecycleMessage, Supervisor};
@@ -207,7 +207,8 @@ impl Shard {
             CHANNEL_OWNER => self.network.on_channel_completion(&self.cx, token, completion),
             LOGINS_OWNER => self.network.on_token_hashed(&mut self.cx, token, completion),
             PEERS_OWNER => self.network.on_login_step(&mut self.cx, token, completion),
-            GROUPS_OWNER | GROUP_TASKS_OWNER | TRANSACTIONS_OWNER => {
+            GROUPS_OWNER | GROUP_TASKS_OWNER | TRANSACTIONS_OWNER | SHARE_LOG_OWNER
+            | SHARES_OWNER => {
                 self.coordinators().on_completion(token, completion);
             }
             METADATA_OWNER | CONTROLLER_OWNER | QUORUM_OWNER => {
@@ -246,6 +247,11 @@ impl Shard {
             }
             Message::AdminRequest { ticket, request, charge } => {
                 self.metadata().on_admin_request(ticket, (request, charge));
+            }
+            Message::Fetch(FetchMessage::Wake(ticket, _))
+                if ticket.item == Recipient::Shares.item() =>
+            {
+                self.coordinators().on_share_wake(ticket.request);
             }
             Message::Fetch(message) => self.handler().on_fetch_message(message),
             Message::Exit => self.cx.phase = Phase::Finished,
@@ -320,6 +326,9 @@ impl Shard {
             Recipient::Transactions => {
                 self.coordinators().on_transaction_log_response(key, response);
             }
+            Recipient::ShareLog => self.coordinators().on_share_log_response(key, response),
+            Recipient::ShareState => self.coordinators().on_call_response(key, response),
+            Recipient::Shares => self.coordinators().on_share_task_response(key, response),
             Recipient::Coordinators => self.coordinators().on_response(key, response),
         }
     }
@@ -330,7 +339,7 @@ impl Shard {
             self.handler().on_admin_response(key, response, wait_ms);
         } else if recipient == Recipient::Metadata {
             self.metadata().on_own_response(key, response);
-        } else {
+        } else if recipient == Recipient::Coordinators {
             self.coordinators().on_transaction_ids(key, &response);
         }
     }
@@ -365,8 +374,17 @@ impl Shard {
             self.on_metadata_event(event);
         } else if let Some(event) = self.network.next_event() {
             match event {
-                NetworkEvent::Abandoned(request) => self.handler().abandon_request(request),
-                NetworkEvent::Expired(request) => self.handler().expire_fetch(request),
+                NetworkEvent::Abandoned(request) => {
+                    self.handler().abandon_request(request);
+                    self.handler().expire_share_fetch(request);
+                }
+                NetworkEvent::Expired(request) => {
+                    self.handler().expire_fetch(request);
+                    self.handler().expire_share_fetch(request);
+                }
+                NetworkEvent::ShareClientGone(client) => {
+                    self.handler().close_share_sessions(client)
+                }
                 NetworkEvent::Renewed(request, error) => {
                     self.handler().on_renewed(request, error.as_deref());
                 }
@@ -381,6 +399,9 @@ impl Shard {
                 }
                 NetworkEvent::Peer(Channel::Transactions(broker), event) => {
                     self.coordinators().on_peer_event(broker, event);
+                }
+                NetworkEvent::Peer(Channel::Shares(broker), event) => {
+                    self.coordinators().on_share_peer_event(broker, event);
                 }
                 NetworkEvent::Peer(channel, event) => self.metadata().on_peer_event(channel, event),
             }

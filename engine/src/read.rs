@@ -12,6 +12,7 @@
 //! An invalid header means corruption below the recovery point. The segment is quarantined from
 //! that position, [`LogEvent::Corrupt`] reports it, and the read fails.
 
+mod boundaries;
 pub(crate) mod jobs;
 pub(crate) mod range;
 pub(crate) mod request;

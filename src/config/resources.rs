@@ -30,7 +30,11 @@ const GROUP_BOUNDS: &[(&str, Option<&str>, Option<&str>)] = &[
         Some("group.share.min.assignment.interval.ms"),
         Some("group.share.max.assignment.interval.ms"),
     ),
-    ("share.delivery.count.limit", None, Some("group.share.max.delivery.count.limit")),
+    (
+        "share.delivery.count.limit",
+        Some("group.share.min.delivery.count.limit"),
+        Some("group.share.max.delivery.count.limit"),
+    ),
     (
         "share.heartbeat.interval.ms",
         Some("group.share.min.heartbeat.interval.ms"),
@@ -211,8 +215,7 @@ pub fn check_broker_value(view: &View<'_>, name: &str, value: &str) -> Result<()
 }
 
 fn check_offset_reset(value: &str) -> Result<(), String> {
-    let is_duration = value.strip_prefix("by_duration:").is_some_and(|it| it.starts_with('P'));
-    if matches!(value, "latest" | "earliest") || is_duration {
+    if super::offset_reset::OffsetReset::parse(value).is_some() {
         return Ok(());
     }
     let right = "latest, earliest or by_duration:PERIOD";

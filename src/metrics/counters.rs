@@ -319,6 +319,32 @@ counters! {
     /// Hanging transactions that a standalone node aborted because they were late and no
     /// coordinator tracked them.
     Counter transactions_hanging,
+    /// Open share sessions.
+    Gauge share_sessions,
+    /// Share partitions that are loaded at this leader.
+    Gauge share_partitions,
+    /// Offsets delivered to members of share groups, including redeliveries.
+    Counter share_records_acquired,
+    /// Offsets that members of share groups accepted.
+    Counter share_records_accepted,
+    /// Offsets that members released, or held when their share session ended.
+    Counter share_records_released,
+    /// Offsets that members of share groups rejected.
+    Counter share_records_rejected,
+    /// Offsets whose acquisition lock timed out.
+    Counter share_records_expired,
+    /// Offsets that reached the delivery limit of their share group.
+    Counter share_records_exhausted,
+    /// Waiting ShareFetch requests that were woken for records.
+    Counter share_fetches_woken,
+    /// Records that share coordinators appended to `__share_group_state`.
+    Counter share_state_writes,
+    /// Share partitions that were unloaded because their state could not be read or written.
+    Counter share_state_failures,
+    /// Records written to dead-letter topics.
+    Counter share_dead_letters,
+    /// Records that were archived although their dead letter could not be written.
+    Counter share_dead_letters_failed,
     /// Records read while loading groups.
     Counter group_records_loaded,
     /// Failed attempts to load the groups of a partition. Each is retried.

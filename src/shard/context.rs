@@ -10,6 +10,7 @@ pub(crate) mod messages;
 mod metadata_log;
 mod outbox;
 pub(crate) mod partition;
+pub(crate) mod shares;
 pub(crate) mod tokens;
 mod topics;
 
@@ -31,7 +32,8 @@ pub(crate) use partition::{
 pub(crate) use tokens::{
     CERTIFICATES_OWNER, CHANNEL_OWNER, COMPACTION_OWNER, CONTROLLER_OWNER, GROUP_TASKS_OWNER,
     GROUPS_OWNER, LIFECYCLE_OWNER, LOG_OWNER_BASE, LOGINS_OWNER, METADATA_OWNER, PEERS_OWNER,
-    QUORUM_OWNER, REPLAY_OWNER, SCRUB_OWNER, TRANSACTIONS_OWNER, WAL_OWNER,
+    QUORUM_OWNER, REPLAY_OWNER, SCRUB_OWNER, SHARE_LOG_OWNER, SHARES_OWNER, TRANSACTIONS_OWNER,
+    WAL_OWNER,
 };
 pub(crate) use topics::{OFFSETS_TOPIC, TopicInfo};
 

@@ -1,7 +1,8 @@
-//! The group and transaction coordinators of a shard, on one runtime.
+//! The group, transaction and share coordinators of a shard, on one runtime, and its share
+//! partitions.
 //!
 //! A coordinator runs on the shard that owns its partition of an internal topic, while this broker
-//! leads that partition. The state machines are in `millrace-coordinator` and
+//! leads that partition. The state machines are in `millrace-coordinator`, `millrace-share` and
 //! `millrace-transactions`.
 
 mod group_loading;
@@ -12,6 +13,7 @@ mod markers;
 pub(crate) mod offsets_topic;
 mod remote;
 mod runtime;
+pub(crate) mod shares;
 mod transactions;
 pub(crate) mod transactions_topic;
 
@@ -29,15 +31,18 @@ use millrace_io::ticket::{REQUESTS_MAX, Ticket};
 use millrace_io::{Completion, Mono, ShardId, Token};
 use millrace_net::ErrorCode;
 use millrace_replication::{BrokerId, ImageDelta};
+use millrace_share::{ClosedSession, SHARE_STATE_TOPIC};
 use millrace_transactions::{Marked, Place, TRANSACTION_TOPIC, TxnCoordinator};
 
 use crate::shard::context::{
     ComponentMessage, Context, EndTransaction, GROUPS_OWNER, Message, MessageBatch, OFFSETS_TOPIC,
-    OwnerRequest, OwnerResponse, PartitionId, TRANSACTIONS_OWNER, owner_of,
+    OwnerRequest, OwnerResponse, PartitionId, SHARE_LOG_OWNER, SHARES_OWNER, TRANSACTIONS_OWNER,
+    owner_of,
 };
 use crate::shard::coordinators::lag::LagRounds;
 use crate::shard::coordinators::remote::Remotes;
 use crate::shard::coordinators::runtime::{Instance, Runtime, append_result};
+use crate::shard::coordinators::shares::{ShareTimer, Shares};
 use crate::shard::coordinators::transactions::{Transactions, txn_config};
 use crate::shard::network::{Channel, Network, PeerEvent};
 use crate::shard::replicas::Replicas;
@@ -50,6 +55,7 @@ enum Timer {
     GroupLag,
     /// The partitions are checked for hanging transactions.
     Transactions,
+    Share(ShareTimer),
 }
 
 #[derive(Debug)]
@@ -64,6 +70,10 @@ pub(crate) enum CoordinatorMessage {
     RequestWatermarks { number: u64, partitions: Vec<PartitionId> },
     /// The log start offset and the high watermark of each requested partition that exists.
     Watermarks { number: u64, watermarks: Vec<(PartitionId, Range<i64>)> },
+    /// A share session was opened, which shard 0 counts.
+    ShareSessionOpened,
+    /// A share session has ended.
+    ShareSessionClosed(ClosedSession),
 }
 
 impl ComponentMessage for CoordinatorMessage {}
@@ -83,6 +93,8 @@ enum Pending {
     Marker { partition: PartitionId, end: EndTransaction, requester: Ticket },
     /// A hanging transaction is being aborted. If that fails, the timer retries it.
     Stray,
+    /// A share coordinator's log is being pruned. If that fails, the next round covers it.
+    Prune,
     /// A block of producer ids was requested from the controller.
     Ids,
 }
@@ -95,6 +107,7 @@ pub(crate) struct Coordinators {
     txns: Runtime<TxnCoordinator>,
     transactions: Transactions,
     remotes: Remotes,
+    shares: Shares,
     requests: Slab<Pending>,
     deadlines: Deadlines<Timer>,
 }
@@ -108,13 +121,19 @@ impl Coordinators {
             txns: Runtime::new(),
             transactions: Transactions::default(),
             remotes: Remotes::default(),
+            shares: Shares::new(),
             requests: Slab::new(REQUESTS_MAX),
             deadlines: Deadlines::default(),
         }
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Mono> {
-        earliest([self.deadlines.next(), self.groups.next_deadline(), self.txns.next_deadline()])
+        earliest([
+            self.deadlines.next(),
+            self.groups.next_deadline(),
+            self.txns.next_deadline(),
+            self.shares.next_deadline(),
+        ])
     }
 }
 
@@ -167,6 +186,8 @@ impl CoordinatorsMut<'_> {
             OwnerRequest::Transaction(request) => {
                 self.run_transaction_request(id, ticket, *request);
             }
+            OwnerRequest::Share(request) => self.run_share_request(id, ticket, *request),
+            OwnerRequest::ShareState(request) => self.run_state_request(id, ticket, *request),
             OwnerRequest::EndTransaction(end) => self.end_transaction_here(id, ticket, end),
             request => self.replicas.request_locally(self.cx, id, ticket, request),
         }
@@ -177,6 +198,7 @@ impl CoordinatorsMut<'_> {
         self.on_resigned(id);
         match self.cx.image.topic_by_id(id.topic).map(|topic| &*topic.name) {
             Some(OFFSETS_TOPIC) => self.host_groups(id, is_new),
+            Some(SHARE_STATE_TOPIC) => self.host_share_coordinator(id),
             Some(TRANSACTION_TOPIC) => {
                 self.state.txns.host(id, TxnCoordinator::new(txn_config(self.cx)));
             }
@@ -188,6 +210,8 @@ impl CoordinatorsMut<'_> {
     pub(crate) fn on_readable(&mut self, id: PartitionId) {
         self.load_groups(id);
         self.load_transactions(id);
+        self.state.shares.coordinators.load(self.cx, self.replicas, id);
+        self.resume_share_partitions(id);
     }
 
     /// Removes the coordinator of a partition. Its waiting requests fail with NOT_COORDINATOR.
@@ -195,6 +219,8 @@ impl CoordinatorsMut<'_> {
         self.drop_groups(id);
         self.resign_transactions(id);
         self.state.txns.remove(id);
+        self.drop_share_coordinator(id);
+        self.drop_share_partitions(id);
     }
 
     /// Fails the requests that wait for other clients, which cannot connect during shutdown.
@@ -210,6 +236,7 @@ impl CoordinatorsMut<'_> {
     pub(crate) fn apply_delta(&mut self, delta: &ImageDelta) {
         self.show_groups_image();
         self.show_transactions_image();
+        self.apply_share_delta(delta);
         let deleted = delta.deleted_topics.iter().map(|it| (it.name.as_ref(), it.id));
         let deleted: Vec<_> = deleted.collect();
         for id in self.state.groups.ids().into_iter().filter(|_| !deleted.is_empty()) {
@@ -244,6 +271,10 @@ impl CoordinatorsMut<'_> {
     pub(crate) fn on_completion(&mut self, token: Token, completion: Completion<MessageBatch>) {
         match token.owner {
             GROUPS_OWNER => self.state.groups.on_completion(self.cx, self.replicas, completion),
+            SHARE_LOG_OWNER => {
+                self.state.shares.coordinators.on_completion(self.cx, self.replicas, completion);
+            }
+            SHARES_OWNER => self.on_share_completion(completion),
             TRANSACTIONS_OWNER => self.state.txns.on_completion(self.cx, self.replicas, completion),
             _ => match self
                 .state
@@ -269,6 +300,10 @@ impl CoordinatorsMut<'_> {
 
     pub(crate) fn on_message(&mut self, from: ShardId, message: CoordinatorMessage) {
         match message {
+            CoordinatorMessage::ShareSessionOpened => self.count_share_sessions(),
+            CoordinatorMessage::ShareSessionClosed(session) => {
+                self.on_share_session_closed(&session)
+            }
             CoordinatorMessage::WhoseTransactions(round) => self.report_transactions(from, round),
             CoordinatorMessage::TransactionsOf(round, known) => {
                 self.on_transactions_of(from, round, known);
@@ -300,9 +335,12 @@ impl CoordinatorsMut<'_> {
             self.with_groups(id, GroupCoordinator::on_timer);
         } else if let Some(id) = self.state.txns.on_timer(self.cx, self.replicas) {
             self.on_transactions_of_due(id);
+        } else if let Some(id) = self.state.shares.coordinators.on_timer(self.cx, self.replicas) {
+            self.on_share_coordinator_due(id);
         } else if let Some(timer) = self.state.deadlines.pop_due(self.cx.now.mono) {
             match timer {
                 Timer::GroupSnapshot(id) => self.on_group_snapshot_due(id),
+                Timer::Share(timer) => self.on_share_timer(timer),
                 Timer::GroupLag => self.on_group_lag_due(),
                 Timer::Transactions => self.on_transactions_due(),
             }

@@ -108,6 +108,8 @@ pub(crate) enum NetworkEvent {
     Expired(Key),
     /// The connection on which a broker sent its heartbeats was closed.
     BrokerGone(BrokerId, Key),
+    /// A connection that had opened a share session was closed.
+    ShareClientGone(Key),
     /// The certificate reload that a request waited for has ended, with this error if it failed.
     Renewed(Key, Option<String>),
     /// An event occurred on a channel to another node.

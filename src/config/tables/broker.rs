@@ -133,9 +133,9 @@ pub const BROKER: &[ConfigKey] = keys! {
         "Whether topics can be deleted.";
     "early.start.listeners" List None, Set(&[]), ReadOnly, Accepted,
         "Listeners that accept connections before the authorizer is ready.";
-    "errors.deadletterqueue.auto.create.topics.enable" Boolean Some("false"), Any, ClusterWide, Accepted,
+    "errors.deadletterqueue.auto.create.topics.enable" Boolean Some("false"), Any, ClusterWide, Used,
         "Whether the dead-letter queue topics of share groups are created automatically.";
-    "errors.deadletterqueue.topic.name.prefix" String Some("dlq."), Any, ClusterWide, Accepted,
+    "errors.deadletterqueue.topic.name.prefix" String Some("dlq."), Any, ClusterWide, Used,
         "Name prefix of dead-letter queue topics.";
     "fetch.max.bytes" Int Some("57671680"), AtLeast(1024), ReadOnly, Used,
         "Maximum size of a Fetch response, in bytes.";
@@ -197,7 +197,7 @@ pub const BROKER: &[ConfigKey] = keys! {
         "Whether share groups' assignments are computed in the background.";
     "group.share.assignors" List Some("simple"), SetNotEmpty(&[]), ReadOnly, Accepted,
         "Server-side assignors of share groups.";
-    "group.share.delivery.count.limit" Int Some("5"), Between(2, 10), ReadOnly, Accepted,
+    "group.share.delivery.count.limit" Int Some("5"), Between(2, 10), ReadOnly, Used,
         "Maximum number of delivery attempts for a record in a share group.";
     "group.share.dlq.manager.class.name" String Some("org.apache.kafka.server.share.dlq.DefaultShareGroupDLQManager"), Any, ReadOnly, Internal,
         "Java class that manages the dead-letter queues of share groups.";
@@ -207,37 +207,37 @@ pub const BROKER: &[ConfigKey] = keys! {
         "Delay before a share group's state is initialized again, in milliseconds.";
     "group.share.max.assignment.interval.ms" Int Some("15000"), AtLeast(0), ReadOnly, Accepted,
         "Maximum assignment interval that a share group may set, in milliseconds.";
-    "group.share.max.delivery.count.limit" Int Some("10"), Between(5, 25), ReadOnly, Accepted,
+    "group.share.max.delivery.count.limit" Int Some("10"), Between(5, 25), ReadOnly, Used,
         "Maximum delivery count limit that a share group may set.";
     "group.share.max.heartbeat.interval.ms" Int Some("15000"), AtLeast(1), ReadOnly, Accepted,
         "Maximum heartbeat interval that a share group may set, in milliseconds.";
-    "group.share.max.partition.max.record.locks" Int Some("4000"), Between(2000, 10_000), ReadOnly, Accepted,
+    "group.share.max.partition.max.record.locks" Int Some("4000"), Between(2000, 10_000), ReadOnly, Used,
         "Maximum limit of record locks that a share group may set.";
-    "group.share.max.record.lock.duration.ms" Int Some("60000"), Between(30_000, 3_600_000), ReadOnly, Accepted,
+    "group.share.max.record.lock.duration.ms" Int Some("60000"), Between(30_000, 3_600_000), ReadOnly, Used,
         "Maximum record lock that a share group may set, in milliseconds.";
     "group.share.max.session.timeout.ms" Int Some("60000"), AtLeast(1), ReadOnly, Accepted,
         "Maximum session timeout that a share group may set, in milliseconds.";
-    "group.share.max.share.sessions" Int Some("2000"), AtLeast(1), ReadOnly, Accepted,
+    "group.share.max.share.sessions" Int Some("2000"), AtLeast(1), ReadOnly, Used,
         "Maximum number of share sessions of the broker.";
     "group.share.max.size" Int Some("200"), Between(1, 1000), ReadOnly, Accepted,
         "Maximum number of members of a share group.";
     "group.share.min.assignment.interval.ms" Int Some("0"), AtLeast(0), ReadOnly, Accepted,
         "Minimum assignment interval that a share group may set, in milliseconds.";
-    "group.share.min.delivery.count.limit" Int Some("2"), Between(2, 5), ReadOnly, Accepted,
+    "group.share.min.delivery.count.limit" Int Some("2"), Between(2, 5), ReadOnly, Used,
         "Minimum delivery count limit that a share group may set.";
     "group.share.min.heartbeat.interval.ms" Int Some("5000"), AtLeast(1), ReadOnly, Accepted,
         "Minimum heartbeat interval that a share group may set, in milliseconds.";
-    "group.share.min.partition.max.record.locks" Int Some("100"), Between(100, 2000), ReadOnly, Accepted,
+    "group.share.min.partition.max.record.locks" Int Some("100"), Between(100, 2000), ReadOnly, Used,
         "Minimum limit of record locks that a share group may set.";
-    "group.share.min.record.lock.duration.ms" Int Some("15000"), Between(1000, 30_000), ReadOnly, Accepted,
+    "group.share.min.record.lock.duration.ms" Int Some("15000"), Between(1000, 30_000), ReadOnly, Used,
         "Minimum record lock that a share group may set, in milliseconds.";
     "group.share.min.session.timeout.ms" Int Some("45000"), AtLeast(1), ReadOnly, Accepted,
         "Minimum session timeout that a share group may set, in milliseconds.";
-    "group.share.partition.max.record.locks" Int Some("2000"), Between(100, 10_000), ReadOnly, Accepted,
+    "group.share.partition.max.record.locks" Int Some("2000"), Between(100, 10_000), ReadOnly, Used,
         "Maximum number of records of a partition that a share group holds locked.";
     "group.share.persister.class.name" String Some("org.apache.kafka.server.share.persister.DefaultStatePersister"), Any, ReadOnly, Internal,
         "Java class that stores share groups' state.";
-    "group.share.record.lock.duration.ms" Int Some("30000"), Between(1000, 3_600_000), ReadOnly, Accepted,
+    "group.share.record.lock.duration.ms" Int Some("30000"), Between(1000, 3_600_000), ReadOnly, Used,
         "Duration of a record's acquisition lock in a share group, in milliseconds.";
     "group.share.session.timeout.ms" Int Some("45000"), AtLeast(1), ReadOnly, Accepted,
         "Session timeout of members of share groups, in milliseconds.";
@@ -737,23 +737,23 @@ pub const BROKER: &[ConfigKey] = keys! {
         "Interval of snapshots of idle share partitions, in milliseconds.";
     "share.coordinator.load.buffer.size" Int Some("5242880"), AtLeast(1), ReadOnly, Accepted,
         "Number of bytes read at a time when share state is loaded.";
-    "share.coordinator.snapshot.update.records.per.snapshot" Int Some("500"), Between(0, 500), ReadOnly, Accepted,
+    "share.coordinator.snapshot.update.records.per.snapshot" Int Some("500"), Between(0, 500), ReadOnly, Used,
         "Number of updates between two snapshots of a share partition.";
     "share.coordinator.state.topic.compression.codec" Int Some("0"), Any, ReadOnly, Accepted,
         "Compression codec of the share state topic, by number.";
-    "share.coordinator.state.topic.min.isr" Short Some("2"), AtLeast(1), ReadOnly, Accepted,
+    "share.coordinator.state.topic.min.isr" Short Some("2"), AtLeast(1), ReadOnly, Used,
         "The min.insync.replicas of the share state topic.";
-    "share.coordinator.state.topic.num.partitions" Int Some("50"), AtLeast(1), ReadOnly, Accepted,
+    "share.coordinator.state.topic.num.partitions" Int Some("50"), AtLeast(1), ReadOnly, Used,
         "Number of partitions of the share state topic.";
-    "share.coordinator.state.topic.prune.interval.ms" Int Some("300000"), AtLeast(1), ReadOnly, Internal,
+    "share.coordinator.state.topic.prune.interval.ms" Int Some("300000"), AtLeast(1), ReadOnly, InternalUsed,
         "Interval of pruning the share state topic, in milliseconds.";
-    "share.coordinator.state.topic.replication.factor" Short Some("3"), AtLeast(1), ReadOnly, Accepted,
+    "share.coordinator.state.topic.replication.factor" Short Some("3"), AtLeast(1), ReadOnly, Used,
         "Replication factor of the share state topic.";
-    "share.coordinator.state.topic.segment.bytes" Int Some("104857600"), AtLeast(1), ReadOnly, Accepted,
+    "share.coordinator.state.topic.segment.bytes" Int Some("104857600"), AtLeast(1), ReadOnly, Used,
         "Segment size of the share state topic, in bytes.";
     "share.coordinator.threads" Int Some("1"), AtLeast(1), ReadOnly, Accepted,
         "Number of threads of the share coordinator.";
-    "share.coordinator.write.timeout.ms" Int Some("5000"), AtLeast(1), ReadOnly, Accepted,
+    "share.coordinator.write.timeout.ms" Int Some("5000"), AtLeast(1), ReadOnly, Used,
         "Timeout of a write to the share state topic, in milliseconds.";
     "share.fetch.purgatory.purge.interval.requests" Int Some("1000"), Any, ReadOnly, Accepted,
         "Number of requests between purges of the ShareFetch purgatory.";

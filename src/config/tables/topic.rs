@@ -29,7 +29,7 @@ pub const TOPIC: &[ConfigKey] = keys! {
         "Compression level when compression.type is zstd.";
     "delete.retention.ms" Long Some("86400000"), AtLeast(0), ClusterWide, Used,
         "Time for which tombstones are retained in a compacted log, in milliseconds.";
-    "errors.deadletterqueue.group.enable" Boolean Some("false"), Any, ClusterWide, Accepted,
+    "errors.deadletterqueue.group.enable" Boolean Some("false"), Any, ClusterWide, Used,
         "Whether share groups may use the topic as a dead-letter queue.";
     "file.delete.delay.ms" Long Some("60000"), AtLeast(0), ClusterWide, Used,
         "Delay between removing a segment from the log and deleting its files, in milliseconds.";
@@ -109,27 +109,27 @@ pub const GROUP: &[ConfigKey] = keys! {
         "Heartbeat interval sent to members, in milliseconds.";
     "consumer.session.timeout.ms" Int Some("45000"), AtLeast(1), ClusterWide, Used,
         "Session timeout of members, in milliseconds.";
-    "errors.deadletterqueue.copy.record.enable" Boolean Some("false"), Any, ClusterWide, Accepted,
+    "errors.deadletterqueue.copy.record.enable" Boolean Some("false"), Any, ClusterWide, Used,
         "Whether a share group copies whole records to its dead-letter queue.";
-    "errors.deadletterqueue.topic.name" String Some(""), Any, ClusterWide, Accepted,
+    "errors.deadletterqueue.topic.name" String Some(""), Any, ClusterWide, Used,
         "The dead-letter queue topic of a share group.";
     "share.assignment.interval.ms" Int Some("1000"), AtLeast(0), ClusterWide, Accepted,
         "Minimum time between assignments of the share group, in milliseconds.";
     "share.assignor.offload.enable" Boolean Some("true"), Any, ClusterWide, Internal,
         "Whether assignments of share groups are computed in the background.";
-    "share.auto.offset.reset" String Some("latest"), Any, ClusterWide, Accepted,
+    "share.auto.offset.reset" String Some("latest"), Any, ClusterWide, Used,
         "Initial offset of a share group: latest, earliest or by_duration:PERIOD.";
-    "share.delivery.count.limit" Int Some("5"), AtLeast(2), ClusterWide, Accepted,
+    "share.delivery.count.limit" Int Some("5"), AtLeast(2), ClusterWide, Used,
         "Maximum number of delivery attempts for a record.";
     "share.heartbeat.interval.ms" Int Some("5000"), AtLeast(1), ClusterWide, Accepted,
         "Heartbeat interval sent to share members, in milliseconds.";
-    "share.isolation.level" String Some("read_uncommitted"), OneOf(&["read_committed", "read_uncommitted"]), ClusterWide, Accepted,
+    "share.isolation.level" String Some("read_uncommitted"), OneOf(&["read_committed", "read_uncommitted"]), ClusterWide, Used,
         "Whether open and aborted transactions are read.";
-    "share.partition.max.record.locks" Int Some("2000"), AtLeast(100), ClusterWide, Accepted,
+    "share.partition.max.record.locks" Int Some("2000"), AtLeast(100), ClusterWide, Used,
         "Maximum number of records of a partition that are held locked.";
-    "share.record.lock.duration.ms" Int Some("30000"), AtLeast(1000), ClusterWide, Accepted,
+    "share.record.lock.duration.ms" Int Some("30000"), AtLeast(1000), ClusterWide, Used,
         "Duration of a record's acquisition lock, in milliseconds.";
-    "share.renew.acknowledge.enable" Boolean Some("true"), Any, ClusterWide, Accepted,
+    "share.renew.acknowledge.enable" Boolean Some("true"), Any, ClusterWide, Used,
         "Whether members may renew the acquisition lock of a record.";
     "share.session.timeout.ms" Int Some("45000"), AtLeast(1), ClusterWide, Accepted,
         "Session timeout of share members, in milliseconds.";

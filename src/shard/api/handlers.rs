@@ -46,6 +46,8 @@ pub(crate) mod quorum;
 pub(crate) mod reassignments;
 pub(crate) mod sasl;
 pub(crate) mod scram_credentials;
+pub(crate) mod share_fetch;
+pub(crate) mod share_state;
 pub(crate) mod transactions;
 pub(crate) mod txn_offset_commit;
 pub(crate) mod unauthorized;

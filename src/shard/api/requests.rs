@@ -27,6 +27,10 @@ pub(crate) enum Pending {
     Produce(Box<handlers::produce::Waiting>),
     /// The request waits for reads or for new records. A fetch session stays here between fetches.
     Fetch(Box<handlers::fetch::Subscription>),
+    /// The request waits for share partitions or for new records.
+    ShareFetch(Box<handlers::share_fetch::ShareFetch>),
+    /// The request found no room for its share session, and is refused at this time.
+    ShareLimit(Box<(ReplyTo, Mono)>),
     /// The request waits for one response from each of several partitions.
     Gather(Box<handlers::gather::Waiting>),
     /// The request waits for this node's controller.
@@ -64,6 +68,7 @@ impl Handler<'_> {
         match self.api.requests.get(key) {
             Some(Pending::Produce(_)) => self.on_produce_response(key, ticket.item, response),
             Some(Pending::Fetch(_)) => self.on_fetch_response(key, ticket.item, response),
+            Some(Pending::ShareFetch(_)) => self.on_share_response(key, ticket.item, response),
             Some(Pending::Gather(_)) => self.on_gather_response(key, ticket.item, response),
             Some(Pending::TxnCommit(_)) => self.on_txn_commit_response(key, response),
             _ => self.on_stray_response(response),
@@ -94,6 +99,7 @@ impl Handler<'_> {
         let Some(key) = self.api.deadlines.pop_due(self.cx.now.mono) else { return };
         match self.api.requests.get(key) {
             Some(Pending::Fetch(_)) => self.expire_fetch(key),
+            Some(Pending::ShareFetch(_) | Pending::ShareLimit(_)) => self.expire_share_fetch(key),
             Some(Pending::Produce(_)) => self.on_produce_due(key),
             Some(Pending::Admin(_)) => self.on_admin_response(key, AdminResponse::Done, 0),
             _ => {}

@@ -159,9 +159,16 @@ table! {
     AssignReplicasToDirs => decoded(assign_replicas_to_dirs), Cluster(ClusterAction), Local, Always;
     ListConfigResources => decoded(list_config_resources), Cluster(DescribeConfigs), Local, Serving;
     DescribeTopicPartitions => decoded(describe_topic_partitions), Own, Local, Serving;
+    ShareFetch => raw(handle_share_fetch), Own, Local, Serving;
+    ShareAcknowledge => raw(handle_share_fetch), Own, Local, Serving;
     AddRaftVoter => raw(handle_quorum), Either(Alter, ClusterAction), Forwarded, Always;
     RemoveRaftVoter => raw(handle_quorum), Either(Alter, ClusterAction), Forwarded, Serving;
     UpdateRaftVoter => raw(handle_quorum), Cluster(ClusterAction), Local, Always;
+    InitializeShareGroupState => raw(handle_share_state), Cluster(ClusterAction), Local, Serving;
+    ReadShareGroupState => raw(handle_share_state), Cluster(ClusterAction), Local, Serving;
+    WriteShareGroupState => raw(handle_share_state), Cluster(ClusterAction), Local, Serving;
+    DeleteShareGroupState => raw(handle_share_state), Cluster(ClusterAction), Local, Serving;
+    ReadShareGroupStateSummary => raw(handle_share_state), Cluster(ClusterAction), Local, Serving;
     UnregisterController => decoded(unregister_controller), Cluster(Alter), Forwarded, Serving;
 }
 

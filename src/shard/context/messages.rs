@@ -60,6 +60,12 @@ pub(crate) enum Recipient {
     Groups,
     Transactions,
     Coordinators,
+    /// The runtime of the share coordinators.
+    ShareLog,
+    /// The client of the share coordinators.
+    ShareState,
+    /// The share partitions.
+    Shares,
     Api,
 }
 
@@ -71,6 +77,9 @@ impl Recipient {
             Some(2) => Self::Groups,
             Some(3) => Self::Transactions,
             Some(4) => Self::Coordinators,
+            Some(5) => Self::ShareLog,
+            Some(6) => Self::ShareState,
+            Some(7) => Self::Shares,
             _ => Self::Api,
         }
     }

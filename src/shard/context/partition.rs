@@ -13,8 +13,11 @@ use millrace_net::ErrorCode;
 use millrace_net::messages::describe_producers::ProducerState;
 use millrace_replication::BrokerId;
 use millrace_replication::isr::Fetched;
+use millrace_share::{StateRequest, StateResult};
 use millrace_transactions::{Decision, Producer, Protocol, TxnRequest, TxnResponse};
 use millrace_wire::Uuid;
+
+use crate::shard::context::shares::{ShareRequest, ShareResponse};
 
 /// Identifies a partition by its immutable topic id and index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -79,6 +82,10 @@ pub(crate) enum OwnerRequest {
     },
     /// Runs a request on the partition's transaction coordinator.
     Transaction(Box<TxnRequest>),
+    /// Runs a request on one of the partition's share partitions.
+    Share(Box<ShareRequest>),
+    /// Runs a request on the partition's share coordinator.
+    ShareState(Box<StateRequest>),
 }
 
 /// The transaction coordinator's confirmation that a partition is part of a transaction.
@@ -125,6 +132,23 @@ pub(crate) struct PartitionRead {
     pub near: BrokerId,
 }
 
+impl PartitionRead {
+    /// Returns a read by the broker itself, which checks no epoch and registers no waiter.
+    pub(crate) const fn at(offset: i64, bytes_max: u32, read_committed: bool) -> Self {
+        Self {
+            offset,
+            bytes_max,
+            read_committed,
+            current_leader_epoch: -1,
+            last_fetched_epoch: -1,
+            watch: Watch::No,
+            fetched: None,
+            is_repeated: false,
+            near: BrokerId::NONE,
+        }
+    }
+}
+
 /// When a read registers a waiter for new records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Watch {
@@ -151,6 +175,8 @@ pub(crate) enum OwnerResponse {
     /// The transaction coordinator must verify the partition first; see [`Verified::guard`].
     Unverified(i64),
     Transaction(Box<TxnResponse>),
+    Share(Box<ShareResponse>),
+    ShareState(Box<StateResult>),
 }
 
 /// The result of a successful append.
@@ -272,6 +298,8 @@ impl OwnerRequest {
             Self::Group(_)
                 | Self::GroupInTransaction { .. }
                 | Self::Transaction(_)
+                | Self::Share(_)
+                | Self::ShareState(_)
                 | Self::EndTransaction(_)
         )
     }

@@ -1,7 +1,7 @@
 //! Token owners: which part of the shard an operation's completion belongs to.
 
 /// Partitions' logs use this owner plus their slot. The owners below it are the shard's own.
-pub(crate) const LOG_OWNER_BASE: u32 = 16;
+pub(crate) const LOG_OWNER_BASE: u32 = 32;
 /// File operations of startup, checkpoints and shutdown.
 pub(crate) const LIFECYCLE_OWNER: u32 = 0;
 /// The metadata log.
@@ -32,3 +32,7 @@ pub(crate) const REPLAY_OWNER: u32 = 12;
 pub(crate) const GROUP_TASKS_OWNER: u32 = 13;
 /// The background scrub.
 pub(crate) const SCRUB_OWNER: u32 = 15;
+/// Reads that load share coordinators.
+pub(crate) const SHARE_LOG_OWNER: u32 = 30;
+/// Reads of share partitions.
+pub(crate) const SHARES_OWNER: u32 = 31;

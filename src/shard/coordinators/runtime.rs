@@ -14,7 +14,6 @@ use millrace_io::slab::{Key, Slab};
 use millrace_io::ticket::REQUESTS_MAX;
 use millrace_io::{Completion, Mono, Now, Op, Token};
 use millrace_net::ErrorCode;
-use millrace_replication::BrokerId;
 use millrace_wire::WireError;
 use tracing::{info, warn};
 
@@ -22,7 +21,7 @@ use crate::logging::target;
 use crate::metrics::counters::Counters;
 use crate::shard::context::{
     Acks, Context, MessageBatch, OwnerRequest, OwnerResponse, PartitionId, PartitionRead, ReadDone,
-    Recipient, Watch,
+    Recipient,
 };
 use crate::shard::coordinators::offsets_topic::{self, Entry};
 use crate::shard::replicas::Replicas;
@@ -179,17 +178,7 @@ impl<M: StateMachine> Runtime<M> {
         let Some(partition) = replicas.partitions().get(instance.0) else { return };
         let Some(hosted) = self.instance_mut(instance) else { return };
         hosted.next_offset = hosted.next_offset.max(partition.log.log_start_offset().0);
-        let request = OwnerRequest::Read(PartitionRead {
-            offset: hosted.next_offset,
-            bytes_max: LOAD_BYTES,
-            read_committed: false,
-            current_leader_epoch: -1,
-            last_fetched_epoch: -1,
-            watch: Watch::No,
-            fetched: None,
-            is_repeated: false,
-            near: BrokerId::NONE,
-        });
+        let request = OwnerRequest::Read(PartitionRead::at(hosted.next_offset, LOAD_BYTES, false));
         let ticket = cx.ticket(self.pending.insert((instance, Pending::Read)), M::RECIPIENT.item());
         replicas.request_locally(cx, instance.0, ticket, request);
     }

@@ -126,7 +126,10 @@ impl MetadataMut<'_> {
                 let (id, host, port) = self.state.member.as_ref()?.observer.leader.as_ref()?;
                 (Some(*id), (host.clone(), *port))
             }
-            Channel::Leader(_) | Channel::Transactions(_) | Channel::Repair(_) => return None,
+            Channel::Leader(_)
+            | Channel::Transactions(_)
+            | Channel::Shares(_)
+            | Channel::Repair(_) => return None,
         };
         // The recorded address of this node may be one that it no longer has.
         let is_own = node == Some(BrokerId(self.cx.setup.node_id));
@@ -174,7 +177,13 @@ impl MetadataMut<'_> {
             (Isr, Response(sent, frame)) => self.on_proposals_response(sent, &frame),
             (Isr, Lost) => self.propose_again(),
             (Forwarding, Lost) => {}
-            (Channel::Leader(_) | Channel::Transactions(_) | Channel::Repair(_), _) => {}
+            (
+                Channel::Leader(_)
+                | Channel::Transactions(_)
+                | Channel::Shares(_)
+                | Channel::Repair(_),
+                _,
+            ) => {}
         }
     }
 }

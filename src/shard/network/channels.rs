@@ -44,6 +44,8 @@ pub(crate) enum Channel {
     Leader(BrokerId),
     /// Carries transaction requests to another broker.
     Transactions(BrokerId),
+    /// Carries share state requests and dead letters to another broker.
+    Shares(BrokerId),
     /// Fetches batches from a replica to repair a corrupt segment.
     Repair(BrokerId),
     /// Carries quorum requests to a voter or a prospective voter (shard 0 only).

@@ -73,6 +73,8 @@ pub(crate) struct Client {
     pub busy: Busy,
     /// The broker that sends its heartbeats on this connection, if any.
     pub speaks_for: Option<BrokerId>,
+    /// Whether the connection has opened a share session, which ends with it.
+    pub has_share_session: bool,
     /// The destination of the Envelope response, if this entry represents a forwarded request.
     pub(crate) envelope: Option<Box<ReplyTo>>,
     /// The client software name and version from ApiVersions.
@@ -114,6 +116,7 @@ impl Client {
             last_active: now,
             busy: Busy::Idle,
             speaks_for: None,
+            has_share_session: false,
             envelope: None,
             software: None,
             send_began: now,

@@ -415,6 +415,9 @@ impl Network {
             // A forwarded request has no socket and does not count as a connection.
             return;
         }
+        if client.has_share_session {
+            self.events.push_back(NetworkEvent::ShareClientGone(key));
+        }
         if let Some(broker) = client.speaks_for {
             self.events.push_back(NetworkEvent::BrokerGone(broker, key));
         }

@@ -271,9 +271,32 @@ impl Network {
         if !self.quotas.is_active {
             return None;
         }
-        let client = self.clients.get(to.client)?;
+        let wait_ms = self.charge_fetch(cx, to, bytes(), true);
+        (wait_ms > 0).then_some(wait_ms)
+    }
+
+    /// Charges a share consumer for its records, and returns the throttle time in ms. The records are
+    /// sent in any case, because they are already locked.
+    pub(crate) fn charge_share_fetch(
+        &mut self,
+        cx: &mut Context,
+        to: &ReplyTo,
+        bytes: usize,
+    ) -> i32 {
+        if self.quotas.is_active { self.charge_fetch(cx, to, bytes, false) } else { to.throttle_ms }
+    }
+
+    /// Returns the throttle time in ms. If there is one, `is_withheld` takes the charge back.
+    fn charge_fetch(
+        &mut self,
+        cx: &mut Context,
+        to: &ReplyTo,
+        bytes: usize,
+        is_withheld: bool,
+    ) -> i32 {
+        let Some(client) = self.clients.get(to.client) else { return 0 };
         let client_id: Option<Box<str>> = client.client_id().map(Box::from);
-        let bytes = i64::try_from(bytes()).unwrap_or(i64::MAX);
+        let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
         let whose = (to.client, client_id.as_deref());
         let wait_ms = self.charge(cx, QuotaKind::Fetch, whose, bytes);
         if wait_ms > 0 {
@@ -281,11 +304,10 @@ impl Network {
             self.make_wait(cx, QuotaKind::Fetch, whose, wait_ms);
         }
         let wait_ms = reported(wait_ms).max(to.throttle_ms);
-        if wait_ms == 0 {
-            return None;
+        if wait_ms > 0 && is_withheld {
+            self.charge(cx, QuotaKind::Fetch, whose, -bytes);
         }
-        self.charge(cx, QuotaKind::Fetch, whose, -bytes);
-        Some(wait_ms)
+        wait_ms
     }
 
     /// Throttles a client for the mutation quota. Returns `to` with the throttle time included.

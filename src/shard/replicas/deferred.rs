@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use millrace_io::ticket::Ticket;
+use millrace_share::SHARE_STATE_TOPIC;
 use millrace_transactions::TRANSACTION_TOPIC;
 
 use crate::shard::context::{
@@ -75,7 +76,7 @@ impl Replicas {
         self.partitions.unopened.retain(|(topic, index)| {
             let id = PartitionId { topic: topic.id, index: *index };
             let can_wait = owner_of(id, cx.setup.shards) == cx.id
-                && ![OFFSETS_TOPIC, TRANSACTION_TOPIC].contains(&&*topic.name)
+                && ![OFFSETS_TOPIC, TRANSACTION_TOPIC, SHARE_STATE_TOPIC].contains(&&*topic.name)
                 && matches!(known.home(id), Some(Location::Found(_)));
             unopened.extend(can_wait.then_some(id));
             !can_wait

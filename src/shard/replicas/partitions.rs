@@ -428,6 +428,8 @@ impl Replicas {
             OwnerRequest::EndTransaction(_)
             | OwnerRequest::GroupInTransaction { .. }
             | OwnerRequest::Transaction(_)
+            | OwnerRequest::Share(_)
+            | OwnerRequest::ShareState(_)
             | OwnerRequest::Group(_) => Some(refuse(&request, ErrorCode::NotCoordinator)),
             OwnerRequest::Read(read) => {
                 self.read_here(cx, key.slot, ticket, &read).map(OwnerResponse::Read)
@@ -606,6 +608,10 @@ pub(crate) fn refuse(request: &OwnerRequest, error: ErrorCode) -> OwnerResponse 
         OwnerRequest::DeleteRecords { .. } => OwnerResponse::DeletedRecords(Err(error)),
         OwnerRequest::Producers => OwnerResponse::Producers(Err(error)),
         OwnerRequest::Size => OwnerResponse::Size(Err(error)),
+        OwnerRequest::Share(request) => request.action.refuse(error.into()).into(),
+        OwnerRequest::ShareState(_) => {
+            OwnerResponse::ShareState(Box::new(Err(ErrorCode::NotCoordinator.into())))
+        }
         // `NOT_COORDINATOR` makes the client look up the coordinator again.
         OwnerRequest::Group(request) | OwnerRequest::GroupInTransaction { request, .. } => {
             OwnerResponse::Group(Box::new(request.refuse(ErrorCode::NotCoordinator)))

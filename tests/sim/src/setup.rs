@@ -104,6 +104,7 @@ pub fn setup(
         inter_broker: String::new(),
         rack: None,
         replication_use: Arc::default(),
+        share_sessions: Arc::default(),
         log_levels: Arc::default(),
         tables: TABLES,
         statics: Statics::of(own.into_iter().chain(settings)),

@@ -3,13 +3,14 @@
 use millrace_io::slab::Key;
 use millrace_net::{ApiKey, ErrorCode};
 use millrace_replication::controller::{Mode, NewTopic, Refusal, RefusalKind};
+use millrace_share::SHARE_STATE_TOPIC;
 use millrace_transactions::TRANSACTION_TOPIC;
 use millrace_wire::Uuid;
 
 use crate::shard::api::Handler;
 use crate::shard::api::requests::{Pending, Then};
 use crate::shard::context::{AdminRequest, AdminResponse, BrokerRequest, Control, OFFSETS_TOPIC};
-use crate::shard::coordinators::{offsets_topic, transactions_topic};
+use crate::shard::coordinators::{offsets_topic, shares, transactions_topic};
 use crate::shard::network::ReplyTo;
 
 /// How long a request waits for a topic that it creates implicitly, ms.
@@ -128,6 +129,7 @@ impl Handler<'_> {
         let own = |name| setup.statics.get(name);
         match name {
             OFFSETS_TOPIC => offsets_topic::new_topic(&self.cx.view(), &self.cx.image),
+            SHARE_STATE_TOPIC => shares::new_topic(&self.cx.view(), &self.cx.image),
             TRANSACTION_TOPIC => transactions_topic::new_topic(&self.cx.view(), &self.cx.image),
             _ => NewTopic {
                 name: name.to_owned(),

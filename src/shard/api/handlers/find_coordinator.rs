@@ -1,14 +1,15 @@
-//! FindCoordinator, versions 0 to 6: finds the coordinator of a group or a transactional id.
+//! FindCoordinator, versions 0 to 6: finds the coordinator of a group, a transactional id or a
+//! share partition.
 //!
 //! The first request creates the coordinators' topic and waits briefly for it. If that times out,
 //! the response is COORDINATOR_NOT_AVAILABLE, which clients retry.
 
-use millrace_authorizer::{Operation, ResourceKind};
-use millrace_io::slab::Key;
+use millrace_authorizer::{CLUSTER_NAME, Operation, ResourceKind};
 use millrace_net::ErrorCode;
 use millrace_net::messages::find_coordinator::{
     Coordinator, FindCoordinatorRequest, FindCoordinatorResponse,
 };
+use millrace_share::{SHARE_STATE_TOPIC, ShareKey};
 use millrace_transactions::TRANSACTION_TOPIC;
 
 use crate::shard::api::Handler;
@@ -20,6 +21,9 @@ use crate::shard::network::ReplyTo;
 
 const KEY_GROUP: i8 = 0;
 const KEY_TRANSACTION: i8 = 1;
+const KEY_SHARE: i8 = 2;
+/// The first version that has share keys.
+const SHARE_FROM: i16 = 6;
 /// The first version that batches several keys in one request.
 const BATCH_FROM: i16 = 4;
 
@@ -30,8 +34,11 @@ impl Handler<'_> {
             body.coordinator_keys = vec![std::mem::take(&mut body.key)];
         }
         // A client that may not describe any of the keys must not trigger topic creation.
-        let sees = |kind, key: &str| self.network.sees(to.client, Operation::Describe, (kind, key));
-        match kind_of(body.key_type) {
+        let sees = |kind, key: &str| {
+            let (operation, name) = permission(kind, key);
+            self.network.sees(to.client, operation, (kind, name))
+        };
+        match kind_of(body.key_type, to.version) {
             Some((kind, topic)) if body.coordinator_keys.iter().any(|key| sees(kind, key)) => {
                 self.with_topic(to, topic, |handler, to, ()| handler.reply_coordinators(to, body));
             }
@@ -43,7 +50,7 @@ impl Handler<'_> {
         let nodes = self.nodes_for(to.client, false);
         let mut response = FindCoordinatorResponse::default();
         for key in body.coordinator_keys {
-            let node = self.coordinator_id(to.client, body.key_type, &key).and_then(|id| {
+            let node = self.coordinator_id(to, body.key_type, &key).and_then(|id| {
                 let why = "The coordinator is not available.";
                 let node = nodes.iter().find(|node| Some(node.broker_id) == id);
                 node.ok_or_else(|| failure(ErrorCode::CoordinatorNotAvailable, why))
@@ -66,30 +73,51 @@ impl Handler<'_> {
     }
 
     /// Returns the node that leads a key's partition, or `None` if the topic does not exist.
-    fn coordinator_id(&self, client: Key, key_type: i8, key: &str) -> Result<Option<i32>, Outcome> {
-        let (kind, topic) =
-            kind_of(key_type).ok_or_else(|| failure(ErrorCode::InvalidRequest, MALFORMED))?;
-        if !self.network.may(client, Operation::Describe, (kind, key)) {
+    fn coordinator_id(
+        &self,
+        to: &ReplyTo,
+        key_type: i8,
+        key: &str,
+    ) -> Result<Option<i32>, Outcome> {
+        let (kind, topic) = kind_of(key_type, to.version)
+            .ok_or_else(|| failure(ErrorCode::InvalidRequest, MALFORMED))?;
+        let (operation, name) = permission(kind, key);
+        if !self.network.may(to.client, operation, (kind, name)) {
             return Err(if key_type == KEY_GROUP {
                 failure(ErrorCode::GroupAuthorizationFailed, "Group authorization failed.")
+            } else if key_type == KEY_SHARE {
+                failure(ErrorCode::ClusterAuthorizationFailed, "Cluster authorization failed.")
             } else {
                 let why = "Transactional Id authorization failed.";
                 failure(ErrorCode::TransactionalIdAuthorizationFailed, why)
             });
         }
+        if key_type == KEY_SHARE && ShareKey::parse(key).is_none() {
+            return Err(failure(ErrorCode::InvalidRequest, MALFORMED));
+        }
         let id = offsets_topic::coordinator_partition_of(&self.cx.image, topic, key);
         Ok(self.cx.image.topic(topic).and_then(|topic| {
             let partition = topic.partition(id?.index)?;
-            Some(self.network.telling(self.cx, client).holders(topic, partition).leader)
+            Some(self.network.telling(self.cx, to.client).holders(topic, partition).leader)
         }))
     }
 }
 
+/// Returns the operation and the resource name that a look-up needs. Only brokers use share keys.
+fn permission(kind: ResourceKind, key: &str) -> (Operation, &str) {
+    if kind == ResourceKind::Cluster {
+        (Operation::ClusterAction, CLUSTER_NAME)
+    } else {
+        (Operation::Describe, key)
+    }
+}
+
 /// Returns the resource type and the coordinators' topic for a key type.
-const fn kind_of(key_type: i8) -> Option<(ResourceKind, &'static str)> {
+const fn kind_of(key_type: i8, version: i16) -> Option<(ResourceKind, &'static str)> {
     match key_type {
         KEY_GROUP => Some((ResourceKind::Group, OFFSETS_TOPIC)),
         KEY_TRANSACTION => Some((ResourceKind::TransactionalId, TRANSACTION_TOPIC)),
+        KEY_SHARE if version >= SHARE_FROM => Some((ResourceKind::Cluster, SHARE_STATE_TOPIC)),
         _ => None,
     }
 }

@@ -7,10 +7,12 @@ use millrace_authorizer::Operation;
 use millrace_io::slab::Key;
 use millrace_io::ticket::ITEMS_MAX;
 use millrace_net::ErrorCode;
+use millrace_share::StateRequest;
 
 use crate::shard::api::Handler;
 use crate::shard::api::requests::{Pending, Then};
 use crate::shard::context::{OwnerRequest, OwnerResponse, PartitionId};
+use crate::shard::coordinators::CoordinatorsMut;
 use crate::shard::network::ReplyTo;
 
 /// A request that is collecting partition results.
@@ -28,6 +30,7 @@ pub(crate) type Results = Flatten<IntoIter<Option<OwnerResponse>>>;
 #[derive(Default)]
 pub(crate) struct Gather {
     requests: Vec<(usize, PartitionId, OwnerRequest)>,
+    share_states: Vec<(usize, StateRequest)>,
     results: Vec<Option<OwnerResponse>>,
 }
 
@@ -47,6 +50,12 @@ impl Gather {
         id.map(|id| self.add(id, request)).err().map_or(0, ErrorCode::code)
     }
 
+    /// Adds a request for a share coordinator on any broker.
+    pub(super) fn add_share_state(&mut self, request: StateRequest) {
+        self.share_states.push((self.results.len(), request));
+        self.results.push(None);
+    }
+
     /// Adds an item whose result is already known.
     pub(super) fn add_result(&mut self, result: OwnerResponse) {
         self.results.push(Some(result));
@@ -56,20 +65,27 @@ impl Gather {
 impl Handler<'_> {
     /// Sends every request to its partition, and runs `then` when all have replied.
     pub(super) fn gather(&mut self, to: &ReplyTo, gather: Gather, then: impl Then<Results>) {
-        let Gather { requests, results } = gather;
+        let Gather { requests, share_states, results } = gather;
         if results.len() >= ITEMS_MAX as usize {
             self.cx.counters.frames_refused.add(1);
             self.network.close_client(self.cx, to.client);
             return self.network.finish_request(self.cx, to.client, to.frame_bytes);
         }
-        if requests.is_empty() {
+        let left = requests.len() + share_states.len();
+        if left == 0 {
             return then(self, to, results.into_iter().flatten());
         }
-        let waiting = Waiting { to: *to, results, left: requests.len(), then: Box::new(then) };
+        let waiting = Waiting { to: *to, results, left, then: Box::new(then) };
         let key = self.park(to, Pending::Gather(Box::new(waiting)));
         for (item, partition, request) in requests {
             let item = u32::try_from(item).expect("the number of items was checked");
             self.request(partition, self.cx.ticket(key, item), request);
+        }
+        for (item, request) in share_states {
+            let ticket =
+                self.cx.ticket(key, u32::try_from(item).expect("the number of items was checked"));
+            let Self { coordinators: state, cx, network, replicas, .. } = self;
+            CoordinatorsMut { state, cx, network, replicas }.request_share_state(ticket, request);
         }
     }
 

@@ -255,6 +255,8 @@ impl Handler<'_> {
             | OwnerResponse::DeletedRecords(_)
             | OwnerResponse::Producers(_)
             | OwnerResponse::Size(_)
+            | OwnerResponse::Share(_)
+            | OwnerResponse::ShareState(_)
             | OwnerResponse::Group(_) => return,
             OwnerResponse::Unverified(guard) => return self.verify_batch((key, item), guard),
             OwnerResponse::Transaction(response) => {

@@ -150,7 +150,9 @@ impl Handler<'_> {
             | OwnerResponse::EpochEnd(_)
             | OwnerResponse::DeletedRecords(_)
             | OwnerResponse::Producers(_)
-            | OwnerResponse::Size(_) => return,
+            | OwnerResponse::Size(_)
+            | OwnerResponse::Share(_)
+            | OwnerResponse::ShareState(_) => return,
         };
         self.finish_txn_commit(key, std::iter::repeat(error.code()));
     }

@@ -38,6 +38,13 @@ impl Handler<'_> {
             ApiKey::WriteTxnMarkers => {
                 self.reply(to, &markers_response(&request.decode()?, |_, _, _| DENIED));
             }
+            ApiKey::InitializeShareGroupState
+            | ApiKey::ReadShareGroupState
+            | ApiKey::WriteShareGroupState
+            | ApiKey::DeleteShareGroupState
+            | ApiKey::ReadShareGroupStateSummary => {
+                return self.share_state(request, Some(ErrorCode::ClusterAuthorizationFailed));
+            }
             ApiKey::DescribeClientQuotas => {
                 let response = DescribeClientQuotasResponse { entries: None, ..Default::default() };
                 self.reply(to, &DescribeClientQuotasResponse { error_code: DENIED, ..response });

@@ -1,6 +1,6 @@
 //! Raises the internal topics to their configured replication factor as brokers join.
 //!
-//! The offsets and transaction topics are created with at most one replica per broker. Without this
+//! The topics of the coordinators are created with at most one replica per broker. Without this
 //! step, a cluster that grew from one node would stop all commits when that node fails.
 
 use std::collections::BTreeSet;
@@ -11,6 +11,7 @@ use millrace_replication::controller::{
 use millrace_replication::image::{BrokerRegistration, Partition};
 use millrace_replication::record::ConfigRecord;
 use millrace_replication::{BrokerId, Image, Record, ResourceType};
+use millrace_share::SHARE_STATE_TOPIC;
 use millrace_transactions::TRANSACTION_TOPIC;
 
 use crate::config::View;
@@ -27,9 +28,18 @@ pub(super) fn plan(state: &ClusterState, view: &View<'_>) -> Vec<Record> {
     };
     let brokers: Vec<_> = image.live_brokers().filter(is_usable).collect();
     let (mut requests, mut records) = (Vec::new(), Vec::new());
-    for (name, setting) in [
-        (OFFSETS_TOPIC, "offsets.topic.replication.factor"),
-        (TRANSACTION_TOPIC, "transaction.state.log.replication.factor"),
+    for (name, setting, min_isr) in [
+        (OFFSETS_TOPIC, "offsets.topic.replication.factor", None),
+        (
+            TRANSACTION_TOPIC,
+            "transaction.state.log.replication.factor",
+            Some("transaction.state.log.min.isr"),
+        ),
+        (
+            SHARE_STATE_TOPIC,
+            "share.coordinator.state.topic.replication.factor",
+            Some("share.coordinator.state.topic.min.isr"),
+        ),
     ] {
         let factor = usize::try_from(view.int(setting)).unwrap_or(1);
         let before = requests.len();
@@ -40,8 +50,15 @@ pub(super) fn plan(state: &ClusterState, view: &View<'_>) -> Vec<Record> {
                 requests.push(Reassignment { topic, partition: partition.index, replicas });
             }
         }
-        if name == TRANSACTION_TOPIC && requests.len() > before {
-            records.extend(raise_min_isr(image, view, factor.min(brokers.len())));
+        if let Some(min_isr) = min_isr
+            && requests.len() > before
+        {
+            records.extend(raise_min_isr(
+                image,
+                name,
+                view.int(min_isr),
+                factor.min(brokers.len()),
+            ));
         }
     }
     records.extend(alter_reassignments(state, &requests, FactorChange::Allowed).records);
@@ -74,19 +91,19 @@ fn with_more_replicas(
     replicas
 }
 
-/// Raises the transaction topic's `min.insync.replicas`, which was capped at its replica count when
+/// Raises an internal topic's `min.insync.replicas`, which was capped at its replica count when
 /// the topic was created.
 ///
 /// The value rises only with a third replica, because two replicas that must both be in sync
 /// tolerate no failure.
-fn raise_min_isr(image: &Image, view: &View<'_>, replicas: usize) -> Option<Record> {
-    let configured = usize::try_from(view.int("transaction.state.log.min.isr")).ok()?;
+fn raise_min_isr(image: &Image, topic: &str, configured: i32, replicas: usize) -> Option<Record> {
+    let configured = usize::try_from(configured).ok()?;
     let wanted = configured.min(replicas.saturating_sub(1));
-    let current: usize = image.topic_config(TRANSACTION_TOPIC)?.get(MIN_ISR)?.parse().ok()?;
+    let current: usize = image.topic_config(topic)?.get(MIN_ISR)?.parse().ok()?;
     (current < wanted).then(|| {
         Record::Config(ConfigRecord {
             resource_type: ResourceType::Topic.id(),
-            resource_name: TRANSACTION_TOPIC.to_owned(),
+            resource_name: topic.to_owned(),
             name: MIN_ISR.to_owned(),
             value: Some(wanted.to_string()),
         })

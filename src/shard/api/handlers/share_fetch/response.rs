@@ -1,0 +1,96 @@
+//! Builds the responses of ShareFetch and ShareAcknowledge.
+
+use std::collections::BTreeSet;
+
+use millrace_io::Chunk;
+use millrace_net::messages::share_acknowledge::ShareAcknowledgeResponse;
+use millrace_net::messages::share_fetch::{
+    LeaderIdAndEpoch, NodeEndpoint, ShareFetchResponse, ShareFetchableTopicResponse,
+};
+use millrace_net::share_fetch::response_chunks;
+use millrace_net::{ApiKey, ErrorCode};
+use millrace_share::ShareError;
+
+use super::{Part, ShareFetch};
+use crate::shard::api::Handler;
+use crate::shard::network::ReplyTo;
+
+impl Part {
+    fn is_listed(&self) -> bool {
+        self.is_owed == Some(true)
+            || self.records.is_some()
+            || self.acknowledgements.is_some()
+            || self.data.error_code != 0
+    }
+}
+
+impl Handler<'_> {
+    pub(super) fn respond_to_share_fetch(&mut self, fetch: ShareFetch) {
+        let to = &fetch.to;
+        let acquisition_lock_timeout_ms =
+            self.coordinators.share_lock_ms(self.cx, &fetch.member.group);
+        let mut response = ShareFetchResponse { acquisition_lock_timeout_ms, ..Default::default() };
+        let (mut chunks, mut leaders) = (Vec::new(), BTreeSet::new());
+        for Part { id, mut data, records, .. } in fetch.parts.into_iter().filter(Part::is_listed) {
+            if [data.error_code, data.acknowledge_error_code]
+                .contains(&ErrorCode::NotLeaderOrFollower.code())
+                && let Some(topic) = self.cx.image.topic_by_id(id.topic)
+                && let Some(partition) = topic.partition(id.index)
+            {
+                let leader_id =
+                    self.network.telling(self.cx, to.client).holders(topic, partition).leader;
+                data.current_leader =
+                    LeaderIdAndEpoch { leader_id, leader_epoch: partition.leader_epoch };
+                leaders.insert(leader_id);
+            }
+            chunks.extend(records);
+            match response.responses.last_mut() {
+                Some(topic) if topic.topic_id == id.topic => topic.partitions.push(data),
+                _ => response.responses.push(ShareFetchableTopicResponse {
+                    topic_id: id.topic,
+                    partitions: vec![data],
+                }),
+            }
+        }
+        if !leaders.is_empty() {
+            let nodes = self
+                .nodes_for(to.client, false)
+                .into_iter()
+                .filter(|it| leaders.contains(&it.broker_id));
+            let nodes = nodes.map(|it| NodeEndpoint {
+                node_id: it.broker_id,
+                host: it.host,
+                port: it.port,
+                rack: it.rack,
+            });
+            response.node_endpoints = nodes.collect();
+        }
+        if chunks.is_empty() {
+            return self.reply_share(to, response);
+        }
+        let bytes = chunks.iter().map(Chunk::len).sum::<usize>();
+        self.cx.counters.bytes_out.add(bytes as u64);
+        response.throttle_time_ms = self.network.charge_share_fetch(self.cx, to, bytes);
+        self.network.reply_chunks(
+            self.cx,
+            to,
+            response_chunks(&response, to.version, to.correlation_id, chunks),
+        );
+    }
+
+    pub(super) fn refuse_share_request(&mut self, to: &ReplyTo, error: ShareError) {
+        let (error_code, error_message) = error.into_fields();
+        self.reply_share(
+            to,
+            ShareFetchResponse { error_code, error_message, ..Default::default() },
+        );
+    }
+
+    fn reply_share(&mut self, to: &ReplyTo, response: ShareFetchResponse) {
+        if to.api == ApiKey::ShareFetch {
+            self.reply(to, &response);
+        } else {
+            self.reply(to, &ShareAcknowledgeResponse::from(response));
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! The five APIs with which other brokers read and change the state at this broker's share
+//! coordinators: Initialize-, Read-, Write- and DeleteShareGroupState, and the summary.
+
+use millrace_net::messages::{
+    delete_share_group_state::DeleteShareGroupStateRequest,
+    initialize_share_group_state::InitializeShareGroupStateRequest,
+    read_share_group_state::ReadShareGroupStateRequest,
+    read_share_group_state_summary::ReadShareGroupStateSummaryRequest,
+    write_share_group_state::WriteShareGroupStateRequest,
+};
+use millrace_net::{ApiKey, ErrorCode};
+use millrace_share::StateApi;
+
+use crate::shard::api::Handler;
+use crate::shard::api::handlers::gather::Gather;
+use crate::shard::api::table::Handled;
+use crate::shard::context::{OwnerRequest, OwnerResponse};
+use crate::shard::coordinators::shares::share_coordinator_of;
+use crate::shard::network::Request;
+
+impl Handler<'_> {
+    pub(crate) fn handle_share_state(&mut self, request: &Request) -> Handled {
+        self.share_state(request, None)
+    }
+
+    /// Serves a request, or fails each of its partitions with `refusal`.
+    pub(super) fn share_state(&mut self, request: &Request, refusal: Option<ErrorCode>) -> Handled {
+        #[expect(clippy::wildcard_enum_match_arm, reason = "only five APIs have this handler")]
+        let serve = match request.to.api {
+            ApiKey::InitializeShareGroupState => {
+                Self::serve_state::<InitializeShareGroupStateRequest>
+            }
+            ApiKey::ReadShareGroupState => Self::serve_state::<ReadShareGroupStateRequest>,
+            ApiKey::WriteShareGroupState => Self::serve_state::<WriteShareGroupStateRequest>,
+            ApiKey::DeleteShareGroupState => Self::serve_state::<DeleteShareGroupStateRequest>,
+            _ => Self::serve_state::<ReadShareGroupStateSummaryRequest>,
+        };
+        serve(self, request, refusal)
+    }
+
+    fn serve_state<R: StateApi>(
+        &mut self,
+        request: &Request,
+        refusal: Option<ErrorCode>,
+    ) -> Handled {
+        let (mut gather, mut partitions) = (Gather::default(), Vec::new());
+        for request in request.decode::<R>()?.into_requests() {
+            partitions.push((request.key.topic, request.key.partition));
+            let find =
+                || share_coordinator_of(self.cx, &request.key).ok_or(ErrorCode::NotCoordinator);
+            match refusal.map_or_else(find, Err) {
+                Ok(id) => gather.add(id, OwnerRequest::ShareState(Box::new(request))),
+                Err(error) => {
+                    gather.add_result(OwnerResponse::ShareState(Box::new(Err(error.into()))))
+                }
+            }
+        }
+        self.gather(&request.to, gather, |handler, to, results| {
+            let results = results.filter_map(|it| {
+                if let OwnerResponse::ShareState(it) = it { Some(*it) } else { None }
+            });
+            handler.reply(to, &R::response(partitions.into_iter().zip(results)));
+        });
+        Ok(())
+    }
+}

@@ -1,0 +1,188 @@
+//! Runs share coordinators on the runtime, one for each partition of `__share_group_state`.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use millrace_engine::Durability;
+use millrace_io::slab::Key;
+use millrace_io::ticket::Ticket;
+use millrace_io::{Mono, Now};
+use millrace_net::ErrorCode;
+use millrace_replication::controller::NewTopic;
+use millrace_replication::{Image, ImageDelta};
+use millrace_share::{
+    CoordinatorConfig, Effect, SHARE_STATE_TOPIC, ShareCoordinator, ShareError, ShareKey,
+    StateRequest,
+};
+use millrace_wire::WireError;
+
+use crate::config::View;
+use crate::shard::context::{
+    Context, OwnerRequest, OwnerResponse, PartitionId, Recipient, SHARE_LOG_OWNER,
+};
+use crate::shard::coordinators::offsets_topic::{Entry, coordinator_partition_of, internal_topic};
+use crate::shard::coordinators::runtime::{Event, StateMachine};
+use crate::shard::coordinators::{CoordinatorsMut, Pending, transactions_topic};
+
+impl StateMachine for ShareCoordinator {
+    const TOPIC: &'static str = SHARE_STATE_TOPIC;
+    const CONTENT: &'static str = "share group state";
+    const RECIPIENT: Recipient = Recipient::ShareLog;
+    const OWNER: u32 = SHARE_LOG_OWNER;
+    /// A share partition has at most one append in flight.
+    type Append = ShareKey;
+    type Snapshots = ();
+
+    fn replay_entry(&mut self, _: Now, entry: Entry<'_>) -> Result<(), WireError> {
+        let Entry::Record { key, value, .. } = entry else { return Ok(()) };
+        self.replay(key, value)
+    }
+
+    fn deadline(&self) -> Option<Mono> {
+        self.next_deadline()
+    }
+}
+
+/// Returns the specification with which the topic is created. Only pruning deletes its records.
+pub(crate) fn new_topic(view: &View<'_>, image: &Image) -> NewTopic {
+    let size = [
+        "share.coordinator.state.topic.num.partitions",
+        "share.coordinator.state.topic.replication.factor",
+        "share.coordinator.state.topic.segment.bytes",
+    ];
+    let mut topic = internal_topic(view, image, SHARE_STATE_TOPIC, size);
+    let min_isr =
+        view.int("share.coordinator.state.topic.min.isr").min(topic.replication_factor.into());
+    let configs = [
+        ("cleanup.policy", "delete"),
+        ("compression.type", "producer"),
+        ("min.insync.replicas", &min_isr.to_string()),
+        ("retention.bytes", "-1"),
+        ("retention.ms", "-1"),
+    ];
+    topic.configs.retain(|(name, _)| name != "cleanup.policy");
+    topic.configs.extend(configs.map(|(name, value)| (name.to_owned(), Some(value.to_owned()))));
+    topic
+}
+
+/// Returns the partition that stores a share partition's state, or `None` before the topic exists.
+pub(crate) fn share_coordinator_of(cx: &Context, key: &ShareKey) -> Option<PartitionId> {
+    coordinator_partition_of(&cx.image, SHARE_STATE_TOPIC, &key.to_string())
+}
+
+pub(super) fn partition_exists(cx: &Context, key: &ShareKey) -> bool {
+    cx.image.topic_by_id(key.topic).is_some_and(|it| it.partition(key.partition).is_some())
+}
+
+impl CoordinatorsMut<'_> {
+    pub(in crate::shard::coordinators) fn host_share_coordinator(&mut self, id: PartitionId) {
+        let view = self.cx.view();
+        let config = CoordinatorConfig {
+            updates_per_snapshot: view
+                .unsigned("share.coordinator.snapshot.update.records.per.snapshot"),
+            write_timeout_ms: view.unsigned("share.coordinator.write.timeout.ms"),
+            prune_interval_ms: view.unsigned("share.coordinator.state.topic.prune.interval.ms"),
+        };
+        self.state.shares.coordinators.host(id, ShareCoordinator::new(config));
+    }
+
+    pub(in crate::shard::coordinators) fn drop_share_coordinator(&mut self, id: PartitionId) {
+        self.with_share_coordinator(id, |it, _| it.resign());
+        self.state.shares.coordinators.remove(id);
+    }
+
+    /// Passes a request to a share coordinator of this shard.
+    pub(in crate::shard::coordinators) fn run_state_request(
+        &mut self,
+        id: PartitionId,
+        ticket: Ticket,
+        request: StateRequest,
+    ) {
+        let error = if !self.state.shares.coordinators.hosted.contains_key(&id) {
+            ErrorCode::NotCoordinator.into()
+        } else if request.key.partition < 0 {
+            ShareError::new(ErrorCode::InvalidRequest, "The partition index is negative.")
+        } else if !partition_exists(self.cx, &request.key) {
+            ErrorCode::UnknownTopicOrPartition.into()
+        } else {
+            return self.with_share_coordinator(id, |it, now| it.on_request(now, ticket, request));
+        };
+        self.cx.respond(ticket, OwnerResponse::ShareState(Box::new(Err(error))));
+    }
+
+    /// Handles the response to a read or an append of a share coordinator.
+    pub(crate) fn on_share_log_response(&mut self, key: Key, response: OwnerResponse) {
+        let runtime = &mut self.state.shares.coordinators;
+        let Some((id, event)) = runtime.on_response(self.cx, key, response) else { return };
+        let end_offset = runtime.hosted.get(&id).map_or(0, |it| it.next_offset);
+        self.with_share_coordinator(id, |coordinator, now| match event {
+            Event::Loaded(_) => coordinator.on_loaded(now, end_offset),
+            Event::Appended(of, result) => coordinator.on_appended(now, &of, result),
+        });
+    }
+
+    pub(in crate::shard::coordinators) fn on_share_coordinator_due(&mut self, id: PartitionId) {
+        // The image of a starting broker may lack topics that exist.
+        let (image, is_current) = (Arc::clone(&self.cx.image), self.cx.is_serving());
+        self.with_share_coordinator(id, |it, now| {
+            it.on_timer(now, |topic| is_current && image.topic_by_id(topic).is_none());
+        });
+    }
+
+    pub(super) fn delete_share_topics(&mut self, delta: &ImageDelta) {
+        let deleted: BTreeSet<_> = delta.deleted_topics.iter().map(|it| it.id).collect();
+        for id in self.state.shares.coordinators.ids().into_iter().filter(|_| !deleted.is_empty()) {
+            self.with_share_coordinator(id, |it, now| {
+                it.delete_topics(now, |topic| deleted.contains(&topic))
+            });
+        }
+    }
+
+    /// Passes an input to a partition's share coordinator, if it has one, and executes its effects.
+    fn with_share_coordinator(
+        &mut self,
+        id: PartitionId,
+        step: impl FnOnce(&mut ShareCoordinator, Now),
+    ) {
+        let Self { state, cx, replicas, .. } = self;
+        let runtime = &mut state.shares.coordinators;
+        let Some(hosted) = runtime.hosted.get_mut(&id) else { return };
+        step(&mut hosted.coordinator, cx.now);
+        runtime.schedule(id);
+        while let Some(effect) =
+            runtime.hosted.get_mut(&id).and_then(|it| it.coordinator.next_effect())
+        {
+            match effect {
+                Effect::Append { of, key, value, needs_sync } => {
+                    // An acknowledgement is as durable as the record that it acknowledges.
+                    let topic = cx.topics.by_id(&cx.setup, &cx.image, of.topic);
+                    let is_synced =
+                        topic.is_some_and(|it| it.log_config.contract() != Durability::PageCache);
+                    if (needs_sync || is_synced)
+                        && let Some(log) = replicas.log_mut(id)
+                    {
+                        log.demand_sync();
+                    }
+                    cx.counters.share_state_writes.add(1);
+                    let batch = transactions_topic::encode(cx.now, &key, value.as_deref());
+                    runtime.append(cx, replicas, id, of, batch);
+                }
+                Effect::Reply(ticket, result) => {
+                    cx.respond(ticket, OwnerResponse::ShareState(Box::new(result)))
+                }
+                Effect::Prune(offset) => {
+                    let ticket = cx.ticket(
+                        state.requests.insert(Pending::Prune),
+                        Recipient::Coordinators.item(),
+                    );
+                    replicas.request_locally(
+                        cx,
+                        id,
+                        ticket,
+                        OwnerRequest::DeleteRecords { offset, wait_ms: 0 },
+                    );
+                }
+            }
+        }
+    }
+}

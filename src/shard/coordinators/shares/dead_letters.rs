@@ -1,0 +1,212 @@
+//! Writes rejected and exhausted records to their group's dead-letter topic (KIP-1191).
+//!
+//! The records are stored as archiving first, so the next leader repeats a write that may not have
+//! happened. As in Kafka, they are archived even if the write fails.
+
+use std::collections::VecDeque;
+
+use millrace_engine::{
+    BatchBuilder, BatchIter, BatchSpec, Header, OpenBatch, Origin, ProducerRules, ValidatedBatch,
+    validate,
+};
+use millrace_net::ErrorCode;
+use millrace_replication::config_key::parse_bool;
+use millrace_replication::controller::NewTopic;
+use millrace_share::{DeadLetter, ShareError, ShareKey, Window};
+use millrace_wire::Uuid;
+use tracing::warn;
+
+use super::client::Payload;
+use super::partition::{Env, Task};
+use super::settings::Settings;
+use crate::logging::target;
+use crate::shard::context::{Context, OwnerRequest, OwnerResponse, PartitionRead};
+
+/// The topic setting without which a topic takes no dead letters.
+const ENABLE: &str = "errors.deadletterqueue.group.enable";
+/// The size limit of a batch of several dead letters, unless the topic's is lower.
+const BATCH_BYTES_MAX: usize = 256 << 10;
+/// An upper bound on what a dead letter adds to a batch besides its key, its value and two names.
+const OVERHEAD_BYTES: usize = 384;
+/// Records are not copied from a batch that decompresses to more than this.
+const SOURCE_BYTES_MAX: usize = 64 << 20;
+
+/// The dead letters of a share partition. The first one may be in progress.
+#[derive(Debug, Default)]
+pub(super) struct DeadLetters {
+    queue: VecDeque<DeadLetter>,
+    is_busy: bool,
+    /// The last write has failed, and that was logged.
+    is_failing: bool,
+}
+
+/// Returns the specification with which a dead-letter topic is created.
+pub(super) fn new_topic(name: &str) -> NewTopic {
+    let configs = [(ENABLE, "true"), ("message.timestamp.type", "CreateTime")];
+    NewTopic {
+        name: name.to_owned(),
+        id: Uuid::ZERO,
+        partitions: -1,
+        replication_factor: -1,
+        assignments: Vec::new(),
+        configs: configs.map(|(name, value)| (name.to_owned(), Some(value.to_owned()))).into(),
+    }
+}
+
+/// Checks that a topic may take dead letters, which no client's ACLs cover.
+fn check_topic(cx: &Context, name: &str) -> Result<(), String> {
+    let view = cx.view();
+    let prefix = view.text("errors.deadletterqueue.topic.name.prefix").unwrap_or_default();
+    let is_enabled = cx.image.topic_config(name).and_then(|it| parse_bool(it.get(ENABLE)?));
+    match cx.image.topic(name) {
+        _ if name.is_empty() || name.starts_with("__") || !name.starts_with(&prefix) => {
+            Err(format!("the topic name '{name}' must start with '{prefix}', and not with '__'"))
+        }
+        Some(_) if is_enabled != Some(true) => Err(format!("topic {name} needs {ENABLE}=true")),
+        None if !view.flag("errors.deadletterqueue.auto.create.topics.enable") => {
+            Err(format!("topic {name} does not exist"))
+        }
+        _ => Ok(()),
+    }
+}
+
+impl DeadLetters {
+    pub(super) fn is_empty(&self) -> bool {
+        self.queue.is_empty()
+    }
+
+    /// Adds dead letters whose state is stored.
+    pub(super) fn extend(&mut self, letters: Vec<DeadLetter>) {
+        self.queue.extend(letters);
+    }
+
+    /// Starts on the next dead letter, unless one is in progress.
+    pub(super) fn advance(&mut self, env: &mut Env<'_>, of: &ShareKey, settings: &Settings) {
+        let Some(letter) = self.queue.front().filter(|_| !self.is_busy) else { return };
+        self.is_busy = true;
+        if settings.copies_records {
+            env.request(
+                Task::Copy,
+                OwnerRequest::Read(PartitionRead::at(letter.offsets.start, 1, false)),
+            );
+        } else {
+            self.write(env, of, settings, &[]);
+        }
+    }
+
+    /// Writes one batch for the first offsets. `source` has the batch of their records, or is empty.
+    pub(super) fn write(
+        &self,
+        env: &mut Env<'_>,
+        of: &ShareKey,
+        settings: &Settings,
+        source: &[u8],
+    ) {
+        let Some(letter) = self.queue.front() else { return };
+        let (cx, topic) = (&mut *env.cx, settings.dead_letter_topic.clone());
+        let info = cx.topics.by_name(&cx.setup, &cx.image, &topic);
+        let bytes_max =
+            info.as_ref().map_or(usize::MAX, |it| it.rules.message_bytes_max).min(BATCH_BYTES_MAX);
+        let builder = encode(cx, of, letter, source, bytes_max);
+        let task = Task::DeadLetters(letter.offsets.start + i64::from(builder.record_count()));
+        let bytes = builder.build().expect("an uncompressed batch always builds");
+        let batch = check_topic(cx, &topic).and_then(|()| match info {
+            Some(info) => validate(&bytes, Origin::Coordinator, &info.rules, cx.now.wall)
+                .map_err(|error| format!("topic {topic} rejects the batch: {error}")),
+            None => Ok(ValidatedBatch::own(bytes, ProducerRules::Numbered)),
+        });
+        match batch {
+            Ok(batch) => {
+                env.call(task, Payload::DeadLetters { topic, source: of.partition, batch })
+            }
+            Err(message) => {
+                let error = ShareError { code: ErrorCode::InvalidConfig, message: message.into() };
+                let ticket = env.ticket(task);
+                env.cx.respond(ticket, OwnerResponse::ShareState(Box::new(Err(error))));
+            }
+        }
+    }
+
+    /// Archives the offsets below `end` of the first dead letter.
+    pub(super) fn on_written(
+        &mut self,
+        env: &Env<'_>,
+        of: &ShareKey,
+        window: &mut Window,
+        end: i64,
+        result: Result<(), ShareError>,
+    ) {
+        // Shutdown cuts the retries short, so the next leader has to write these records.
+        let is_interrupted = result.is_err() && env.cx.is_stopping();
+        let Some(letter) = self.queue.front_mut().filter(|_| !is_interrupted) else { return };
+        let first = std::mem::replace(&mut letter.offsets.start, end);
+        self.queue.pop_front_if(|it| it.offsets.is_empty());
+        window.archive(first..end);
+        let counters = &env.cx.counters;
+        let counter = if result.is_ok() {
+            &counters.share_dead_letters
+        } else {
+            &counters.share_dead_letters_failed
+        };
+        counter.add(end.abs_diff(first));
+        if let Err(error) = &result
+            && !self.is_failing
+        {
+            warn!(
+                target: target::COORDINATOR,
+                share_partition = %of,
+                offset = first,
+                "records are archived without a dead letter: {}", error.message
+            );
+        }
+        (self.is_busy, self.is_failing) = (false, result.is_err());
+    }
+}
+
+/// Encodes a record for the first offset of `letter`, and for as many more as fit.
+fn encode(
+    cx: &Context,
+    of: &ShareKey,
+    letter: &DeadLetter,
+    source: &[u8],
+    bytes_max: usize,
+) -> BatchBuilder {
+    let source = BatchIter::new(source).next();
+    let end = source
+        .map_or(i64::MAX, |it| it.header.next_offset().0)
+        .clamp(letter.offsets.start + 1, letter.offsets.end);
+    let open = source
+        .filter(|it| !it.header.is_control())
+        .and_then(|it| OpenBatch::open(&it, SOURCE_BYTES_MAX).ok());
+    let records = open.iter().flat_map(|it| it.records().map_while(Result::ok));
+    let mut records = records.skip_while(|it| it.offset.0 < letter.offsets.start).peekable();
+    let topic = cx.image.topic_by_id(of.topic).map_or("", |it| &it.name);
+    // Applications match these texts, which are Kafka's.
+    let cause = if letter.is_rejected {
+        "Offset rejected by client."
+    } else {
+        "Offset delivery count exceeded the threshold."
+    };
+    let mut builder = BatchBuilder::new(BatchSpec::default());
+    for offset in letter.offsets.start..end {
+        let record = records.next_if(|it| it.offset.0 == offset);
+        let (key, value) = record.map_or((None, None), |it| (it.record.key, it.record.value));
+        let copied: usize = [key, value].iter().flatten().map(|it| it.len()).sum();
+        let size = copied + topic.len() + of.group.len() + OVERHEAD_BYTES;
+        if builder.record_count() > 0 && builder.bytes_plain() + size > bytes_max {
+            break;
+        }
+        let headers = [
+            ("__dlq.errors.topic", topic),
+            ("__dlq.errors.partition", &of.partition.to_string()),
+            ("__dlq.errors.offset", &offset.to_string()),
+            ("__dlq.errors.group", &of.group),
+            ("__dlq.errors.delivery.count", &letter.delivery_count.to_string()),
+            ("__dlq.errors.message", cause),
+        ];
+        let headers = headers
+            .map(|(key, value)| Header { key: key.as_bytes(), value: Some(value.as_bytes()) });
+        builder.append(cx.now.wall.0, key, value, &headers);
+    }
+    builder
+}

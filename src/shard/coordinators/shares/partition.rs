@@ -1,0 +1,374 @@
+//! One share partition at its leader: loading its state, applying acknowledgements and storing
+//! changes. `delivery` serves its fetches.
+//!
+//! One write is in flight at a time, and the next carries all changes since. An acknowledgement is
+//! confirmed when all changes up to its own are stored.
+
+mod delivery;
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use millrace_io::deadlines::earliest;
+use millrace_io::slab::{Key, Slab};
+use millrace_io::ticket::Ticket;
+use millrace_io::{FileRef, Mono, Op, Token};
+use millrace_net::ErrorCode;
+use millrace_share::{
+    DeadLetter, ShareError, ShareKey, ShareState, StateOperation, StateRequest, Tally, Window,
+};
+use tracing::warn;
+
+use self::delivery::Deliveries;
+use super::client::Payload;
+use super::dead_letters::DeadLetters;
+use super::settings::Settings;
+use crate::config::offset_reset::OffsetReset;
+use crate::logging::target;
+use crate::shard::context::shares::{ShareAction, ShareRequest, ShareResponse};
+use crate::shard::context::{
+    Context, OwnerRequest, OwnerResponse, PartitionId, Recipient, SHARES_OWNER,
+};
+use crate::shard::replicas::Replicas;
+
+/// What a share partition waits for.
+#[derive(Debug)]
+pub(super) enum Task {
+    /// The coordinator reads the state.
+    Load,
+    /// The log searches for the first start offset.
+    Reset(ShareState),
+    /// The coordinator stores a change.
+    Write,
+    /// The log locates the records of these offsets.
+    Locate { offsets: Range<i64>, read_committed: bool },
+    /// Batch headers are read.
+    Scan,
+    /// The records of a dead letter are located and read.
+    Copy,
+    /// The dead letters below this offset are written.
+    DeadLetters(i64),
+}
+
+/// What a share partition uses of its shard, borrowed for one input.
+pub(super) struct Env<'a> {
+    pub cx: &'a mut Context,
+    pub replicas: &'a mut Replicas,
+    pub id: PartitionId,
+    pub key: Key,
+    pub tasks: &'a mut Slab<(Key, Task)>,
+    pub waiters: &'a mut u64,
+    /// The calls to begin after the input.
+    pub calls: Vec<(Ticket, Payload)>,
+}
+
+impl Env<'_> {
+    pub(super) fn ticket(&mut self, task: Task) -> Ticket {
+        self.cx.ticket(self.tasks.insert((self.key, task)), Recipient::Shares.item())
+    }
+
+    pub(super) fn call(&mut self, task: Task, payload: Payload) {
+        let ticket = self.ticket(task);
+        self.calls.push((ticket, payload));
+    }
+
+    pub(super) fn request(&mut self, task: Task, request: OwnerRequest) {
+        let ticket = self.ticket(task);
+        self.replicas.request_locally(self.cx, self.id, ticket, request);
+    }
+
+    pub(super) fn read_file(&mut self, task: Task, file: FileRef, position: u64, length: u32) {
+        let token = Token { owner: SHARES_OWNER, seq: self.ticket(task).request.slot };
+        self.cx.ops.push(Op::Read { token, file, position, length });
+    }
+
+    fn respond(&mut self, ticket: Ticket, response: ShareResponse) {
+        self.cx.respond(ticket, response.into());
+    }
+}
+
+/// The write in flight, with what waits for it.
+#[derive(Debug)]
+struct Write {
+    acknowledgements: Vec<Ticket>,
+    dead_letters: Vec<DeadLetter>,
+}
+
+#[derive(Debug)]
+pub(super) struct SharePartition {
+    pub key: ShareKey,
+    pub timer: Option<Mono>,
+    settings: Arc<Settings>,
+    /// The leader epoch with which the state was requested, once it has been.
+    leader_epoch: Option<i32>,
+    state_epoch: i32,
+    /// The in-flight records, once they are loaded.
+    window: Option<Window>,
+    /// The start offset depends on when it was chosen, and is not stored. It is stored before the
+    /// first delivery, because the next leader would otherwise choose one after those records.
+    is_start_volatile: bool,
+    write: Option<Write>,
+    /// The acknowledgements that wait for the next write.
+    unstored: Vec<Ticket>,
+    deliveries: Deliveries,
+    dead_letters: DeadLetters,
+    /// The group has no session, so the share partition is unloaded once its changes are stored.
+    is_unused: bool,
+    failure: Option<ShareError>,
+}
+
+impl SharePartition {
+    pub(super) fn new(key: ShareKey, settings: Arc<Settings>) -> Self {
+        Self {
+            key,
+            timer: None,
+            deliveries: Deliveries::new(settings.read_committed),
+            settings,
+            leader_epoch: None,
+            state_epoch: 0,
+            window: None,
+            is_start_volatile: false,
+            write: None,
+            unstored: Vec::new(),
+            dead_letters: DeadLetters::default(),
+            is_unused: false,
+            failure: None,
+        }
+    }
+
+    pub(super) fn on_request(&mut self, env: &mut Env<'_>, ticket: Ticket, request: ShareRequest) {
+        let ShareRequest { member, action } = request;
+        self.is_unused &= member.is_closed();
+        match action {
+            ShareAction::Acknowledge(batches) => {
+                let window = self.window.as_mut().ok_or(ErrorCode::InvalidRecordState.into());
+                let is_changed = window.and_then(|it| {
+                    it.acknowledge(env.cx.now.mono, &member.id, &batches).map(|()| it.is_changed())
+                });
+                match (is_changed, &mut self.write) {
+                    (Ok(true), _) => self.unstored.push(ticket),
+                    // The offsets may be below a start offset that is not stored yet.
+                    (Ok(false), Some(write)) => write.acknowledgements.push(ticket),
+                    (result, _) => {
+                        env.respond(ticket, ShareResponse::Acknowledged(result.map(drop)))
+                    }
+                }
+            }
+            ShareAction::Acquire(limits) => self.deliveries.enqueue(ticket, member, limits),
+            ShareAction::Watch { min_bytes } => {
+                self.deliveries.watch(env, self.window.as_ref(), ticket, min_bytes)
+            }
+            ShareAction::Unwatch(waiter) => self.deliveries.unwatch(waiter),
+        }
+    }
+
+    pub(super) fn on_response(&mut self, env: &mut Env<'_>, task: Task, response: OwnerResponse) {
+        match (task, response) {
+            (Task::Load, OwnerResponse::ShareState(result)) => match *result {
+                Ok(state) => self.on_state(env, state),
+                Err(error) => self.on_state_error(env, error),
+            },
+            (Task::Reset(state), OwnerResponse::Offset(result)) => match result {
+                Ok(found) if found.offset >= 0 => {
+                    self.open(&ShareState { start_offset: found.offset, ..state })
+                }
+                Ok(_) => self.open(&state),
+                Err(error) => self.fail(error.into()),
+            },
+            (Task::Write, OwnerResponse::ShareState(result)) => match *result {
+                Ok(_) => self.on_stored(env),
+                Err(error) => self.on_state_error(env, error),
+            },
+            (Task::Locate { offsets, read_committed }, OwnerResponse::Read(result)) => {
+                self.deliveries.on_located(env, offsets, read_committed, result);
+            }
+            (Task::Copy, OwnerResponse::Read(result)) => match result.ok().and_then(|it| it.plan) {
+                Some(plan) => env.read_file(Task::Copy, plan.file, plan.position, plan.length),
+                None => self.on_bytes(env, Task::Copy, &[]),
+            },
+            (Task::DeadLetters(end), OwnerResponse::ShareState(result)) => {
+                if let Some(window) = &mut self.window {
+                    self.dead_letters.on_written(env, &self.key, window, end, result.map(drop));
+                }
+            }
+            (task, response) => unreachable!("{task:?} got the response {response:?}"),
+        }
+    }
+
+    /// Takes the result of a file read, which is empty if the read has failed.
+    pub(super) fn on_bytes(&mut self, env: &mut Env<'_>, task: Task, bytes: &[u8]) {
+        if matches!(task, Task::Scan) {
+            self.deliveries.on_scanned(env, bytes);
+        } else {
+            self.dead_letters.write(env, &self.key, &self.settings, bytes);
+        }
+    }
+
+    fn on_state(&mut self, env: &mut Env<'_>, mut state: ShareState) {
+        let Some(log) = env.replicas.partitions().get(env.id).map(|it| &it.log) else { return };
+        if state.start_offset < 0 {
+            self.is_start_volatile = self.settings.reset != OffsetReset::Earliest;
+            state.start_offset = if self.is_start_volatile {
+                log.high_watermark().0
+            } else {
+                log.log_start_offset().0
+            };
+            if let OffsetReset::ByDuration(ms) = self.settings.reset {
+                let timestamp = env.cx.now.wall.0.saturating_sub(ms).max(0);
+                let request = OwnerRequest::Offset {
+                    timestamp,
+                    read_committed: false,
+                    current_leader_epoch: -1,
+                };
+                return env.request(Task::Reset(state), request);
+            }
+        }
+        self.open(&state);
+    }
+
+    fn open(&mut self, state: &ShareState) {
+        let window = self.window.insert(Window::new(self.settings.window, state));
+        self.dead_letters.extend(std::mem::take(&mut window.dead_letters));
+        self.state_epoch = state.state_epoch;
+    }
+
+    fn on_stored(&mut self, env: &mut Env<'_>) {
+        let Some(write) = self.write.take() else { return };
+        self.is_start_volatile = false;
+        self.dead_letters.extend(write.dead_letters);
+        for ticket in write.acknowledgements {
+            env.respond(ticket, ShareResponse::Acknowledged(Ok(())));
+        }
+    }
+
+    fn on_state_error(&mut self, env: &Env<'_>, error: ShareError) {
+        env.cx.counters.share_state_failures.add(1);
+        #[expect(clippy::wildcard_enum_match_arm, reason = "clients expect only these errors")]
+        let code = match error.code {
+            ErrorCode::FencedLeaderEpoch | ErrorCode::FencedStateEpoch => {
+                ErrorCode::NotLeaderOrFollower
+            }
+            ErrorCode::CoordinatorNotAvailable | ErrorCode::UnknownTopicOrPartition => error.code,
+            _ => ErrorCode::UnknownServerError,
+        };
+        if matches!(
+            error.code,
+            ErrorCode::CoordinatorNotAvailable | ErrorCode::ClusterAuthorizationFailed
+        ) {
+            warn!(
+                target: target::COORDINATOR,
+                share_partition = %self.key,
+                "cannot read or write share group state: {}", error.message
+            );
+        }
+        self.fail(ShareError { code, ..error });
+    }
+
+    /// Has the share partition unloaded. Its waiting requests get `error`.
+    pub(super) fn fail(&mut self, error: ShareError) {
+        self.failure.get_or_insert(error);
+    }
+
+    pub(super) fn reconfigure(&mut self, settings: Arc<Settings>) {
+        if let Some(window) = &mut self.window {
+            window.config = settings.window;
+        }
+        self.deliveries.set_isolation(settings.read_committed);
+        self.settings = settings;
+    }
+
+    pub(super) fn on_session_closed(&mut self, member: &str, is_last: bool) {
+        self.is_unused = is_last;
+        if let Some(window) = &mut self.window {
+            window.release((!is_last).then_some(member));
+        }
+    }
+
+    pub(super) fn on_log_changed(&mut self) {
+        self.deliveries.on_log_changed();
+    }
+
+    pub(super) fn deadline(&self) -> Option<Mono> {
+        earliest([self.window.as_ref()?.next_deadline(), self.deliveries.extent_expiry])
+    }
+
+    pub(super) fn on_timer(&mut self, env: &mut Env<'_>) {
+        self.timer = None;
+        self.deliveries.expire_extent(env.cx.now.mono);
+        if let Some(window) = &mut self.window {
+            window.expire(env.cx.now.mono);
+        }
+    }
+
+    /// Does all work that can be done now. Returns false if the share partition must be unloaded.
+    pub(super) fn advance(&mut self, env: &mut Env<'_>) -> bool {
+        match env.replicas.partitions().get(env.id) {
+            _ if self.failure.is_some() => {}
+            None => self.fail(ErrorCode::NotLeaderOrFollower.into()),
+            Some(partition) if partition.has_failed => {
+                self.fail(ErrorCode::KafkaStorageError.into())
+            }
+            Some(partition) => {
+                // A new leader's high watermark may be below records that were delivered.
+                let is_readable =
+                    partition.is_ready && partition.replica.as_ref().is_none_or(|it| it.is_settled);
+                if let Some(window) = &mut self.window {
+                    window.skip_to(partition.log.log_start_offset().0);
+                } else if is_readable && self.leader_epoch.is_none() {
+                    let leader_epoch =
+                        *self.leader_epoch.insert(partition.log.spec().leader_epoch.0);
+                    self.request_state(env, Task::Load, StateOperation::Read { leader_epoch });
+                }
+                let is_blocked =
+                    self.deliveries.serve(env, self.window.as_mut(), !self.is_start_volatile);
+                self.store(env, is_blocked);
+                self.dead_letters.advance(env, &self.key, &self.settings);
+            }
+        }
+        let is_done = self.is_unused && self.write.is_none() && self.dead_letters.is_empty();
+        if self.failure.is_none() && !is_done {
+            return true;
+        }
+        let mut error = self.failure.take().unwrap_or(ErrorCode::NotLeaderOrFollower.into());
+        let written = self.write.take().into_iter().flat_map(|it| it.acknowledgements);
+        for ticket in written.chain(self.unstored.drain(..)) {
+            env.respond(ticket, ShareResponse::Acknowledged(Err(error.clone())));
+        }
+        // Clients do not retry a fetch after a coordinator error.
+        if error.code == ErrorCode::CoordinatorNotAvailable {
+            error.code = ErrorCode::NotLeaderOrFollower;
+        }
+        self.deliveries.fail(env, &error);
+        false
+    }
+
+    /// Writes the window's changes, or only its start offset if `is_forced`.
+    fn store(&mut self, env: &mut Env<'_>, is_forced: bool) {
+        let (Some(window), Some(leader_epoch)) = (&mut self.window, self.leader_epoch) else {
+            return;
+        };
+        count(env.cx, std::mem::take(&mut window.tally));
+        if self.write.is_none() && (is_forced || window.is_changed()) {
+            let change =
+                ShareState { state_epoch: self.state_epoch, leader_epoch, ..window.take_change() };
+            self.write = Some(Write {
+                acknowledgements: std::mem::take(&mut self.unstored),
+                dead_letters: std::mem::take(&mut window.dead_letters),
+            });
+            self.request_state(env, Task::Write, StateOperation::Write(change));
+        }
+    }
+
+    fn request_state(&self, env: &mut Env<'_>, task: Task, operation: StateOperation) {
+        env.call(task, Payload::State(StateRequest { key: self.key.clone(), operation }));
+    }
+}
+
+fn count(cx: &Context, tally: Tally) {
+    cx.counters.share_records_acquired.add(tally.acquired);
+    cx.counters.share_records_accepted.add(tally.accepted);
+    cx.counters.share_records_released.add(tally.released);
+    cx.counters.share_records_rejected.add(tally.rejected);
+    cx.counters.share_records_expired.add(tally.expired);
+    cx.counters.share_records_exhausted.add(tally.exhausted);
+}

@@ -1,8 +1,10 @@
 //! `millrace consume` prints records as lines.
 //!
-//! It joins no group and commits no offsets. It reads each partition from `--from` to the end
+//! Without `--share`, it joins no group and commits no offsets. It reads each partition from `--from` to the end
 //! offset at the time the command started. With `--follow` it keeps reading, across broker restarts
 //! and including partitions that are added.
+
+mod share;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -49,6 +51,7 @@ Examples:
   millrace consume logs --from -10               print the last ten records of each partition
   millrace consume logs --from 2026-01-31T12:00:00Z -n 100
   millrace consume orders --isolation read_committed    skip aborted transactions
+  millrace consume jobs --share workers          take records from a queue, with other workers
   millrace consume users --format '{key}\\t{value}\\n'";
 
 #[derive(Debug, Args)]
@@ -76,6 +79,10 @@ pub struct Consume {
     /// The isolation level; overrides the isolation.level property [default: read_uncommitted].
     #[arg(long, alias = "isolation-level", value_enum, value_name = "LEVEL", ignore_case = true)]
     isolation: Option<Isolation>,
+    /// Join this share group, and accept each record after printing it. Runs until --max or a signal.
+    /// A new group starts at the end, unless its share.auto.offset.reset says otherwise.
+    #[arg(long, value_name = "GROUP", conflicts_with_all = ["from", "partition", "isolation"])]
+    share: Option<String>,
     #[command(flatten)]
     common: Common,
 }
@@ -130,6 +137,9 @@ struct Consumer<'a> {
 
 impl Consume {
     pub(super) fn run(self) -> Result<(), CliError> {
+        if let Some(group) = &self.share {
+            return share::run(&self, group);
+        }
         let properties = self.common.properties()?;
         let isolation = self.isolation.map_or_else(|| Isolation::of(&properties), Ok)?;
         let mut cluster = self.common.connect_with(&properties)?;

@@ -84,7 +84,7 @@ impl List {
 
 /// Returns the node that coordinates a group. While the offsets topic is being created, the broker
 /// delays each response briefly and then reports that there is no coordinator.
-fn coordinator(cluster: &mut Cluster, group: &str) -> Result<i32, CliError> {
+pub(crate) fn coordinator(cluster: &mut Cluster, group: &str) -> Result<i32, CliError> {
     const ATTEMPTS: usize = 20;
     for _ in 1..ATTEMPTS {
         match find_coordinator(cluster, group) {

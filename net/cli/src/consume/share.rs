@@ -1,0 +1,230 @@
+//! `millrace consume --share GROUP` works as one member of a share group.
+//!
+//! A record is accepted after it was written to standard output. If the command dies before that,
+//! the broker delivers the record to another member.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use millrace_client::share::{Acknowledgement, Delivery, Partition, ShareMember, ShareSession};
+use millrace_engine::{BatchEnd, BatchIter, OpenBatch};
+use millrace_net::ErrorCode;
+use millrace_uring::sys::{block_stop_signals, wait_stop_signal};
+
+use super::{Consume, UNPACKED_BYTES_MAX, WAIT_MS, format_record, record_json};
+use crate::cluster::Cluster;
+use crate::error::{CliError, check};
+use crate::group::coordinator;
+use crate::outage::Outage;
+use crate::output;
+
+/// The most records that the command holds at a time.
+const RECORDS_MAX: i32 = 500;
+/// The interval of heartbeats while the member has no partitions.
+const JOIN_INTERVAL: Duration = Duration::from_millis(200);
+
+struct Worker<'a> {
+    options: &'a Consume,
+    group: &'a str,
+    cluster: Cluster,
+    member: ShareMember,
+    heartbeat_at: Instant,
+    /// The session at each leader of an assigned partition.
+    sessions: BTreeMap<i32, ShareSession>,
+    /// The number of consecutive fetches without records.
+    empty_fetches: usize,
+    left: u64,
+}
+
+/// Consumes until `--max` is reached or a signal arrives.
+pub(super) fn run(options: &Consume, group: &str) -> Result<(), CliError> {
+    let mut cluster = options.common.connect_with(&options.common.properties()?)?;
+    cluster.topic(&options.topic, false)?;
+    let is_stopped = watch_signals()?;
+    let mut worker = Worker {
+        options,
+        group,
+        cluster,
+        member: ShareMember::new(group, vec![options.topic.clone()]),
+        heartbeat_at: Instant::now(),
+        sessions: BTreeMap::new(),
+        empty_fetches: 0,
+        left: options.max.unwrap_or(u64::MAX),
+    };
+    let (mut outage, mut result) = (Outage::default(), Ok(()));
+    while result.is_ok() && worker.left > 0 && !is_stopped.load(Ordering::Relaxed) {
+        match worker.round() {
+            Ok(()) => outage.end(),
+            Err(error) if error.is_retriable() => {
+                outage.pause(&error);
+                worker.heartbeat_at = Instant::now();
+            }
+            Err(error) => result = Err(error),
+        }
+    }
+    // The sessions end with their connections. If this request fails, the membership times out.
+    if let Ok(client) =
+        coordinator(&mut worker.cluster, group).and_then(|id| worker.cluster.node(id))
+    {
+        let _ = client.call(&worker.member.leave_request());
+    }
+    result
+}
+
+/// Returns a flag that the first stop signal sets. The second one ends the process.
+fn watch_signals() -> Result<Arc<AtomicBool>, CliError> {
+    block_stop_signals()
+        .map_err(|error| CliError::refused(format!("cannot block signals: {error}")))?;
+    let is_stopped = Arc::new(AtomicBool::new(false));
+    let flag = Arc::clone(&is_stopped);
+    std::thread::spawn(move || {
+        while wait_stop_signal().is_ok() {
+            if flag.swap(true, Ordering::Relaxed) {
+                std::process::exit(1);
+            }
+        }
+    });
+    Ok(is_stopped)
+}
+
+impl Worker<'_> {
+    /// Sends a heartbeat if one is due, and fetches once from every leader that can be reached.
+    fn round(&mut self) -> Result<(), CliError> {
+        let mut result =
+            if self.heartbeat_at <= Instant::now() { self.heartbeat() } else { Ok(()) };
+        if result.is_ok() && self.sessions.is_empty() {
+            std::thread::sleep(JOIN_INTERVAL);
+            self.heartbeat_at = Instant::now();
+        }
+        let mut sessions = std::mem::take(&mut self.sessions);
+        let count = sessions.len();
+        for (leader, session) in &mut sessions {
+            if self.left > 0 && result.as_ref().err().is_none_or(CliError::is_retriable) {
+                // A leader without records must not hold up one that has some.
+                let is_idle = self.empty_fetches >= count;
+                session.max_wait_ms =
+                    if is_idle { WAIT_MS / i32::try_from(count).unwrap_or(1) } else { 0 };
+                result = self.fetch(*leader, session).and(result);
+            }
+        }
+        self.sessions = sessions;
+        result
+    }
+
+    /// Renews the membership, and divides the assigned partitions among their leaders.
+    fn heartbeat(&mut self) -> Result<(), CliError> {
+        let node = coordinator(&mut self.cluster, self.group)?;
+        let response = self.cluster.node(node)?.call(&self.member.heartbeat_request())?;
+        let message = response.error_message.clone();
+        if let Err(error) = self.member.on_heartbeat(response) {
+            return check(
+                format_args!("share group {}", self.group),
+                error.code(),
+                message.as_deref(),
+            );
+        }
+        self.heartbeat_at = Instant::now() + self.member.interval;
+        let topic = self.cluster.topic(&self.options.topic, false)?;
+        let mut by_leader: BTreeMap<i32, Vec<Partition>> = BTreeMap::new();
+        for partition in &topic.partitions {
+            let key = (topic.topic_id, partition.partition_index);
+            if self.member.assignment.contains(&key) {
+                by_leader.entry(partition.leader_id).or_default().push(key);
+            }
+        }
+        self.sessions.retain(|leader, _| by_leader.contains_key(leader));
+        for (leader, partitions) in by_leader {
+            self.sessions
+                .entry(leader)
+                .or_insert_with(|| ShareSession::new(self.group, &self.member.id))
+                .assign(partitions);
+        }
+        Ok(())
+    }
+
+    fn fetch(&mut self, leader: i32, session: &mut ShareSession) -> Result<(), CliError> {
+        session.is_record_limit = true;
+        session.max_records = i32::try_from(self.left).unwrap_or(i32::MAX).min(RECORDS_MAX);
+        let response = self.cluster.node(leader)?.call(&session.fetch_request())?;
+        let outcome = session.on_fetch(response);
+        self.empty_fetches += 1;
+        if !outcome.deliveries.is_empty() {
+            self.empty_fetches = 0;
+            let mut out = Vec::new();
+            for delivery in &outcome.deliveries {
+                self.print(&mut out, session, delivery)?;
+            }
+            output::data(&out)?;
+            let response = self.cluster.node(leader)?.call(&session.acknowledge_request(false));
+            let errors = response
+                .map_or(vec![ErrorCode::NetworkException], |it| session.on_acknowledge(it).errors);
+            if let Some(error) = errors.first() {
+                output::warn(&format!(
+                    "printed records may be delivered again, because their acknowledgement failed: {}",
+                    error.name()
+                ));
+            }
+        }
+        let code = outcome.errors.first().map_or(0, |error| error.code());
+        check(format_args!("share fetch from {}", self.options.topic), code, None)
+    }
+
+    /// Formats the acquired records, and queues an acknowledgement for each acquired offset.
+    fn print(
+        &mut self,
+        out: &mut Vec<u8>,
+        session: &mut ShareSession,
+        delivery: &Delivery,
+    ) -> Result<(), CliError> {
+        let (topic, partition) = (self.options.topic.as_str(), delivery.partition);
+        let damaged = |what: &dyn std::fmt::Display| {
+            let first = delivery.acquired.first().map_or(0, |it| it.first_offset);
+            CliError::damaged(format!(
+                "{topic} partition {} from offset {first}: {what}",
+                partition.1
+            ))
+        };
+        let ranges = delivery.acquired.iter();
+        let mut acquired = ranges
+            .flat_map(|it| (it.first_offset..=it.last_offset).map(|at| (at, it.delivery_count)))
+            .peekable();
+        let mut batches = BatchIter::new(&delivery.records);
+        for view in batches.by_ref() {
+            if !view.is_crc_right() {
+                return Err(damaged(&"CRC mismatch"));
+            }
+            let open =
+                OpenBatch::open(&view, UNPACKED_BYTES_MAX).map_err(|error| damaged(&error))?;
+            for record in open.records().filter(|_| !view.header.is_control()) {
+                let record = record.map_err(|error| damaged(&error))?;
+                while let Some((gap, _)) = acquired.next_if(|(at, _)| *at < record.offset.0) {
+                    session.acknowledge(partition, gap..=gap, Acknowledgement::Gap);
+                }
+                let Some((at, count)) = acquired.next_if(|(at, _)| *at == record.offset.0) else {
+                    continue;
+                };
+                // A broker that has only version 1 of ShareFetch exceeds the limit.
+                if self.left == 0 {
+                    return Ok(());
+                }
+                self.left -= 1;
+                if self.options.common.json {
+                    let mut value = record_json(topic, partition.1, &record);
+                    value["delivery_count"] = count.into();
+                    out.extend_from_slice(output::json_line(&value).as_bytes());
+                } else {
+                    format_record(out, &self.options.format, (topic, partition.1), &record);
+                }
+                session.acknowledge(partition, at..=at, Acknowledgement::Accept);
+            }
+        }
+        if batches.end() != Some(BatchEnd::Clean) {
+            return Err(damaged(&"a batch is incomplete or has an invalid header"));
+        }
+        acquired
+            .for_each(|(gap, _)| session.acknowledge(partition, gap..=gap, Acknowledgement::Gap));
+        Ok(())
+    }
+}

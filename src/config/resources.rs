@@ -66,6 +66,8 @@ const GROUP_BOUNDS: &[(&str, Option<&str>, Option<&str>)] = &[
         Some("group.streams.max.heartbeat.interval.ms"),
     ),
     ("streams.num.standby.replicas", None, Some("group.streams.max.standby.replicas")),
+    ("streams.num.warmup.replicas", None, Some("group.streams.max.warmup.replicas")),
+    ("streams.task.offset.interval.ms", Some("group.streams.min.task.offset.interval.ms"), None),
     (
         "streams.session.timeout.ms",
         Some("group.streams.min.session.timeout.ms"),

@@ -5,6 +5,7 @@
 //! leads that partition. The state machines are in `millrace-coordinator`, `millrace-share` and
 //! `millrace-transactions`.
 
+mod group_config;
 mod group_loading;
 mod group_snapshot;
 pub(crate) mod groups;
@@ -87,6 +88,8 @@ enum Pending {
     GroupSnapshot(Instance),
     /// The regular expressions of a group are being matched against the topics.
     GroupResolve(Instance, Arc<str>),
+    /// A share group waits for a change of its state for a partition.
+    GroupShareState(Instance, Arc<str>, PartitionId),
     /// A transaction coordinator of this shard waits for a marker to be written to a partition.
     Mark { coordinator: Instance, transactional_id: Arc<str>, place: Place, partition: PartitionId },
     /// A marker is being appended to the partition of a group coordinator of this shard.
@@ -259,6 +262,9 @@ impl CoordinatorsMut<'_> {
                 self.with_transactions(coordinator, |it, now, _| {
                     it.on_marked(now, &transactional_id, &place, marked);
                 });
+            }
+            Some(Pending::GroupShareState(of, group, partition)) => {
+                self.on_group_share_state(of, &group, partition, response);
             }
             Some(Pending::Marker { partition, end, requester }) => {
                 self.on_marker_appended(partition, end, &response);

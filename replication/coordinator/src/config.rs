@@ -1,5 +1,9 @@
 //! The group coordinator's configuration as plain values.
 
+use millrace_io::Now;
+use millrace_replication::image::Overrides;
+use millrace_replication::{ConfigResource, Image, ResourceType};
+
 use super::consumer::assignor::Assignor;
 
 /// Kafka's settings for classic groups and committed offsets.
@@ -23,6 +27,84 @@ pub struct GroupConfig {
     pub offsets_retention_check_ms: u64,
     /// The settings for consumer groups (KIP-848).
     pub consumer: ConsumerConfig,
+    /// The settings for share groups (KIP-932).
+    pub share: ShareConfig,
+    /// The settings for streams groups (KIP-1071).
+    pub streams: StreamsConfig,
+}
+
+/// A broker setting that a group may override within bounds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Bounded {
+    /// The value for groups without an override.
+    pub default: u64,
+    /// The smallest override.
+    pub min: u64,
+    /// The largest override.
+    pub max: u64,
+}
+
+impl Bounded {
+    /// Returns a setting that a group may override with any value.
+    pub const fn any(default: u64) -> Self {
+        Self { default, min: 0, max: u64::MAX }
+    }
+
+    /// Returns a group's value. The bounds may have changed since its override was accepted.
+    fn of(self, own: Option<&Overrides>, name: &str) -> u64 {
+        let own = own.and_then(|own| own.get(name)?.trim().parse::<u64>().ok());
+        own.map_or(self.default, |own| own.min(self.max).max(self.min))
+    }
+}
+
+/// The times that consumer, share and streams groups each have, in ms.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Timing {
+    /// How long a member may be silent.
+    pub session_timeout: Bounded,
+    /// How often members send heartbeats.
+    pub heartbeat_interval: Bounded,
+    /// The minimum time between assignments.
+    pub assignment_interval: Bounded,
+}
+
+impl Default for Timing {
+    /// Kafka's defaults.
+    fn default() -> Self {
+        Self {
+            session_timeout: Bounded { default: 45_000, min: 45_000, max: 60_000 },
+            heartbeat_interval: Bounded { default: 5_000, min: 5_000, max: 15_000 },
+            assignment_interval: Bounded { default: 1_000, min: 0, max: 15_000 },
+        }
+    }
+}
+
+/// Kafka's settings under `group.share.` that concern membership.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ShareConfig {
+    /// The maximum number of members.
+    pub size_max: usize,
+    /// The session timeout and the intervals.
+    pub timing: Timing,
+}
+
+/// Kafka's settings under `group.streams.`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StreamsConfig {
+    /// The maximum number of members.
+    pub size_max: usize,
+    /// The session timeout and the intervals.
+    pub timing: Timing,
+    /// The number of standbys of each stateful task.
+    pub standby_replicas: Bounded,
+    /// How long an empty group's first assignment waits for more members.
+    pub initial_rebalance_delay_ms: Bounded,
+    /// How often members report the positions of their state.
+    pub task_offset_interval_ms: Bounded,
+    /// The lag in records up to which a member considers its state caught up.
+    pub acceptable_recovery_lag: Bounded,
+    /// The comma-separated client tags over whose values the copies of a task are spread.
+    pub rack_aware_tags: String,
 }
 
 /// Kafka's configurations of consumer groups.
@@ -32,20 +114,8 @@ pub struct ConsumerConfig {
     pub is_enabled: bool,
     /// The maximum number of members in a consumer group (`group.consumer.max.size`).
     pub size_max: usize,
-    /// The default session timeout (`group.consumer.session.timeout.ms`). A group may override it.
-    pub session_timeout_ms: u64,
-    /// The minimum and maximum of a group's session timeout override, in ms.
-    pub session_timeout_ms_bounds: (u64, u64),
-    /// The default heartbeat interval (`group.consumer.heartbeat.interval.ms`). A group may
-    /// override it.
-    pub heartbeat_interval_ms: u64,
-    /// The minimum and maximum of a group's heartbeat interval override, in ms.
-    pub heartbeat_interval_ms_bounds: (u64, u64),
-    /// The default minimum time between assignments (`group.consumer.assignment.interval.ms`). A
-    /// group may override it.
-    pub assignment_interval_ms: u64,
-    /// The minimum and maximum of a group's assignment interval override, in ms.
-    pub assignment_interval_ms_bounds: (u64, u64),
+    /// The times under `group.consumer.`.
+    pub timing: Timing,
     /// The available assignors (`group.consumer.assignors`). The first is the default.
     pub assignors: Vec<Assignor>,
     /// The allowed online protocol changes (`group.consumer.migration.policy`).
@@ -89,12 +159,7 @@ impl Default for ConsumerConfig {
         Self {
             is_enabled: true,
             size_max: i32::MAX as usize,
-            session_timeout_ms: 45_000,
-            session_timeout_ms_bounds: (45_000, 60_000),
-            heartbeat_interval_ms: 5_000,
-            heartbeat_interval_ms_bounds: (5_000, 15_000),
-            assignment_interval_ms: 1_000,
-            assignment_interval_ms_bounds: (0, 15_000),
+            timing: Timing::default(),
             assignors: vec![Assignor::Uniform, Assignor::Range],
             migration: Migration::Bidirectional,
         }
@@ -118,6 +183,108 @@ impl Default for GroupConfig {
             offsets_retention_ms: 10_080 * 60_000,
             offsets_retention_check_ms: 600_000,
             consumer: ConsumerConfig::default(),
+            share: ShareConfig { size_max: 200, timing: Timing::default() },
+            streams: StreamsConfig {
+                size_max: i32::MAX as usize,
+                timing: Timing::default(),
+                standby_replicas: Bounded { max: 2, ..Bounded::any(0) },
+                initial_rebalance_delay_ms: Bounded::any(3_000),
+                task_offset_interval_ms: Bounded { min: 15_000, ..Bounded::any(60_000) },
+                acceptable_recovery_lag: Bounded::any(10_000),
+                rack_aware_tags: String::new(),
+            },
         }
     }
+}
+
+/// The effective [`Timing`] of one group.
+#[derive(Clone, Copy, Debug)]
+#[expect(clippy::struct_field_names, reason = "all are times, and units stand last")]
+pub(crate) struct Settings {
+    pub session_timeout_ms: u64,
+    pub heartbeat_interval_ms: i32,
+    assignment_interval_ms: u64,
+}
+
+impl Settings {
+    fn of(
+        timing: &Timing,
+        own: Option<&Overrides>,
+        [session, heartbeat, assignment]: [&str; 3],
+    ) -> Self {
+        Self {
+            session_timeout_ms: timing.session_timeout.of(own, session),
+            heartbeat_interval_ms: saturated(timing.heartbeat_interval.of(own, heartbeat)),
+            assignment_interval_ms: timing.assignment_interval.of(own, assignment),
+        }
+    }
+
+    /// Whether the interval has passed since the assignment at `last`, which is 0 if there was none.
+    pub(crate) fn may_assign(&self, now: Now, last: i64) -> bool {
+        // A wall clock that moved backwards must not delay the assignment.
+        let since = u64::try_from(now.wall.0.saturating_sub(last)).unwrap_or(u64::MAX);
+        last == 0 || since >= self.assignment_interval_ms
+    }
+}
+
+/// The effective [`StreamsConfig`] of one group.
+#[derive(Debug)]
+pub(crate) struct StreamsSettings {
+    pub timing: Settings,
+    pub standby_replicas: usize,
+    pub initial_rebalance_delay_ms: u64,
+    pub task_offset_interval_ms: i32,
+    pub acceptable_recovery_lag: i64,
+    pub rack_aware_tags: Vec<String>,
+}
+
+impl GroupConfig {
+    pub(crate) fn consumer_settings(&self, image: &Image, group: &str) -> Settings {
+        let names = [
+            "consumer.session.timeout.ms",
+            "consumer.heartbeat.interval.ms",
+            "consumer.assignment.interval.ms",
+        ];
+        Settings::of(&self.consumer.timing, overrides(image, group), names)
+    }
+
+    pub(crate) fn share_settings(&self, image: &Image, group: &str) -> Settings {
+        let names = [
+            "share.session.timeout.ms",
+            "share.heartbeat.interval.ms",
+            "share.assignment.interval.ms",
+        ];
+        Settings::of(&self.share.timing, overrides(image, group), names)
+    }
+
+    pub(crate) fn streams_settings(&self, image: &Image, group: &str) -> StreamsSettings {
+        let (config, own) = (&self.streams, overrides(image, group));
+        let names = [
+            "streams.session.timeout.ms",
+            "streams.heartbeat.interval.ms",
+            "streams.assignment.interval.ms",
+        ];
+        let standbys = config.standby_replicas.of(own, "streams.num.standby.replicas");
+        let delay = config.initial_rebalance_delay_ms.of(own, "streams.initial.rebalance.delay.ms");
+        let interval = config.task_offset_interval_ms.of(own, "streams.task.offset.interval.ms");
+        let lag = config.acceptable_recovery_lag.of(own, "streams.acceptable.recovery.lag");
+        let tags = own.and_then(|it| it.get("streams.rack.aware.assignment.tags"));
+        let tags = tags.unwrap_or(&config.rack_aware_tags).split(',').map(str::trim);
+        StreamsSettings {
+            timing: Settings::of(&config.timing, own, names),
+            standby_replicas: usize::try_from(standbys).unwrap_or(usize::MAX),
+            initial_rebalance_delay_ms: delay,
+            task_offset_interval_ms: saturated(interval),
+            acceptable_recovery_lag: i64::try_from(lag).unwrap_or(i64::MAX),
+            rack_aware_tags: tags.filter(|it| !it.is_empty()).map(str::to_owned).collect(),
+        }
+    }
+}
+
+fn overrides<'a>(image: &'a Image, group: &str) -> Option<&'a Overrides> {
+    image.config(&ConfigResource { kind: ResourceType::Group, name: group.to_owned() })
+}
+
+fn saturated(value: u64) -> i32 {
+    i32::try_from(value).unwrap_or(i32::MAX)
 }

@@ -11,7 +11,7 @@
 //! - `pattern.rs` matches regular expression subscriptions.
 //! - `classic.rs` supports members that use the classic protocol.
 //! - `convert.rs` converts whole groups between the protocols.
-//! - `lives.rs` runs these steps, one change per group at a time.
+//! - `lives.rs` runs these steps from the group's queue.
 //!
 //! Invariant (checked by `verify`): a partition has at most one owner.
 
@@ -35,32 +35,19 @@ use millrace_io::Mono;
 use millrace_replication::Image;
 use millrace_wire::Uuid;
 
-pub(crate) use lives::{After, Line, Outcome, TimerChange, Work};
-pub(crate) use member::{ConsumerMember, EPOCH_AWAY, EPOCH_LEFT, Held, MemberState, Target};
+pub(crate) use member::{
+    ConsumerMember, EPOCH_AWAY, EPOCH_LEFT, Held, MemberState, Target, target_of, target_value,
+};
 pub use pattern::is_valid as is_pattern;
 
-use super::context::{Context, Timer};
-use member::{target_of, target_record};
+use member::target_record;
 use record::{ConsumerRecord, EpochValue, RegexValue, TargetEpochValue, TopicsValue};
 
 /// The initial epoch of a group. No partitions are assigned in it.
 pub(crate) const EPOCH_FIRST: i32 = 1;
 
-/// The timeouts that remove a member from the group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum MemberTimer {
-    /// The member has stopped sending heartbeats.
-    Session,
-    /// The member has not revoked its partitions in time.
-    Rebalance,
-    /// A classic member has not rejoined in time.
-    Join,
-    /// A classic member has not sent SyncGroup in time.
-    Sync,
-}
-
-const MEMBER_TIMERS: [MemberTimer; 4] =
-    [MemberTimer::Session, MemberTimer::Rebalance, MemberTimer::Join, MemberTimer::Sync];
+/// The name of the group type and of its protocol type.
+pub(crate) const TYPE: &str = "consumer";
 
 /// The state of a consumer group, with Kafka's names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,7 +74,7 @@ impl ConsumerState {
     }
 }
 
-/// The replayed state of one consumer group, and its members' timers.
+/// The replayed state of one consumer group.
 #[derive(Clone, Debug)]
 pub(crate) struct ConsumerGroup {
     pub epoch: i32,
@@ -107,7 +94,6 @@ pub(crate) struct ConsumerGroup {
     has_old_topics: bool,
 
     // The remaining fields are not persisted.
-    timers: BTreeMap<(Arc<str>, MemberTimer), Mono>,
     /// The offset of the last image that is known to leave the topic hash unchanged.
     pub image_checked: Option<i64>,
     /// The time and image offset at which the regular expressions were last resolved.
@@ -127,7 +113,6 @@ impl Default for ConsumerGroup {
             regexes: BTreeMap::new(),
             holders: BTreeMap::new(),
             has_old_topics: false,
-            timers: BTreeMap::new(),
             image_checked: None,
             regexes_resolved: None,
         }
@@ -369,47 +354,6 @@ impl ConsumerGroup {
         records
     }
 
-    // Timers.
-
-    /// The deadline of a member's timer.
-    pub(crate) fn timer(&self, id: &Arc<str>, timer: MemberTimer) -> Option<Mono> {
-        self.timers.get(&(Arc::clone(id), timer)).copied()
-    }
-
-    /// Sets or cancels a member's timer.
-    pub(crate) fn set_timer(
-        &mut self,
-        cx: &mut Context,
-        group: &Arc<str>,
-        (id, timer): (&Arc<str>, MemberTimer),
-        at: Option<Mono>,
-    ) {
-        let key = (Arc::clone(id), timer);
-        let mut place = self.timers.remove(&key);
-        let named = Timer::Member(Arc::clone(group), timer, Arc::clone(id));
-        cx.set_timer(&mut place, at, named);
-        if let Some(at) = place {
-            self.timers.insert(key, at);
-        }
-    }
-
-    /// Forgets a timer that has fired and is no longer in the deadline queue.
-    pub(crate) fn forget_timer(&mut self, id: &Arc<str>, timer: MemberTimer) {
-        self.timers.remove(&(Arc::clone(id), timer));
-    }
-
-    pub(crate) fn cancel_timers(&mut self, cx: &mut Context, group: &Arc<str>, id: &Arc<str>) {
-        for timer in MEMBER_TIMERS {
-            self.set_timer(cx, group, (id, timer), None);
-        }
-    }
-
-    pub(crate) fn cancel_all_timers(&mut self, cx: &mut Context, group: &Arc<str>) {
-        for ((id, timer), at) in std::mem::take(&mut self.timers) {
-            cx.timers.remove(at, Timer::Member(Arc::clone(group), timer, id));
-        }
-    }
-
     /// Checks the group's invariants. A violation is a bug and panics.
     pub(crate) fn verify(&self, name: &str) {
         let mut seen = BTreeMap::new();
@@ -424,9 +368,6 @@ impl ConsumerGroup {
         for (instance, id) in &self.statics {
             let member = self.members.get(id).and_then(|member| member.instance.as_ref());
             assert_eq!(member, Some(instance), "{name}: instance map");
-        }
-        for (id, timer) in self.timers.keys() {
-            assert!(self.members.contains_key(id), "{name}: {timer:?} of {id}, who is gone");
         }
     }
 }

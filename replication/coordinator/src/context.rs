@@ -8,13 +8,15 @@ use millrace_io::ticket::Ticket;
 use millrace_io::{Mono, Now};
 use millrace_replication::Image;
 use millrace_replication::random::Random;
+use millrace_wire::Uuid;
 
 use super::config::GroupConfig;
-use super::consumer::MemberTimer;
 use super::consumer::pattern::Resolving;
 use super::member::MemberNumber;
+use super::membership::MemberTimer;
 use super::record::GroupRecord;
 use super::request::GroupResponse;
+use super::share::state::StateChange;
 use super::then::Then;
 
 /// Identifies an append that the coordinator requested.
@@ -42,6 +44,16 @@ pub enum Output {
         /// The expressions and the topics to match them against.
         requested: Resolving,
     },
+    /// Change the state of a share partition at its share coordinator, and report the result with
+    /// `on_share_state`.
+    ShareState {
+        /// The group id.
+        group: Arc<str>,
+        /// The topic id and the partition index.
+        partition: (Uuid, i32),
+        /// The change to make.
+        change: StateChange,
+    },
     /// Send the response to a request.
     Reply {
         /// The ticket that was passed in with the request.
@@ -62,8 +74,10 @@ pub(crate) enum Timer {
     Session(Arc<str>, MemberNumber),
     /// A member id that was issued but never used to join expires.
     Pending(Arc<str>, Arc<str>),
-    /// A timer of a consumer group member fires. The fields are group id, timer and member id.
+    /// A timer of any other member fires. The fields are group id, timer and member id.
     Member(Arc<str>, MemberTimer, Arc<str>),
+    /// A streams group's initial rebalance delay ends.
+    InitialDelay(Arc<str>),
     /// The periodic check for expired offsets runs.
     Expiry,
 }

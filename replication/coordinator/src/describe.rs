@@ -1,15 +1,10 @@
-//! DescribeGroups and ListGroups of classic groups.
+//! DescribeGroups of classic groups.
 
 use millrace_net::ErrorCode;
-use millrace_net::messages::consumer_group_describe::DescribedGroup as ConsumerDescribedGroup;
 use millrace_net::messages::describe_groups::{DescribedGroup, DescribedGroupMember};
-use millrace_net::messages::list_groups::ListedGroup;
 
 use super::group::{Group, GroupState};
-use super::request::refuse_consumer_describe;
 
-/// The group type's name in the Kafka protocol.
-const TYPE: &str = "classic";
 /// The first DescribeGroups version in which an unknown group is an error.
 const NOT_FOUND_FROM: i16 = 6;
 
@@ -39,33 +34,10 @@ impl Group {
             ..DescribedGroup::default()
         }
     }
-
-    /// Returns the group's ListGroups entry if it matches the filters.
-    pub(super) fn list(&self, states: &[String], types: &[String]) -> Option<ListedGroup> {
-        if let Some(consumer) = &self.consumer {
-            return consumer.list(&self.name, states, types);
-        }
-        let passes = |filter: &[String], value: &str| {
-            filter.is_empty() || filter.iter().any(|it| it.eq_ignore_ascii_case(value))
-        };
-        let state = self.state().name();
-        (passes(states, state) && passes(types, TYPE)).then(|| ListedGroup {
-            group_id: self.name.to_string(),
-            protocol_type: self.protocol_type.clone().unwrap_or_default(),
-            group_state: state.to_owned(),
-            group_type: TYPE.to_owned(),
-        })
-    }
-}
-
-/// Returns the ConsumerGroupDescribe result for a group that is missing or not a consumer group.
-pub(super) fn describe_no_consumer(group_id: &str) -> ConsumerDescribedGroup {
-    let words = format!("Group {group_id} is not a consumer group, or does not exist.");
-    refuse_consumer_describe(group_id, ErrorCode::GroupIdNotFound, Some(words))
 }
 
 /// Returns the DescribeGroups result for a group that is missing or not a classic group.
-pub(super) fn describe_unknown(group_id: &str, version: i16) -> DescribedGroup {
+pub(super) fn describe_unknown(group_id: &str, version: i16, words: String) -> DescribedGroup {
     let mut described = DescribedGroup {
         group_id: group_id.to_owned(),
         group_state: "Dead".to_owned(),
@@ -73,7 +45,7 @@ pub(super) fn describe_unknown(group_id: &str, version: i16) -> DescribedGroup {
     };
     if version >= NOT_FOUND_FROM {
         described.error_code = ErrorCode::GroupIdNotFound.code();
-        described.error_message = Some(format!("Group {group_id} not found."));
+        described.error_message = Some(words);
     }
     described
 }

@@ -1,6 +1,5 @@
-//! Preserves groups of unsupported types that Apache Kafka or a newer broker wrote.
+//! Preserves groups of unknown types that a newer broker wrote.
 //!
-//! Share groups (KIP-932) and streams groups (KIP-1071) use the same partitions as other groups.
 //! Their records are kept byte for byte, in memory and in snapshots, and are never rewritten, so
 //! the groups are intact if Kafka serves the partition again. Until then their offsets do not
 //! expire, and no other group may use their names, because Kafka could then not load the partition.
@@ -14,11 +13,8 @@ use millrace_net::ErrorCode;
 use millrace_net::messages::list_groups::ListedGroup;
 use millrace_wire::{Reader, WireError};
 
+use super::group_types::Summary;
 use super::request::{GroupRequest, GroupResponse, refuse_consumer_heartbeat};
-
-/// The record types of share groups, followed by the known record types of streams groups.
-const SHARE: std::ops::RangeInclusive<i16> = 10..=15;
-const STREAMS: std::ops::RangeInclusive<i16> = 17..=23;
 
 /// The records of one group, by key.
 type Records = BTreeMap<Box<[u8]>, Box<[u8]>>;
@@ -67,18 +63,14 @@ impl Foreign {
     /// handled normally.
     pub(super) fn refuse(&self, request: &GroupRequest) -> Option<GroupResponse> {
         let name = request.group_id()?;
-        let kind = Kind::of(self.groups.get(name)?);
+        self.groups.get(name)?;
         let error = match request {
             GroupRequest::Join(..) => ErrorCode::InconsistentGroupProtocol,
             GroupRequest::Sync(_)
             | GroupRequest::Heartbeat(_)
             | GroupRequest::Leave(_)
             | GroupRequest::DeleteOffsets(_) => ErrorCode::UnknownMemberId,
-            GroupRequest::Commit(..) | GroupRequest::CommitInTransaction { .. }
-                if kind == Kind::Share =>
-            {
-                ErrorCode::GroupIdNotFound
-            }
+            GroupRequest::Share(_) | GroupRequest::Streams(_) => ErrorCode::GroupIdNotFound,
             GroupRequest::Commit(..) | GroupRequest::CommitInTransaction { .. } => {
                 ErrorCode::UnknownMemberId
             }
@@ -99,50 +91,8 @@ impl Foreign {
 
     /// Returns the ListGroups entries of the groups that match the filters.
     pub(super) fn list(&self, states: &[String], types: &[String]) -> Vec<ListedGroup> {
-        let passes = |filter: &[String], value: &str| {
-            filter.is_empty() || filter.iter().any(|it| it.eq_ignore_ascii_case(value))
-        };
-        let listed = self.groups.iter().filter_map(|(name, records)| {
-            let kind = Kind::of(records).name();
-            (passes(states, STATE) && passes(types, kind)).then(|| ListedGroup {
-                group_id: name.to_string(),
-                protocol_type: kind.to_owned(),
-                group_state: STATE.to_owned(),
-                group_type: kind.to_owned(),
-            })
-        });
-        listed.collect()
-    }
-}
-
-/// The state that is reported for these groups, since their members' liveness is not tracked.
-const STATE: &str = "Unknown";
-
-/// The type of an unsupported group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
-    Share,
-    Streams,
-    /// A group type that a newer broker introduced.
-    Newer,
-}
-
-impl Kind {
-    fn of(records: &Records) -> Self {
-        let first = records.keys().next().and_then(|key| Reader::new(key).i16().ok());
-        match first {
-            Some(kind) if SHARE.contains(&kind) => Self::Share,
-            Some(kind) if STREAMS.contains(&kind) => Self::Streams,
-            Some(_) | None => Self::Newer,
-        }
-    }
-
-    /// Returns Kafka's name for both the group type and its protocol type.
-    const fn name(self) -> &'static str {
-        match self {
-            Self::Share => "share",
-            Self::Streams => "streams",
-            Self::Newer => "unknown",
-        }
+        let kind =
+            Summary { kind: "unknown", protocol_type: "unknown", state: "Unknown", members: 0 };
+        self.groups.keys().filter_map(|name| kind.listed(name, states, types)).collect()
     }
 }

@@ -25,12 +25,16 @@ use millrace_io::{Mono, WallMs};
 use millrace_net::ErrorCode;
 use millrace_net::messages::join_group::JoinGroupRequestProtocol;
 
-use super::consumer::{ConsumerGroup, Line};
+use super::consumer::ConsumerGroup;
 use super::context::{AppendId, Context, Timer};
 use super::member::{Member, MemberNumber};
+use super::membership::MemberTimers;
 use super::offsets::Offsets;
+use super::queue::Line;
 use super::record::{GroupRecord, GroupValue};
 use super::request::{GroupResponse, refuse_join, refuse_sync};
+use super::share::ShareGroup;
+use super::streams::StreamsGroup;
 use super::subscription;
 
 /// The state of a classic group, with Kafka's names.
@@ -73,7 +77,7 @@ pub(super) struct InitialDelay {
     pub left_ms: u64,
 }
 
-/// One group: its classic membership or consumer group state, and its committed offsets.
+/// One group: the membership of its type, and its committed offsets.
 #[derive(Debug)]
 pub(super) struct Group {
     pub name: Arc<str>,
@@ -108,6 +112,12 @@ pub(super) struct Group {
     /// The consumer group state, if the group uses that protocol. The classic fields are then
     /// empty.
     pub consumer: Option<Box<ConsumerGroup>>,
+    /// The state of a share group.
+    pub share: Option<Box<ShareGroup>>,
+    /// The state of a streams group.
+    pub streams: Option<Box<StreamsGroup>>,
+    /// The timers of the members of a consumer, share or streams group.
+    pub member_timers: MemberTimers,
     /// The group's queue of pending work.
     pub line: Line,
     /// The value of the group's last committed classic group record.
@@ -140,6 +150,9 @@ impl Group {
             subscribed: None,
             offsets: Offsets::default(),
             consumer: None,
+            share: None,
+            streams: None,
+            member_timers: MemberTimers::default(),
             line: Line::default(),
             logged: None,
         }
@@ -151,14 +164,11 @@ impl Group {
         let before = std::mem::replace(self, blank);
         self.offsets = before.offsets;
         self.consumer = before.consumer;
+        self.share = before.share;
+        self.streams = before.streams;
+        self.member_timers = before.member_timers;
         self.line = before.line;
         self.logged = before.logged;
-    }
-
-    /// Whether the group has no members of either protocol.
-    pub(super) fn has_no_members(&self) -> bool {
-        let consumer = self.consumer.as_ref();
-        self.state == GroupState::Empty && consumer.is_none_or(|it| it.members.is_empty())
     }
 
     /// Replaces the classic group state with that of a record, and keeps the offsets.
@@ -191,15 +201,20 @@ impl Group {
 
     /// Whether the group has no state at all and can be dropped.
     pub(super) fn is_vacant(&self) -> bool {
-        self.is_blank() && self.offsets.is_empty() && self.line.is_idle() && self.logged.is_none()
+        self.has_no_state() && self.line.is_idle()
     }
 
-    /// Whether the group has never had members of either protocol.
+    /// Whether the group does not exist for clients. Its entry may still hold a queue.
+    pub(super) fn has_no_state(&self) -> bool {
+        self.is_blank() && self.offsets.is_empty() && self.logged.is_none()
+    }
+
+    /// Whether the group has never had members of any protocol.
     pub(super) fn is_blank(&self) -> bool {
         self.state == GroupState::Empty
             && self.generation == 0
             && self.pending.is_empty()
-            && self.consumer.is_none()
+            && self.is_classic()
     }
 
     // Members.
@@ -503,6 +518,12 @@ impl Group {
         if let Some(consumer) = &self.consumer {
             assert!(self.members.is_empty(), "{name}: classic members in a consumer group");
             consumer.verify(name);
+        }
+        if let Some(streams) = &self.streams {
+            streams.verify(name);
+        }
+        for id in self.member_timers.members() {
+            assert!(self.has_member(id), "{name}: {id} has a timer but is not a member");
         }
         let waiting = self.members.values().filter(|it| it.awaiting_join.is_some()).count();
         assert_eq!(waiting, self.awaiting_join, "{name}: joins counted wrongly");

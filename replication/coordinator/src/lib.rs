@@ -1,6 +1,6 @@
 //! The group coordinator for one partition of `__consumer_offsets`, as a state machine without a
-//! clock, files or sockets. It manages classic groups, consumer groups (KIP-848) and their
-//! committed offsets.
+//! clock, files or sockets. It manages classic groups, consumer groups (KIP-848), share groups
+//! (KIP-932), streams groups (KIP-1071) and committed offsets.
 //!
 //! ```text
 //!            request                   Append ──▶ the caller's log ──┐
@@ -11,8 +11,8 @@
 //!
 //! - A response is sent immediately, when the join phase ends, or when the request's records are
 //!   committed.
-//! - Offsets and consumer groups (`consumer.rs`) change only by replaying records, both while
-//!   loading and at run time.
+//! - Offsets and all groups except classic ones change only by replaying records (`queue.rs`), both
+//!   while loading and at run time.
 //! - A classic group rebalances in memory, ahead of the log, as in Kafka. The log has the last
 //!   stable generation, and the members of a lost generation rejoin.
 //! - Until [`GroupCoordinator::loaded`] is called, every request gets a retriable error.
@@ -31,16 +31,22 @@ mod context;
 mod describe;
 mod foreign;
 mod group;
+mod group_types;
 mod join;
 mod member;
+mod membership;
 mod offsets;
+mod queue;
 mod rebalance;
 mod record;
 mod records;
 mod report;
 mod request;
+mod share;
 mod snapshot;
 pub mod snapshot_file;
+mod stored;
+mod streams;
 pub mod subscription;
 mod sync;
 mod then;
@@ -62,24 +68,27 @@ use millrace_net::messages::offset_fetch::OffsetFetchRequestGroup;
 use millrace_replication::Image;
 use millrace_wire::{Uuid, WireError};
 
-pub use config::{ConsumerConfig, GroupConfig, Migration};
+pub use config::{
+    Bounded, ConsumerConfig, GroupConfig, Migration, ShareConfig, StreamsConfig, Timing,
+};
 pub use consumer::assignor::Assignor;
 pub use consumer::is_pattern;
 pub use consumer::pattern::{Pattern, Resolved, Resolving, resolve};
 pub use context::{AppendId, Output};
 pub use record::{ConsumerRecord, GroupRecord, GroupValue, MemberValue, OffsetKey, OffsetValue};
 pub use report::GroupReport;
-pub use request::{
-    GroupRequest, GroupResponse, Requester, commit_response, refuse_consumer_describe,
-};
+pub use request::{GroupRequest, GroupResponse, Requester, commit_response};
+pub use share::ShareRequest;
+pub use share::state::StateChange;
 pub use snapshot::SnapshotWalk;
+pub use streams::{StreamsRequest, StreamsStatus};
 
-use consumer::{After, Work};
 use context::{Appending, Context, Timer};
 use foreign::Foreign;
 use group::{Group, GroupState};
 use millrace_io::ticket::Ticket;
 use offsets::{Committer, Offsets};
+use queue::{After, Work};
 use record::{OffsetKeyRef, decode_offset};
 use request::{leave_response, refuse_join};
 use then::{Then, append_error};
@@ -232,6 +241,8 @@ impl GroupCoordinator {
                 self.drop_if_vacant(name);
             }
             GroupRecord::Consumer(name, record) => self.apply_consumer(name, record),
+            GroupRecord::Share(name, record) => self.apply_share(name, record),
+            GroupRecord::Streams(name, record) => self.apply_streams(name, record),
         }
     }
 
@@ -243,10 +254,12 @@ impl GroupCoordinator {
             consumer.replay(record);
             match record {
                 ConsumerRecord::Member(id, _) => {
-                    consumer.cancel_timers(cx, &group.name, &Arc::from(id.as_str()));
+                    group.member_timers.cancel(cx, &group.name, &Arc::from(id.as_str()));
                 }
                 ConsumerRecord::Epoch(_) => {
-                    consumer.cancel_all_timers(cx, &group.name);
+                    for id in consumer.members.keys() {
+                        group.member_timers.cancel(cx, &group.name, id);
+                    }
                     group.consumer = None;
                     group.state_since = cx.now.wall;
                     self.drop_if_vacant(name);
@@ -356,12 +369,13 @@ impl GroupCoordinator {
 
     /// Executes a request that does not have to wait in the group's queue any longer.
     fn run_request(&mut self, ticket: Ticket, query: GroupRequest) {
-        let consumer = query.group_id().and_then(|name| self.groups.get(name));
-        let consumer = consumer.filter(|it| it.consumer.is_some());
-        let consumer = consumer.map(|it| Arc::clone(&it.name));
-        match (query, consumer) {
-            (GroupRequest::Join(request, requester), Some(_)) => {
-                self.join_consumer(ticket, request, requester);
+        let group = query.group_id().and_then(|name| self.groups.get(name));
+        let group = group.filter(|it| !it.is_classic());
+        let (is_consumer, is_share) =
+            group.map_or((false, false), |it| (it.consumer.is_some(), it.share.is_some()));
+        match (query, group.map(|it| Arc::clone(&it.name))) {
+            (query @ GroupRequest::Join(..), Some(name)) => {
+                self.join_other_type(&name, ticket, query)
             }
             (GroupRequest::Join(request, requester), None) => {
                 self.join(ticket, &request, &requester);
@@ -370,33 +384,34 @@ impl GroupCoordinator {
                 query @ (GroupRequest::Sync(_)
                 | GroupRequest::Heartbeat(_)
                 | GroupRequest::Leave(_)),
-                Some(name),
-            ) => self.request_consumer(&name, ticket, &query),
-            (
-                query @ (GroupRequest::Sync(_)
-                | GroupRequest::Heartbeat(_)
-                | GroupRequest::Leave(_)),
-                None,
-            ) => {
-                self.request_classic(ticket, query);
-            }
+                name,
+            ) => match name.filter(|_| is_consumer) {
+                Some(name) => self.request_consumer(&name, ticket, &query),
+                None => self.request_classic(ticket, query),
+            },
             (GroupRequest::Describe { group_id, version }, _) => {
                 let described = match self.groups.get(group_id.as_str()) {
-                    Some(group) if group.consumer.is_none() => group.describe(),
-                    Some(_) | None => describe::describe_unknown(&group_id, version),
+                    Some(group) if group.is_classic() => group.describe(),
+                    Some(_) | None => {
+                        let words = self.not_found(&group_id, "classic").words;
+                        describe::describe_unknown(&group_id, version, words)
+                    }
                 };
                 self.cx.reply(ticket, GroupResponse::Described(described));
             }
             (GroupRequest::List { states, types }, _) => {
-                let own = self.groups.values().filter(|it| !self.foreign.contains(&it.name));
-                let own = own.filter_map(|it| it.list(&states, &types));
+                let own = self
+                    .groups
+                    .values()
+                    .filter(|it| !self.foreign.contains(&it.name) && !it.has_no_state());
+                let own = own.filter_map(|it| it.summary().listed(&it.name, &states, &types));
                 let listed = own.chain(self.foreign.list(&states, &types)).collect();
                 self.cx.reply(ticket, GroupResponse::Listed(Ok(listed)));
             }
-            (GroupRequest::Delete { .. }, Some(name)) => {
-                self.delete_consumer(&name, Some(ticket));
-                self.advance(&name);
+            (GroupRequest::Delete { .. }, Some(name)) if is_share => {
+                self.delete_share(&name, ticket)
             }
+            (GroupRequest::Delete { .. }, Some(name)) => self.delete_in_line(&name, Some(ticket)),
             (GroupRequest::Delete { group_id }, None) => self.delete(ticket, &group_id),
             (GroupRequest::Commit(request, requester), _) => {
                 let known = offsets::check_unknown_group(&request, &requester);
@@ -413,6 +428,8 @@ impl GroupCoordinator {
             (GroupRequest::ConsumerHeartbeat(request, requester), _) => {
                 self.consumer_heartbeat(ticket, &request, &requester);
             }
+            (GroupRequest::Share(request), _) => self.run_share(ticket, *request),
+            (GroupRequest::Streams(request), _) => self.run_streams(ticket, &request),
             (GroupRequest::ConsumerDescribe { group_id }, _) => {
                 let reply = self.describe_consumer(&group_id);
                 self.cx.reply(ticket, reply);
@@ -471,6 +488,8 @@ impl GroupCoordinator {
             | GroupRequest::Fetch(_)
             | GroupRequest::FetchStable(_)
             | GroupRequest::DeleteOffsets(_)
+            | GroupRequest::Share(_)
+            | GroupRequest::Streams(_)
             | GroupRequest::ConsumerHeartbeat(..)
             | GroupRequest::ConsumerDescribe { .. } => {}
         }
@@ -500,7 +519,7 @@ impl GroupCoordinator {
 
     fn delete_offsets(&mut self, ticket: Ticket, query: &GroupRequest) {
         let GroupRequest::DeleteOffsets(request) = query else { return };
-        match self.groups.get_mut(request.group_id.as_str()) {
+        match self.groups.get_mut(request.group_id.as_str()).filter(|it| it.share.is_none()) {
             Some(group) => group.delete_offsets(&mut self.cx, ticket, request),
             None => self.cx.reply(ticket, query.refuse(ErrorCode::GroupIdNotFound)),
         }
@@ -522,7 +541,9 @@ impl GroupCoordinator {
             | GroupRequest::Describe { .. }
             | GroupRequest::Delete { .. }
             | GroupRequest::List { .. }
-            // These two requests have their own error messages for an empty id.
+            // These requests have their own error messages for an empty id.
+            | GroupRequest::Share(_)
+            | GroupRequest::Streams(_)
             | GroupRequest::ConsumerHeartbeat(..)
             | GroupRequest::ConsumerDescribe { .. } => false,
         };
@@ -557,7 +578,7 @@ impl GroupCoordinator {
     }
 
     fn delete(&mut self, ticket: Ticket, group_id: &str) {
-        let state = self.groups.get(group_id).map(Group::state);
+        let state = self.groups.get(group_id).filter(|it| !it.has_no_state()).map(Group::state);
         match state {
             None => {
                 let response = GroupResponse::Deleted(ErrorCode::GroupIdNotFound);
@@ -593,6 +614,10 @@ impl GroupCoordinator {
     fn delete_empty(&mut self, group_id: &str, ticket: Option<Ticket>) {
         let Some(mut group) = self.groups.remove(group_id) else { return };
         group.pending.clear();
+        if !group.line.is_idle() {
+            // The requests behind the deletion must still be answered.
+            self.group_mut(group_id).line = std::mem::take(&mut group.line);
+        }
         let records = group.tombstones();
         self.cx.append(records, Then::DeleteGroup { ticket, group: Box::new(group) });
     }
@@ -609,6 +634,9 @@ impl GroupCoordinator {
             return;
         }
         self.cx.now = now;
+        if !topics.is_empty() {
+            self.forget_deleted_share_topics();
+        }
         for group in self.groups.values() {
             let of = |topic: &(&str, Uuid)| group.topic_tombstones(&self.cx, *topic);
             let records: Vec<_> = topics.iter().flat_map(of).collect();
@@ -640,7 +668,10 @@ impl GroupCoordinator {
                         group.logged = logged(record);
                     }
                 }
-                (GroupRecord::Consumer(..), _) => {}
+                (
+                    GroupRecord::Consumer(..) | GroupRecord::Share(..) | GroupRecord::Streams(..),
+                    _,
+                ) => {}
             }
         }
         match then {
@@ -665,8 +696,8 @@ impl GroupCoordinator {
             Then::StaticJoin { ticket, response } => {
                 self.cx.reply(ticket, GroupResponse::Joined(response));
             }
-            Then::Consumer { group, outcome } => {
-                self.on_consumer_committed(&group, &records, *outcome);
+            Then::Change { group, outcome } => {
+                self.on_change_committed(&group, &records, *outcome);
             }
         }
         count
@@ -714,7 +745,7 @@ impl GroupCoordinator {
                     group.on_assign_failed(&mut self.cx, id, error);
                 }
             }
-            Then::Consumer { group, outcome } => self.on_consumer_failed(&group, *outcome, error),
+            Then::Change { group, outcome } => self.on_change_failed(&group, *outcome, error),
             // The new member id exists only in memory, where the member finds it when it rejoins.
             Then::StaticJoin { ticket, mut response } => {
                 response = refuse_join(&response.member_id, error);
@@ -753,6 +784,7 @@ impl GroupCoordinator {
             let name = match &timer {
                 Timer::Join(name)
                 | Timer::Sync(name)
+                | Timer::InitialDelay(name)
                 | Timer::Session(name, _)
                 | Timer::Pending(name, _)
                 | Timer::Member(name, ..) => Arc::clone(name),
@@ -771,7 +803,8 @@ impl GroupCoordinator {
         let names: Vec<Arc<str>> = self.groups.keys().cloned().collect();
         for name in names {
             let Some(group) = self.groups.get(&name) else { continue };
-            if self.foreign.contains(&name) {
+            // Share groups never expire.
+            if self.foreign.contains(&name) || group.share.is_some() {
                 continue;
             }
             let records = group.expired(&self.cx);
@@ -779,8 +812,8 @@ impl GroupCoordinator {
                 && group.pending.is_empty()
                 && group.line.is_idle()
                 && records.len() == group.offsets.len();
-            if is_over && group.consumer.is_some() {
-                self.delete_consumer(&name, None);
+            if is_over && !group.is_classic() {
+                self.delete_in_line(&name, None);
             } else if is_over {
                 self.delete_empty(&name, None);
             } else if !records.is_empty() {
@@ -803,15 +836,17 @@ impl GroupCoordinator {
         }
         for group in self.groups.values_mut() {
             group.refuse_all_waiting(&mut self.cx, ErrorCode::NotCoordinator);
-            for work in std::mem::take(&mut group.line.waiting) {
-                match work {
-                    Work::Request(ticket, request) | Work::After(After::Again(ticket, request)) => {
-                        let response = request.refuse(ErrorCode::NotCoordinator);
-                        self.cx.reply(ticket, response);
-                    }
-                    Work::Timer(_)
-                    | Work::After(After::Resolve | After::BecameClassic | After::MaybeDowngrade) => {
-                    }
+            let task = group.share.as_mut().and_then(|it| it.task.take());
+            group.line.is_busy &= !task.as_ref().is_some_and(|it| it.blocks);
+            let waiting = std::mem::take(&mut group.line.waiting).into_iter();
+            let steps = waiting.filter_map(|work| match work {
+                Work::Request(ticket, request) => Some(After::Again(ticket, request)),
+                Work::After(after) => Some(after),
+                Work::Timer(_) => None,
+            });
+            for step in steps.chain(task.map(After::EndStateTask)) {
+                if let Some((ticket, response)) = step.abandon(ErrorCode::NotCoordinator) {
+                    self.cx.reply(ticket, response);
                 }
             }
         }

@@ -29,6 +29,7 @@ use super::context::Context;
 use super::group::{Group, GroupState};
 use super::record::{GroupRecord, NEVER, OffsetKey, OffsetKeyRef, OffsetValue};
 use super::request::{GroupResponse, Requester, commit_response};
+use super::streams::StreamsGroup;
 use super::subscription;
 use super::then::Then;
 
@@ -220,9 +221,11 @@ impl Group {
                 let is_it = *key.group == *self.name && key.topic == topic;
                 (is_it && key.partition == partition).then_some(value.topic_id)
             }
-            GroupRecord::Offset(_, None) | GroupRecord::Group(..) | GroupRecord::Consumer(..) => {
-                None
-            }
+            GroupRecord::Offset(_, None)
+            | GroupRecord::Group(..)
+            | GroupRecord::Consumer(..)
+            | GroupRecord::Share(..)
+            | GroupRecord::Streams(..) => None,
         })
     }
 
@@ -235,6 +238,10 @@ impl Group {
         by: Committer<'_>,
     ) {
         let checked = match (&self.consumer, by) {
+            _ if self.share.is_some() => Err(ErrorCode::GroupIdNotFound),
+            _ if let Some(streams) = &self.streams => {
+                check_streams_commit(streams, request, by).map(|()| None)
+            }
             (Some(consumer), Committer::Client(requester)) => {
                 check_consumer_commit(consumer, request, requester)
             }
@@ -415,6 +422,9 @@ impl Group {
         if let Some(consumer) = &self.consumer {
             return consumer.subscribes_to(topic);
         }
+        if let Some(streams) = &self.streams {
+            return streams.subscribes_to(topic);
+        }
         let is_known = |topics: &std::collections::BTreeSet<String>| topics.contains(topic);
         self.state() != GroupState::Empty && self.subscribed.as_ref().is_none_or(is_known)
     }
@@ -424,14 +434,14 @@ impl Group {
     /// The retention period starts as follows:
     ///
     /// - In an empty classic group that had members, it starts when the last member left.
-    /// - In a consumer group or a stable classic group of consumers, it starts at the commit, but
-    ///   only for topics that no member subscribes to.
+    /// - In a consumer group, a streams group or a stable classic group of consumers, it starts at
+    ///   the commit, but only for topics that no member subscribes to.
     /// - In a group that never had members, it starts at the commit.
     pub(super) fn expired(&self, cx: &Context) -> Vec<GroupRecord> {
         let had_members = self.protocol_type.is_some();
         let is_expired = |topic: &str, value: &OffsetValue| {
             let base = match self.state() {
-                _ if self.consumer.is_some() => {
+                _ if !self.is_classic() => {
                     if self.subscribes_to(topic) {
                         return false;
                     }
@@ -519,6 +529,30 @@ fn check_consumer_commit<'a>(
     }
 }
 
+/// Validates a commit to a streams group.
+fn check_streams_commit(
+    group: &StreamsGroup,
+    request: &OffsetCommitRequest,
+    by: Committer<'_>,
+) -> Result<(), ErrorCode> {
+    let (members, id) = (&group.stored.members, request.member_id.as_str());
+    let has_epoch = request.generation_id_or_member_epoch >= 0;
+    match by {
+        _ if !has_epoch && members.is_empty() => Ok(()),
+        Committer::Transaction(_)
+            if !has_epoch && id.is_empty() && request.group_instance_id.is_none() =>
+        {
+            Ok(())
+        }
+        Committer::Client(it) if it.version < MEMBER_EPOCHS_FROM && members.contains_key(id) => {
+            Err(ErrorCode::UnsupportedVersion)
+        }
+        Committer::Client(_) | Committer::Transaction(_) => {
+            group.check_commit(request).map_err(|error| by.reported(error))
+        }
+    }
+}
+
 /// Returns the error for a commit with a stale epoch, unless the member already owned the partition
 /// in that epoch.
 fn stale(
@@ -540,14 +574,23 @@ fn wrong_epoch(member: &ConsumerMember) -> ErrorCode {
 }
 
 impl Group {
-    /// Validates an OffsetFetch request. A request that names a consumer group member must have
-    /// that member's current epoch.
+    /// Validates an OffsetFetch request. A request that names a member of a consumer or streams
+    /// group must have that member's current epoch.
     pub(super) fn check_fetch(&self, request: &OffsetFetchRequestGroup) -> Result<(), ErrorCode> {
-        let Some(consumer) = &self.consumer else { return Ok(()) };
+        if self.consumer.is_none() && self.streams.is_none() {
+            return Ok(());
+        }
         let Some(id) = &request.member_id else {
             return if request.member_epoch < 0 { Ok(()) } else { Err(ErrorCode::UnknownMemberId) };
         };
-        let member = consumer.members.get(id.as_str()).ok_or(ErrorCode::UnknownMemberId)?;
+        if let Some(current) =
+            self.streams.as_ref().and_then(|it| it.stored.currents.get(id.as_str()))
+        {
+            let is_current = current.member_epoch == request.member_epoch;
+            return if is_current { Ok(()) } else { Err(ErrorCode::StaleMemberEpoch) };
+        }
+        let member = self.consumer.as_ref().and_then(|it| it.members.get(id.as_str()));
+        let member = member.ok_or(ErrorCode::UnknownMemberId)?;
         if member.epoch == request.member_epoch { Ok(()) } else { Err(wrong_epoch(member)) }
     }
 }

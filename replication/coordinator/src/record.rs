@@ -15,6 +15,9 @@ pub use super::records::offset_commit_value::OffsetCommitValue as OffsetValue;
 pub use super::consumer::record::ConsumerRecord;
 
 use super::records::group_metadata_key::GroupMetadataKey;
+use super::share::Share;
+use super::stored::{Schema, StoredRecord};
+use super::streams::Streams;
 
 /// The offset key type of Kafka before 0.9. Its layout is the same as the current one.
 const OFFSET_TYPE_OLD: i16 = 0;
@@ -36,6 +39,10 @@ pub enum GroupRecord {
     Group(String, Option<GroupValue>),
     /// A record of a consumer group, with its group id.
     Consumer(String, ConsumerRecord),
+    /// A record of a share group, with its group id.
+    Share(String, Box<StoredRecord<Share>>),
+    /// A record of a streams group, with its group id.
+    Streams(String, Box<StoredRecord<Streams>>),
 }
 
 impl GroupRecord {
@@ -49,6 +56,8 @@ impl GroupRecord {
                 GroupMetadataKey { group: group.clone() }.encode(&mut writer, KEY_VERSION);
             }
             Self::Consumer(group, record) => return record.encode_key(group),
+            Self::Share(group, record) => return record.encode_key(group),
+            Self::Streams(group, record) => return record.encode_key(group),
         }
         writer.into_vec()
     }
@@ -63,6 +72,8 @@ impl GroupRecord {
                 value.as_ref()?.encode(&mut writer, GROUP_VALUE_VERSION);
             }
             Self::Consumer(_, record) => return record.encode_value(),
+            Self::Share(_, record) => return record.encode_value(),
+            Self::Streams(_, record) => return record.encode_value(),
         }
         Some(writer.into_vec())
     }
@@ -79,6 +90,12 @@ impl GroupRecord {
             GroupMetadataKey::TYPE => {
                 let key = GroupMetadataKey::decode(&mut reader, KEY_VERSION)?;
                 Ok(Some(Self::Group(key.group, value.map(decode_group).transpose()?)))
+            }
+            kind if Share::TYPES.contains(&kind) => {
+                StoredRecord::<Share>::decode(kind, &mut reader, value).map(Some)
+            }
+            kind if Streams::TYPES.contains(&kind) => {
+                StoredRecord::<Streams>::decode(kind, &mut reader, value).map(Some)
             }
             kind => {
                 let record = ConsumerRecord::decode(kind, &mut reader, value)?;

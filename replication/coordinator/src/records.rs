@@ -56,3 +56,30 @@ pub mod offset_commit_key;
 #[rustfmt::skip]
 /// A committed offset. A tombstone means that it was deleted.
 pub mod offset_commit_value;
+#[rustfmt::skip]
+/// The current assignment of a share group member.
+pub mod share_group_current_member_assignment_value;
+#[rustfmt::skip]
+/// The metadata and subscription of a share group member.
+pub mod share_group_member_metadata_value;
+#[rustfmt::skip]
+/// The epoch of a share group.
+pub mod share_group_metadata_value;
+#[rustfmt::skip]
+/// The partitions for which a share group has state at the share coordinators.
+pub mod share_group_state_partition_metadata_value;
+#[rustfmt::skip]
+/// The tasks of a streams group member, and those that it must still revoke.
+pub mod streams_group_current_member_assignment_value;
+#[rustfmt::skip]
+/// The metadata of a streams group member.
+pub mod streams_group_member_metadata_value;
+#[rustfmt::skip]
+/// The epoch of a streams group.
+pub mod streams_group_metadata_value;
+#[rustfmt::skip]
+/// The target assignment of a streams group member.
+pub mod streams_group_target_assignment_member_value;
+#[rustfmt::skip]
+/// The topology of a streams group.
+pub mod streams_group_topology_value;

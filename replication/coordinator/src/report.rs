@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use super::GroupCoordinator;
 use super::group::Group;
+use super::group_types::Summary;
 
 /// The metrics data of one group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,10 +45,7 @@ impl GroupCoordinator {
 impl Group {
     fn report(&self, offsets_max: usize) -> GroupReport {
         let offsets = self.offsets.committed().take(offsets_max);
-        let (state, members) = match &self.consumer {
-            Some(consumer) => (consumer.state().name(), consumer.members.len()),
-            None => (self.state().name(), self.members.len()),
-        };
+        let Summary { state, members, .. } = self.summary();
         GroupReport {
             name: Arc::clone(&self.name),
             state,

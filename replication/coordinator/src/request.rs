@@ -5,10 +5,12 @@
 
 use bytes::Bytes;
 use millrace_net::ErrorCode;
+use millrace_net::messages::alter_share_group_offsets::AlterShareGroupOffsetsResponse;
 use millrace_net::messages::consumer_group_describe::DescribedGroup as ConsumerDescribedGroup;
 use millrace_net::messages::consumer_group_heartbeat::{
     ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse,
 };
+use millrace_net::messages::delete_share_group_offsets::DeleteShareGroupOffsetsResponse;
 use millrace_net::messages::describe_groups::DescribedGroup;
 use millrace_net::messages::heartbeat::{HeartbeatRequest, HeartbeatResponse};
 use millrace_net::messages::join_group::{JoinGroupRequest, JoinGroupResponse};
@@ -20,7 +22,14 @@ use millrace_net::messages::offset_commit::{
 };
 use millrace_net::messages::offset_delete::{OffsetDeleteRequest, OffsetDeleteResponse};
 use millrace_net::messages::offset_fetch::{OffsetFetchRequestGroup, OffsetFetchResponseGroup};
+use millrace_net::messages::share_group_heartbeat::ShareGroupHeartbeatResponse;
+use millrace_net::messages::streams_group_heartbeat::StreamsGroupHeartbeatResponse;
 use millrace_net::messages::sync_group::{SyncGroupRequest, SyncGroupResponse};
+use millrace_net::messages::{share_group_describe, streams_group_describe};
+use millrace_replication::controller::NewTopic;
+
+use crate::consumer::Target;
+use crate::{ShareRequest, StreamsRequest};
 
 /// The client that sent a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -89,6 +98,10 @@ pub enum GroupRequest {
         /// The group to describe.
         group_id: String,
     },
+    /// A request for a share group.
+    Share(Box<ShareRequest>),
+    /// A request for a streams group.
+    Streams(StreamsRequest),
 }
 
 /// The response to a [`GroupRequest`].
@@ -118,11 +131,26 @@ pub enum GroupResponse {
     ConsumerHeartbeat(ConsumerGroupHeartbeatResponse),
     /// The ConsumerGroupDescribe result for one group.
     ConsumerDescribed(ConsumerDescribedGroup),
+    /// The ShareGroupHeartbeat response.
+    ShareHeartbeat(ShareGroupHeartbeatResponse),
+    /// The ShareGroupDescribe result for one group.
+    ShareDescribed(share_group_describe::DescribedGroup),
+    /// The initialized partitions of a share group, by topic id.
+    SharePartitions(Result<Target, ErrorCode>),
+    /// The AlterShareGroupOffsets response.
+    ShareOffsetsAltered(AlterShareGroupOffsetsResponse),
+    /// The DeleteShareGroupOffsets response.
+    ShareOffsetsDeleted(DeleteShareGroupOffsetsResponse),
+    /// The StreamsGroupHeartbeat response, and the internal topics that the caller must create.
+    StreamsHeartbeat(Box<StreamsGroupHeartbeatResponse>, Vec<NewTopic>),
+    /// The StreamsGroupDescribe result for one group.
+    StreamsDescribed(Box<streams_group_describe::DescribedGroup>),
 }
 
 impl GroupResponse {
-    /// Converts the response to an error response, because the append of its records failed.
-    pub(super) fn failed(self, error: ErrorCode) -> Self {
+    /// Converts the response to an error response.
+    pub(super) fn failed(self, error: ErrorCode, error_message: Option<String>) -> Self {
+        let error_code = error.code();
         match self {
             Self::Joined(response) => Self::Joined(refuse_join(&response.member_id, error)),
             Self::Synced(_) => Self::Synced(refuse_sync(error)),
@@ -138,12 +166,42 @@ impl GroupResponse {
             Self::ConsumerHeartbeat(_) => {
                 Self::ConsumerHeartbeat(refuse_consumer_heartbeat(error, None))
             }
+            Self::ShareHeartbeat(_) => Self::ShareHeartbeat(ShareGroupHeartbeatResponse {
+                error_code,
+                error_message,
+                ..Default::default()
+            }),
+            Self::ShareOffsetsAltered(_) => {
+                Self::ShareOffsetsAltered(AlterShareGroupOffsetsResponse {
+                    error_code,
+                    error_message,
+                    ..Default::default()
+                })
+            }
+            Self::ShareOffsetsDeleted(_) => {
+                Self::ShareOffsetsDeleted(DeleteShareGroupOffsetsResponse {
+                    error_code,
+                    error_message,
+                    ..Default::default()
+                })
+            }
+            Self::StreamsHeartbeat(..) => {
+                let response = StreamsGroupHeartbeatResponse {
+                    error_code,
+                    error_message,
+                    ..Default::default()
+                };
+                Self::StreamsHeartbeat(Box::new(response), Vec::new())
+            }
             // These responses either depend on no append or have an error code per partition.
             Self::Described(_)
             | Self::Listed(_)
             | Self::Committed(_)
             | Self::Fetched(_)
             | Self::DeletedOffsets(_)
+            | Self::ShareDescribed(_)
+            | Self::SharePartitions(_)
+            | Self::StreamsDescribed(_)
             | Self::ConsumerDescribed(_) => self,
         }
     }
@@ -165,7 +223,10 @@ impl GroupRequest {
             Self::Fetch(request) | Self::FetchStable(request) => Some(&request.group_id),
             Self::DeleteOffsets(request) => Some(&request.group_id),
             Self::ConsumerHeartbeat(request, _) => Some(&request.group_id),
-            Self::ConsumerDescribe { group_id } => Some(group_id),
+            Self::ConsumerDescribe { group_id }
+            | Self::Streams(StreamsRequest::Describe(group_id)) => Some(group_id),
+            Self::Streams(StreamsRequest::Heartbeat(request, _)) => Some(&request.group_id),
+            Self::Share(request) => Some(request.group_id()),
         }
     }
 
@@ -206,6 +267,8 @@ impl GroupRequest {
             Self::ConsumerHeartbeat(..) => {
                 GroupResponse::ConsumerHeartbeat(refuse_consumer_heartbeat(error, None))
             }
+            Self::Share(request) => request.refuse(error, None),
+            Self::Streams(request) => request.refuse(error, None),
             Self::ConsumerDescribe { group_id } => {
                 GroupResponse::ConsumerDescribed(refuse_consumer_describe(group_id, error, None))
             }
@@ -217,6 +280,10 @@ impl GroupRequest {
         match self {
             Self::Join(..) | Self::Commit(..) | Self::CommitInTransaction { .. } => true,
             Self::ConsumerHeartbeat(request, _) => request.member_epoch == 0,
+            Self::Share(request) => {
+                matches!(**request, ShareRequest::Heartbeat(..) | ShareRequest::AlterOffsets(_))
+            }
+            Self::Streams(request) => matches!(request, StreamsRequest::Heartbeat(..)),
             Self::Sync(_)
             | Self::Heartbeat(_)
             | Self::Leave(_)
@@ -240,6 +307,8 @@ impl GroupRequest {
             | Self::Leave(_)
             | Self::Delete { .. }
             | Self::ConsumerHeartbeat(..) => true,
+            Self::Share(request) => !request.is_query(),
+            Self::Streams(request) => matches!(request, StreamsRequest::Heartbeat(..)),
             Self::Describe { .. }
             | Self::List { .. }
             | Self::Commit(..)
@@ -265,7 +334,7 @@ pub(super) fn refuse_consumer_heartbeat(
 }
 
 /// Builds a ConsumerGroupDescribe error result for one group.
-pub fn refuse_consumer_describe(
+pub(super) fn refuse_consumer_describe(
     group_id: &str,
     error: ErrorCode,
     words: Option<String>,

@@ -47,7 +47,7 @@ impl GroupCoordinator {
     /// Passes the next records of a walk to `take` as keys and values. Returns `false` when the
     /// walk is complete.
     ///
-    /// A piece has about `records_max` records, but a consumer group's membership is never split.
+    /// A piece has about `records_max` records, but a group's membership is never split.
     pub fn snapshot_piece(
         &self,
         walk: &mut SnapshotWalk,
@@ -116,9 +116,9 @@ fn notify_group(group: &Group, take: &mut impl FnMut(&[u8], &[u8])) -> usize {
         take(&GroupRecord::Group(key.group, None).encode_key(), value);
         count += 1;
     }
-    for record in group.consumer.iter().flat_map(|consumer| consumer.snapshot_records()) {
+    for record in group.membership_records() {
         if let Some(value) = record.encode_value() {
-            take(&record.encode_key(&group.name), &value);
+            take(&record.encode_key(), &value);
             count += 1;
         }
     }

@@ -7,8 +7,10 @@ mod kafkas;
 mod migration;
 mod offsets;
 mod random;
+mod shares;
 mod snapshots;
 mod statics;
+mod streams_groups;
 mod undecided;
 
 use std::collections::BTreeMap;
@@ -44,6 +46,8 @@ pub(super) struct Bench {
     pub held: Vec<(AppendId, Arc<[GroupRecord]>)>,
     pub holds: bool,
     pub responses: BTreeMap<u32, GroupResponse>,
+    /// The unanswered requests to share coordinators.
+    state_changes: Vec<((Uuid, i32), StateChange)>,
     next_ticket: u32,
     /// Processes so far; each has a seed of its own, as real ones have.
     starts: u64,
@@ -66,6 +70,7 @@ impl Bench {
             held: Vec::new(),
             holds: false,
             responses: BTreeMap::new(),
+            state_changes: Vec::new(),
             next_ticket: 0,
             starts: 1,
             config,
@@ -113,6 +118,9 @@ impl Bench {
                     Output::Resolve { group, requested } => {
                         let resolved = resolve(requested);
                         self.coordinator.on_resolved(self.now(), &group, Some(&resolved));
+                    }
+                    Output::ShareState { partition, change, .. } => {
+                        self.state_changes.push((partition, change));
                     }
                     Output::Reply { ticket, response } => {
                         let before = self.responses.insert(ticket.item, response);
@@ -170,6 +178,13 @@ impl Bench {
         self.now_ms = end;
     }
 
+    /// The coordinator resigns, and another one loads the log.
+    pub(super) fn fail_over(&mut self) {
+        self.coordinator.resign(self.now());
+        self.fail_held(ErrorCode::NotLeaderOrFollower);
+        self.restart();
+    }
+
     /// The process dies; a new one loads the log.
     pub(super) fn restart(&mut self) {
         self.starts += 1;
@@ -184,6 +199,7 @@ impl Bench {
         coordinator.loaded(self.now());
         self.coordinator = coordinator;
         self.held.clear();
+        self.state_changes.clear();
         self.pump();
     }
 

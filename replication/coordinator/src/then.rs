@@ -9,9 +9,9 @@ use millrace_net::messages::join_group::JoinGroupResponse;
 use millrace_net::messages::offset_commit::OffsetCommitResponse;
 use millrace_net::messages::offset_delete::OffsetDeleteResponse;
 
-use super::consumer::Outcome;
 use super::group::Group;
 use super::member::MemberNumber;
+use super::queue::Outcome;
 
 /// What to do when an append commits or fails.
 #[derive(Debug)]
@@ -31,8 +31,8 @@ pub(super) enum Then {
     Sync { group: Arc<str>, assignments: Vec<(MemberNumber, Bytes)> },
     /// Respond to a static member that returned under a new member id.
     StaticJoin { ticket: Ticket, response: JoinGroupResponse },
-    /// Complete a change of a consumer group, or a protocol conversion.
-    Consumer { group: Arc<str>, outcome: Box<Outcome> },
+    /// Complete a change from a group's queue.
+    Change { group: Arc<str>, outcome: Box<Outcome> },
 }
 
 /// Maps a log error to the code that clients get. Like Kafka's coordinator, it replaces codes that

@@ -191,7 +191,7 @@ pub const BROKER: &[ConfigKey] = keys! {
         "Maximum number of members of a classic group.";
     "group.min.session.timeout.ms" Int Some("6000"), Any, ReadOnly, Used,
         "Minimum session timeout that a classic member may request, in milliseconds.";
-    "group.share.assignment.interval.ms" Int Some("1000"), AtLeast(0), ClusterWide, Accepted,
+    "group.share.assignment.interval.ms" Int Some("1000"), AtLeast(0), ClusterWide, Used,
         "Minimum time between assignments of a share group, in milliseconds.";
     "group.share.assignor.offload.enable" Boolean Some("true"), Any, ReadOnly, Internal,
         "Whether share groups' assignments are computed in the background.";
@@ -201,37 +201,37 @@ pub const BROKER: &[ConfigKey] = keys! {
         "Maximum number of delivery attempts for a record in a share group.";
     "group.share.dlq.manager.class.name" String Some("org.apache.kafka.server.share.dlq.DefaultShareGroupDLQManager"), Any, ReadOnly, Internal,
         "Java class that manages the dead-letter queues of share groups.";
-    "group.share.heartbeat.interval.ms" Int Some("5000"), AtLeast(1), ReadOnly, Accepted,
+    "group.share.heartbeat.interval.ms" Int Some("5000"), AtLeast(1), ReadOnly, Used,
         "Heartbeat interval sent to members of share groups, in milliseconds.";
     "group.share.initialize.retry.interval.ms" Int Some("30000"), AtLeast(1), ReadOnly, Internal,
         "Delay before a share group's state is initialized again, in milliseconds.";
-    "group.share.max.assignment.interval.ms" Int Some("15000"), AtLeast(0), ReadOnly, Accepted,
+    "group.share.max.assignment.interval.ms" Int Some("15000"), AtLeast(0), ReadOnly, Used,
         "Maximum assignment interval that a share group may set, in milliseconds.";
     "group.share.max.delivery.count.limit" Int Some("10"), Between(5, 25), ReadOnly, Used,
         "Maximum delivery count limit that a share group may set.";
-    "group.share.max.heartbeat.interval.ms" Int Some("15000"), AtLeast(1), ReadOnly, Accepted,
+    "group.share.max.heartbeat.interval.ms" Int Some("15000"), AtLeast(1), ReadOnly, Used,
         "Maximum heartbeat interval that a share group may set, in milliseconds.";
     "group.share.max.partition.max.record.locks" Int Some("4000"), Between(2000, 10_000), ReadOnly, Used,
         "Maximum limit of record locks that a share group may set.";
     "group.share.max.record.lock.duration.ms" Int Some("60000"), Between(30_000, 3_600_000), ReadOnly, Used,
         "Maximum record lock that a share group may set, in milliseconds.";
-    "group.share.max.session.timeout.ms" Int Some("60000"), AtLeast(1), ReadOnly, Accepted,
+    "group.share.max.session.timeout.ms" Int Some("60000"), AtLeast(1), ReadOnly, Used,
         "Maximum session timeout that a share group may set, in milliseconds.";
     "group.share.max.share.sessions" Int Some("2000"), AtLeast(1), ReadOnly, Used,
         "Maximum number of share sessions of the broker.";
-    "group.share.max.size" Int Some("200"), Between(1, 1000), ReadOnly, Accepted,
+    "group.share.max.size" Int Some("200"), Between(1, 1000), ReadOnly, Used,
         "Maximum number of members of a share group.";
-    "group.share.min.assignment.interval.ms" Int Some("0"), AtLeast(0), ReadOnly, Accepted,
+    "group.share.min.assignment.interval.ms" Int Some("0"), AtLeast(0), ReadOnly, Used,
         "Minimum assignment interval that a share group may set, in milliseconds.";
     "group.share.min.delivery.count.limit" Int Some("2"), Between(2, 5), ReadOnly, Used,
         "Minimum delivery count limit that a share group may set.";
-    "group.share.min.heartbeat.interval.ms" Int Some("5000"), AtLeast(1), ReadOnly, Accepted,
+    "group.share.min.heartbeat.interval.ms" Int Some("5000"), AtLeast(1), ReadOnly, Used,
         "Minimum heartbeat interval that a share group may set, in milliseconds.";
     "group.share.min.partition.max.record.locks" Int Some("100"), Between(100, 2000), ReadOnly, Used,
         "Minimum limit of record locks that a share group may set.";
     "group.share.min.record.lock.duration.ms" Int Some("15000"), Between(1000, 30_000), ReadOnly, Used,
         "Minimum record lock that a share group may set, in milliseconds.";
-    "group.share.min.session.timeout.ms" Int Some("45000"), AtLeast(1), ReadOnly, Accepted,
+    "group.share.min.session.timeout.ms" Int Some("45000"), AtLeast(1), ReadOnly, Used,
         "Minimum session timeout that a share group may set, in milliseconds.";
     "group.share.partition.max.record.locks" Int Some("2000"), Between(100, 10_000), ReadOnly, Used,
         "Maximum number of records of a partition that a share group holds locked.";
@@ -239,49 +239,49 @@ pub const BROKER: &[ConfigKey] = keys! {
         "Java class that stores share groups' state.";
     "group.share.record.lock.duration.ms" Int Some("30000"), Between(1000, 3_600_000), ReadOnly, Used,
         "Duration of a record's acquisition lock in a share group, in milliseconds.";
-    "group.share.session.timeout.ms" Int Some("45000"), AtLeast(1), ReadOnly, Accepted,
+    "group.share.session.timeout.ms" Int Some("45000"), AtLeast(1), ReadOnly, Used,
         "Session timeout of members of share groups, in milliseconds.";
-    "group.streams.acceptable.recovery.lag" Long Some("10000"), AtLeast(0), ReadOnly, Internal,
+    "group.streams.acceptable.recovery.lag" Long Some("10000"), AtLeast(0), ReadOnly, InternalUsed,
         "Maximum lag at which a task counts as caught up, in records.";
-    "group.streams.assignment.interval.ms" Int Some("1000"), AtLeast(0), ClusterWide, Accepted,
+    "group.streams.assignment.interval.ms" Int Some("1000"), AtLeast(0), ClusterWide, Used,
         "Minimum time between assignments of a streams group, in milliseconds.";
     "group.streams.assignor.offload.enable" Boolean Some("true"), Any, ReadOnly, Internal,
         "Whether streams groups' assignments are computed in the background.";
     "group.streams.assignors" List Some("sticky"), SetNotEmpty(&[]), ReadOnly, Accepted,
         "Server-side assignors of streams groups.";
-    "group.streams.heartbeat.interval.ms" Int Some("5000"), AtLeast(1), ReadOnly, Accepted,
+    "group.streams.heartbeat.interval.ms" Int Some("5000"), AtLeast(1), ReadOnly, Used,
         "Heartbeat interval sent to members of streams groups, in milliseconds.";
-    "group.streams.initial.rebalance.delay.ms" Int Some("3000"), AtLeast(0), ReadOnly, Accepted,
+    "group.streams.initial.rebalance.delay.ms" Int Some("3000"), AtLeast(0), ReadOnly, Used,
         "Time for which the first assignment of a streams group waits for more members, in milliseconds.";
-    "group.streams.max.assignment.interval.ms" Int Some("15000"), AtLeast(0), ReadOnly, Accepted,
+    "group.streams.max.assignment.interval.ms" Int Some("15000"), AtLeast(0), ReadOnly, Used,
         "Maximum assignment interval that a streams group may set, in milliseconds.";
-    "group.streams.max.heartbeat.interval.ms" Int Some("15000"), AtLeast(1), ReadOnly, Accepted,
+    "group.streams.max.heartbeat.interval.ms" Int Some("15000"), AtLeast(1), ReadOnly, Used,
         "Maximum heartbeat interval that a streams group may set, in milliseconds.";
-    "group.streams.max.session.timeout.ms" Int Some("60000"), AtLeast(1), ReadOnly, Accepted,
+    "group.streams.max.session.timeout.ms" Int Some("60000"), AtLeast(1), ReadOnly, Used,
         "Maximum session timeout that a streams group may set, in milliseconds.";
-    "group.streams.max.size" Int Some("2147483647"), AtLeast(1), ReadOnly, Accepted,
+    "group.streams.max.size" Int Some("2147483647"), AtLeast(1), ReadOnly, Used,
         "Maximum number of members of a streams group.";
-    "group.streams.max.standby.replicas" Int Some("2"), AtLeast(0), ReadOnly, Accepted,
+    "group.streams.max.standby.replicas" Int Some("2"), AtLeast(0), ReadOnly, Used,
         "Maximum number of standby replicas that a streams group may set.";
     "group.streams.max.warmup.replicas" Int Some("20"), AtLeast(0), ReadOnly, Internal,
         "Maximum number of warm-up replicas that a streams group may set.";
-    "group.streams.min.assignment.interval.ms" Int Some("0"), AtLeast(0), ReadOnly, Accepted,
+    "group.streams.min.assignment.interval.ms" Int Some("0"), AtLeast(0), ReadOnly, Used,
         "Minimum assignment interval that a streams group may set, in milliseconds.";
-    "group.streams.min.heartbeat.interval.ms" Int Some("5000"), AtLeast(1), ReadOnly, Accepted,
+    "group.streams.min.heartbeat.interval.ms" Int Some("5000"), AtLeast(1), ReadOnly, Used,
         "Minimum heartbeat interval that a streams group may set, in milliseconds.";
-    "group.streams.min.session.timeout.ms" Int Some("45000"), AtLeast(1), ReadOnly, Accepted,
+    "group.streams.min.session.timeout.ms" Int Some("45000"), AtLeast(1), ReadOnly, Used,
         "Minimum session timeout that a streams group may set, in milliseconds.";
-    "group.streams.min.task.offset.interval.ms" Int Some("15000"), AtLeast(1), ReadOnly, Internal,
+    "group.streams.min.task.offset.interval.ms" Int Some("15000"), AtLeast(1), ReadOnly, InternalUsed,
         "Minimum interval of task offsets that a streams group may set, in milliseconds.";
-    "group.streams.num.standby.replicas" Int Some("0"), AtLeast(0), ReadOnly, Accepted,
+    "group.streams.num.standby.replicas" Int Some("0"), AtLeast(0), ReadOnly, Used,
         "Number of standby replicas of each task of a streams group.";
     "group.streams.num.warmup.replicas" Int Some("2"), AtLeast(0), ReadOnly, Internal,
         "Number of warm-up replicas of a streams group.";
-    "group.streams.rack.aware.assignment.tags" List Some(""), Set(&[]), ReadOnly, Accepted,
+    "group.streams.rack.aware.assignment.tags" List Some(""), Set(&[]), ReadOnly, Used,
         "Client tags by which standby replicas are spread.";
-    "group.streams.session.timeout.ms" Int Some("45000"), AtLeast(1), ReadOnly, Accepted,
+    "group.streams.session.timeout.ms" Int Some("45000"), AtLeast(1), ReadOnly, Used,
         "Session timeout of members of streams groups, in milliseconds.";
-    "group.streams.task.offset.interval.ms" Int Some("60000"), AtLeast(1), ReadOnly, Internal,
+    "group.streams.task.offset.interval.ms" Int Some("60000"), AtLeast(1), ReadOnly, InternalUsed,
         "Interval at which members of streams groups report their offsets, in milliseconds.";
     "group.streams.topology.description.plugin.class" Class None, Any, ReadOnly, Promise("store the topology descriptions of streams groups"),
         "Java class that stores descriptions of topologies.";

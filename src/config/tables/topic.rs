@@ -6,7 +6,7 @@
 use millrace_replication::config_key::{
     ConfigKey, ConfigKind,
     Rule::{Any, AtLeast, Between, BetweenOr, Fraction, OneOf, Set, ThrottledReplicas},
-    Status::{Accepted, Internal, Promise, Used},
+    Status::{Accepted, Internal, InternalUsed, Promise, Used},
     UpdateMode,
 };
 
@@ -113,7 +113,7 @@ pub const GROUP: &[ConfigKey] = keys! {
         "Whether a share group copies whole records to its dead-letter queue.";
     "errors.deadletterqueue.topic.name" String Some(""), Any, ClusterWide, Used,
         "The dead-letter queue topic of a share group.";
-    "share.assignment.interval.ms" Int Some("1000"), AtLeast(0), ClusterWide, Accepted,
+    "share.assignment.interval.ms" Int Some("1000"), AtLeast(0), ClusterWide, Used,
         "Minimum time between assignments of the share group, in milliseconds.";
     "share.assignor.offload.enable" Boolean Some("true"), Any, ClusterWide, Internal,
         "Whether assignments of share groups are computed in the background.";
@@ -121,7 +121,7 @@ pub const GROUP: &[ConfigKey] = keys! {
         "Initial offset of a share group: latest, earliest or by_duration:PERIOD.";
     "share.delivery.count.limit" Int Some("5"), AtLeast(2), ClusterWide, Used,
         "Maximum number of delivery attempts for a record.";
-    "share.heartbeat.interval.ms" Int Some("5000"), AtLeast(1), ClusterWide, Accepted,
+    "share.heartbeat.interval.ms" Int Some("5000"), AtLeast(1), ClusterWide, Used,
         "Heartbeat interval sent to share members, in milliseconds.";
     "share.isolation.level" String Some("read_uncommitted"), OneOf(&["read_committed", "read_uncommitted"]), ClusterWide, Used,
         "Whether open and aborted transactions are read.";
@@ -131,29 +131,29 @@ pub const GROUP: &[ConfigKey] = keys! {
         "Duration of a record's acquisition lock, in milliseconds.";
     "share.renew.acknowledge.enable" Boolean Some("true"), Any, ClusterWide, Used,
         "Whether members may renew the acquisition lock of a record.";
-    "share.session.timeout.ms" Int Some("45000"), AtLeast(1), ClusterWide, Accepted,
+    "share.session.timeout.ms" Int Some("45000"), AtLeast(1), ClusterWide, Used,
         "Session timeout of share members, in milliseconds.";
-    "streams.acceptable.recovery.lag" Long Some("10000"), AtLeast(0), ClusterWide, Internal,
+    "streams.acceptable.recovery.lag" Long Some("10000"), AtLeast(0), ClusterWide, InternalUsed,
         "Maximum lag at which a task counts as caught up, in records.";
-    "streams.assignment.interval.ms" Int Some("1000"), AtLeast(0), ClusterWide, Accepted,
+    "streams.assignment.interval.ms" Int Some("1000"), AtLeast(0), ClusterWide, Used,
         "Minimum time between assignments of the streams group, in milliseconds.";
     "streams.assignor.name" String Some("sticky"), OneOf(&["sticky"]), ClusterWide, Accepted,
         "Server-side assignor of the streams group.";
     "streams.assignor.offload.enable" Boolean Some("true"), Any, ClusterWide, Internal,
         "Whether assignments of streams groups are computed in the background.";
-    "streams.heartbeat.interval.ms" Int Some("5000"), AtLeast(1), ClusterWide, Accepted,
+    "streams.heartbeat.interval.ms" Int Some("5000"), AtLeast(1), ClusterWide, Used,
         "Heartbeat interval sent to streams members, in milliseconds.";
-    "streams.initial.rebalance.delay.ms" Int Some("3000"), AtLeast(0), ClusterWide, Accepted,
+    "streams.initial.rebalance.delay.ms" Int Some("3000"), AtLeast(0), ClusterWide, Used,
         "Time for which the first assignment waits for more members, in milliseconds.";
-    "streams.num.standby.replicas" Int Some("0"), AtLeast(0), ClusterWide, Accepted,
+    "streams.num.standby.replicas" Int Some("0"), AtLeast(0), ClusterWide, Used,
         "Number of standby replicas of each task.";
     "streams.num.warmup.replicas" Int Some("2"), AtLeast(0), ClusterWide, Internal,
         "Number of warm-up replicas of the streams group.";
-    "streams.rack.aware.assignment.tags" List Some(""), Set(&[]), ClusterWide, Accepted,
+    "streams.rack.aware.assignment.tags" List Some(""), Set(&[]), ClusterWide, Used,
         "Client tags by which standby replicas are spread.";
-    "streams.session.timeout.ms" Int Some("45000"), AtLeast(1), ClusterWide, Accepted,
+    "streams.session.timeout.ms" Int Some("45000"), AtLeast(1), ClusterWide, Used,
         "Session timeout of streams members, in milliseconds.";
-    "streams.task.offset.interval.ms" Int Some("60000"), AtLeast(1), ClusterWide, Internal,
+    "streams.task.offset.interval.ms" Int Some("60000"), AtLeast(1), ClusterWide, InternalUsed,
         "Interval at which members report their offsets, in milliseconds.";
 };
 

@@ -56,11 +56,21 @@ impl Handler<'_> {
         request: OwnerRequest,
     ) {
         if request.is_for_coordinator() {
-            let Self { coordinators: state, cx, network, replicas, .. } = self;
-            CoordinatorsMut { state, cx, network, replicas }.request(partition, ticket, request);
+            self.request_by_coordinators(partition, ticket, request);
         } else {
             self.replicas.request(self.cx, partition, ticket, request);
         }
+    }
+
+    /// Like [`Self::request`], but the owner may be a coordinator or another broker.
+    pub(super) fn request_by_coordinators(
+        &mut self,
+        partition: PartitionId,
+        ticket: Ticket,
+        request: OwnerRequest,
+    ) {
+        let Self { coordinators: state, cx, network, replicas, .. } = self;
+        CoordinatorsMut { state, cx, network, replicas }.request(partition, ticket, request);
     }
 
     pub(crate) fn on_response(&mut self, ticket: Ticket, response: OwnerResponse) {

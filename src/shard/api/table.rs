@@ -159,6 +159,8 @@ table! {
     AssignReplicasToDirs => decoded(assign_replicas_to_dirs), Cluster(ClusterAction), Local, Always;
     ListConfigResources => decoded(list_config_resources), Cluster(DescribeConfigs), Local, Serving;
     DescribeTopicPartitions => decoded(describe_topic_partitions), Own, Local, Serving;
+    ShareGroupHeartbeat => decoded(share_group_heartbeat), Own, Local, Serving;
+    ShareGroupDescribe => decoded(share_group_describe), Own, Local, Serving;
     ShareFetch => raw(handle_share_fetch), Own, Local, Serving;
     ShareAcknowledge => raw(handle_share_fetch), Own, Local, Serving;
     AddRaftVoter => raw(handle_quorum), Either(Alter, ClusterAction), Forwarded, Always;
@@ -169,6 +171,11 @@ table! {
     WriteShareGroupState => raw(handle_share_state), Cluster(ClusterAction), Local, Serving;
     DeleteShareGroupState => raw(handle_share_state), Cluster(ClusterAction), Local, Serving;
     ReadShareGroupStateSummary => raw(handle_share_state), Cluster(ClusterAction), Local, Serving;
+    StreamsGroupHeartbeat => decoded(streams_group_heartbeat), Own, Local, Serving;
+    StreamsGroupDescribe => decoded(streams_group_describe), Own, Local, Serving;
+    DescribeShareGroupOffsets => decoded(describe_share_group_offsets), Own, Local, Serving;
+    AlterShareGroupOffsets => decoded(alter_share_group_offsets), Own, Local, Serving;
+    DeleteShareGroupOffsets => decoded(delete_share_group_offsets), Own, Local, Serving;
     UnregisterController => decoded(unregister_controller), Cluster(Alter), Forwarded, Serving;
 }
 

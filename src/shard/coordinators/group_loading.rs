@@ -133,7 +133,7 @@ impl CoordinatorsMut<'_> {
         }
     }
 
-    /// Logs the groups of types that only Kafka serves, once all coordinators are loaded.
+    /// Logs the groups of unknown types, once all coordinators are loaded.
     fn report_foreign_groups(&mut self) {
         let hosted = self.state.groups.hosted.values();
         if !hosted.clone().all(|hosted| hosted.coordinator.is_loaded()) {
@@ -149,8 +149,7 @@ impl CoordinatorsMut<'_> {
         let more = if more > 0 { format!(" and {more} more") } else { String::new() };
         warn!(
             target: target::COORDINATOR,
-            "share and streams groups are not supported; the records that Apache Kafka wrote for \
-             them are kept: {some}{more}"
+            "groups of an unknown type are not served, but their records are kept: {some}{more}"
         );
     }
 

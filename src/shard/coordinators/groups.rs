@@ -6,12 +6,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use millrace_coordinator::{
-    AppendId, GroupCoordinator, GroupRequest, Output, Resolved, SnapshotWalk, resolve,
+    AppendId, GroupCoordinator, GroupRequest, Output, Resolved, SnapshotWalk, StateChange, resolve,
 };
 use millrace_io::slab::Key;
 use millrace_io::ticket::Ticket;
 use millrace_io::{Completion, Computed, Mono, Now, Op, Token, Work};
 use millrace_net::ErrorCode;
+use millrace_share::{ShareKey, StateOperation, StateRequest};
 use millrace_wire::WireError;
 
 use crate::metrics::counters::Counters;
@@ -19,6 +20,7 @@ use crate::shard::context::{
     Context, GROUP_TASKS_OWNER, GROUPS_OWNER, MessageBatch, OFFSETS_TOPIC, OwnerResponse,
     PartitionId, Recipient,
 };
+use crate::shard::coordinators::group_config::group_config;
 use crate::shard::coordinators::group_loading::remove_snapshot;
 use crate::shard::coordinators::group_snapshot::Snapshots;
 use crate::shard::coordinators::offsets_topic::{self, Entry};
@@ -156,7 +158,7 @@ impl CoordinatorsMut<'_> {
     /// broker and group settings apply from their next request.
     pub(super) fn show_groups_image(&mut self) {
         let view = self.cx.view();
-        let config = offsets_topic::group_config(&view);
+        let config = group_config(&view);
         for hosted in self.state.groups.hosted.values_mut() {
             hosted.coordinator.set_config(config.clone());
             hosted.coordinator.set_image(Arc::clone(&self.cx.image));
@@ -213,10 +215,48 @@ impl CoordinatorsMut<'_> {
                     let work = Work::new(requested, resolve);
                     self.cx.ops.push(Op::Compute { token, work });
                 }
+                Output::ShareState { group, partition: (topic, index), change } => {
+                    self.change_share_state(instance, group, PartitionId { topic, index }, change);
+                }
                 Output::Reply { ticket, response } => {
                     self.cx.respond(ticket, OwnerResponse::Group(Box::new(response)));
                 }
             }
+        }
+    }
+
+    fn change_share_state(
+        &mut self,
+        of: Instance,
+        group: Arc<str>,
+        id: PartitionId,
+        change: StateChange,
+    ) {
+        let key = ShareKey { group: Arc::clone(&group), topic: id.topic, partition: id.index };
+        let operation = match change {
+            StateChange::Initialize { state_epoch, start_offset } => {
+                StateOperation::Initialize { state_epoch, start_offset }
+            }
+            StateChange::Delete => StateOperation::Delete,
+        };
+        let pending = self.state.requests.insert(Pending::GroupShareState(of, group, id));
+        let ticket = self.cx.ticket(pending, Recipient::Coordinators.item());
+        self.request_share_state(ticket, StateRequest { key, operation });
+    }
+
+    /// Passes a group coordinator the response of a share coordinator.
+    pub(super) fn on_group_share_state(
+        &mut self,
+        of: Instance,
+        group: &Arc<str>,
+        id: PartitionId,
+        response: OwnerResponse,
+    ) {
+        let OwnerResponse::ShareState(result) = response else { return };
+        let error = result.err().map_or(ErrorCode::None, |it| it.code);
+        if let Some(hosted) = self.state.groups.instance_mut(of) {
+            hosted.coordinator.on_share_state(self.cx.now, group, (id.topic, id.index), error);
+            self.drain_groups(of.0);
         }
     }
 
@@ -249,7 +289,7 @@ pub(crate) fn coordinators(cx: &Context) -> Vec<PartitionId> {
 /// Creates an empty group coordinator.
 pub(super) fn new_coordinator(cx: &mut Context) -> GroupCoordinator {
     let view = cx.view();
-    let config = offsets_topic::group_config(&view);
+    let config = group_config(&view);
     let mut coordinator = GroupCoordinator::new(config, cx.random.u64());
     coordinator.set_image(Arc::clone(&cx.image));
     coordinator

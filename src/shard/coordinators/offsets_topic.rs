@@ -5,9 +5,7 @@
 //! the factor at the number of live brokers.
 
 use bytes::Bytes;
-use millrace_coordinator::{
-    Assignor, ConsumerConfig, GroupConfig, GroupRecord, Migration, partition_of,
-};
+use millrace_coordinator::{GroupRecord, partition_of};
 use millrace_engine::{
     BatchBuilder, BatchFlags, BatchIter, BatchSpec, OpenBatch, ProducerId, ProducerRules,
     ProducerStamp, TxnOutcome, ValidatedBatch, end_txn_of,
@@ -56,54 +54,6 @@ pub(crate) fn internal_topic(
             config("cleanup.policy", "compact".to_owned()),
             config("segment.bytes", view.int(segment_bytes).to_string()),
         ],
-    }
-}
-
-/// Returns the group coordinator's settings.
-pub(super) fn group_config(view: &View<'_>) -> GroupConfig {
-    let count = |name| usize::try_from(view.number(name)).unwrap_or(0);
-    let time = |name| view.unsigned(name);
-    GroupConfig {
-        size_max: count("group.max.size"),
-        session_timeout_ms_min: view.int("group.min.session.timeout.ms"),
-        session_timeout_ms_max: view.int("group.max.session.timeout.ms"),
-        initial_rebalance_delay_ms: time("group.initial.rebalance.delay.ms"),
-        offset_metadata_max: count("offset.metadata.max.bytes"),
-        offsets_retention_ms: view.number("offsets.retention.minutes").saturating_mul(60_000),
-        offsets_retention_check_ms: time("offsets.retention.check.interval.ms"),
-        consumer: consumer_config(view),
-    }
-}
-
-fn consumer_config(view: &View<'_>) -> ConsumerConfig {
-    let time = |name| view.unsigned(name);
-    let bounds = |min, max| (time(min), time(max));
-    let names = view.list("group.consumer.assignors");
-    ConsumerConfig {
-        is_enabled: view
-            .list("group.coordinator.rebalance.protocols")
-            .iter()
-            .any(|protocol| protocol.eq_ignore_ascii_case("consumer")),
-        size_max: usize::try_from(view.number("group.consumer.max.size")).unwrap_or(0),
-        session_timeout_ms: time("group.consumer.session.timeout.ms"),
-        session_timeout_ms_bounds: bounds(
-            "group.consumer.min.session.timeout.ms",
-            "group.consumer.max.session.timeout.ms",
-        ),
-        heartbeat_interval_ms: time("group.consumer.heartbeat.interval.ms"),
-        heartbeat_interval_ms_bounds: bounds(
-            "group.consumer.min.heartbeat.interval.ms",
-            "group.consumer.max.heartbeat.interval.ms",
-        ),
-        assignment_interval_ms: time("group.consumer.assignment.interval.ms"),
-        assignment_interval_ms_bounds: bounds(
-            "group.consumer.min.assignment.interval.ms",
-            "group.consumer.max.assignment.interval.ms",
-        ),
-        assignors: names.iter().filter_map(|name| Assignor::from_name(name)).collect(),
-        migration: Migration::from_name(
-            &view.text("group.consumer.migration.policy").unwrap_or_default(),
-        ),
     }
 }
 

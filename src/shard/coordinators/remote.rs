@@ -1,6 +1,6 @@
 //! Sends transaction requests to other brokers. A coordinator writes markers to partitions that
 //! other brokers lead, and a partition leader verifies or adds its partition at a remote
-//! coordinator.
+//! coordinator. The offset lookups for a share group's lag use the same connections.
 //!
 //! A request that cannot be delivered fails with `NOT_LEADER_OR_FOLLOWER`, so that the caller
 //! retries. Source: KIP-98, KIP-890.
@@ -12,6 +12,9 @@ use millrace_io::ticket::Ticket;
 use millrace_net::messages::add_partitions_to_txn::{
     AddPartitionsToTxnRequest, AddPartitionsToTxnTopic, AddPartitionsToTxnTransaction,
 };
+use millrace_net::messages::list_offsets::{
+    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
+};
 use millrace_net::messages::write_txn_markers::{
     WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest,
 };
@@ -19,7 +22,9 @@ use millrace_net::{ApiKey, ErrorCode};
 use millrace_replication::BrokerId;
 use millrace_transactions::{Decision, Protocol, TxnRequest, TxnResponse};
 
-use crate::shard::context::{Appended, Context, OwnerRequest, OwnerResponse, PartitionId};
+use crate::shard::context::{
+    Appended, Context, FoundOffset, OwnerRequest, OwnerResponse, PartitionId,
+};
 use crate::shard::coordinators::CoordinatorsMut;
 use crate::shard::network::{Channel, Network, Sent};
 use crate::shard::replicas::refuse;
@@ -58,7 +63,7 @@ impl CoordinatorsMut<'_> {
         let is_requested = if let OwnerRequest::Transaction(request) = &request {
             matches!(**request, TxnRequest::Add { .. } | TxnRequest::Verify { .. })
         } else {
-            matches!(request, OwnerRequest::EndTransaction(_))
+            matches!(request, OwnerRequest::EndTransaction(_) | OwnerRequest::Offset { .. })
         };
         let topic = self.cx.image.topic_by_id(partition.topic);
         let leader = topic.and_then(|it| it.partition(partition.index)).map(|it| it.leader);
@@ -106,6 +111,8 @@ impl CoordinatorsMut<'_> {
         };
         let response = if sent.key == ApiKey::WriteTxnMarkers {
             marker_response(&remote, sent, frame)
+        } else if sent.key == ApiKey::ListOffsets {
+            offset_response(sent, frame)
         } else {
             membership_response(&remote, sent, frame)
         };
@@ -132,6 +139,14 @@ fn marker_response(remote: &Remote, sent: Sent, frame: &Bytes) -> Option<OwnerRe
     }
     let unknown = Appended { base_offset: -1, log_append_time_ms: -1, log_start_offset: -1 };
     Some(OwnerResponse::Appended(Ok(unknown)))
+}
+
+fn offset_response(sent: Sent, frame: &Bytes) -> Option<OwnerResponse> {
+    let it = sent.response::<ListOffsetsRequest>(frame)?.topics.pop()?.partitions.pop()?;
+    let found =
+        FoundOffset { offset: it.offset, timestamp: it.timestamp, leader_epoch: it.leader_epoch };
+    let error = ErrorCode::from_code(it.error_code)?;
+    Some(OwnerResponse::Offset(if error.is_none() { Ok(found) } else { Err(error) }))
 }
 
 fn membership_response(remote: &Remote, sent: Sent, frame: &Bytes) -> Option<OwnerResponse> {
@@ -179,6 +194,19 @@ fn send_remote(
             transaction_version: if end.protocol == Protocol::V2 { 2 } else { 1 },
         };
         network.call(cx, channel, &WriteTxnMarkersRequest { markers: vec![marker] }, number);
+    } else if let OwnerRequest::Offset { timestamp, read_committed, current_leader_epoch } =
+        remote.request
+    {
+        let partition_index = remote.partition.index;
+        let partitions =
+            vec![ListOffsetsPartition { partition_index, current_leader_epoch, timestamp }];
+        let request = ListOffsetsRequest {
+            replica_id: -1,
+            isolation_level: read_committed.into(),
+            topics: vec![ListOffsetsTopic { name: topic.to_owned(), partitions }],
+            ..Default::default()
+        };
+        network.call(cx, channel, &request, number);
     } else if let OwnerRequest::Transaction(query) = &remote.request
         && let TxnRequest::Add { transactional_id, producer, partitions, .. }
         | TxnRequest::Verify { transactional_id, producer, partitions } = &**query

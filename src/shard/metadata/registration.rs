@@ -284,8 +284,10 @@ impl MetadataMut<'_> {
             }
             _ if key == ApiKey::BrokerRegistration => {
                 self.cx.fail(format!(
-                    "the controller refuses this broker: {}; see the controller's log for the reason",
-                    error.name()));
+                    "the controller refuses this broker: {}; see the controller's log for the \
+                     reason",
+                    error.name()
+                ));
             }
             _ => self.next_heartbeat(retry_ms),
         }

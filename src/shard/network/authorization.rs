@@ -14,7 +14,7 @@ use std::cell::RefCell;
 use millrace_authorizer::{
     Authorizer, AuthorizerConfig, CLUSTER_NAME, Operation, Requester, ResourceKind,
 };
-use millrace_coordinator::GroupRequest;
+use millrace_coordinator::{GroupRequest, ShareRequest, StreamsRequest};
 use millrace_io::Mono;
 use millrace_io::slab::Key;
 use millrace_net::{ApiKey, ErrorCode};
@@ -75,6 +75,13 @@ const fn need_of_group(request: &GroupRequest) -> Option<Operation> {
         | GroupRequest::FetchStable(_)
         | GroupRequest::ConsumerDescribe { .. } => Some(Operation::Describe),
         GroupRequest::Delete { .. } | GroupRequest::DeleteOffsets(_) => Some(Operation::Delete),
+        GroupRequest::Share(request) => Some(match **request {
+            ShareRequest::Heartbeat(..) | ShareRequest::AlterOffsets(_) => Operation::Read,
+            ShareRequest::Describe(_) | ShareRequest::Partitions(_) => Operation::Describe,
+            ShareRequest::DeleteOffsets(_) => Operation::Delete,
+        }),
+        GroupRequest::Streams(StreamsRequest::Heartbeat(..)) => Some(Operation::Read),
+        GroupRequest::Streams(StreamsRequest::Describe(_)) => Some(Operation::Describe),
         GroupRequest::List { .. } => None,
     }
 }

@@ -153,7 +153,13 @@ fn ended_by(batch: &BatchView<'_>) -> Option<End> {
             Some(GroupRecord::Consumer(_, ConsumerRecord::Member(_, Some(member)))) => {
                 goes_on |= member.classic_member_metadata.is_some();
             }
-            Some(GroupRecord::Offset(..) | GroupRecord::Consumer(..)) | None => {}
+            Some(
+                GroupRecord::Offset(..)
+                | GroupRecord::Consumer(..)
+                | GroupRecord::Share(..)
+                | GroupRecord::Streams(..),
+            )
+            | None => {}
         }
     }
     end.filter(|_| !goes_on)

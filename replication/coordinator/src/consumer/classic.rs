@@ -22,13 +22,11 @@ use millrace_wire::Uuid;
 
 use super::heartbeat::{Change, Entering, Planner, replacing};
 use super::record::{ClassicMemberMetadata, ClassicProtocol};
-use super::{ConsumerGroup, ConsumerMember, Held, MemberState, MemberTimer, TimerChange};
+use super::{ConsumerGroup, ConsumerMember, Held, MemberState};
 use crate::join::MEMBER_ID_REQUIRED_FROM;
+use crate::membership::{MemberTimer, TimerChange, Timers};
 use crate::request::{Requester, refuse_join};
 use crate::subscription::{self, CONSUMER, Named, Subscription};
-
-/// The timer changes to apply when the response is sent.
-pub(crate) type Timers = Vec<(Arc<str>, MemberTimer, TimerChange)>;
 
 impl Planner<'_> {
     /// Plans the change for a JoinGroup request. An error holds the response to send.

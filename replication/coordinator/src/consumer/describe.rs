@@ -1,4 +1,4 @@
-//! ConsumerGroupDescribe and ListGroups of consumer groups.
+//! ConsumerGroupDescribe.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -6,17 +6,13 @@ use std::sync::Arc;
 use millrace_net::messages::consumer_group_describe::{
     Assignment, DescribedGroup, Member, TopicPartitions,
 };
-use millrace_net::messages::list_groups::ListedGroup;
 use millrace_replication::Image;
 use millrace_wire::Uuid;
 
 use super::heartbeat::preferred_assignor;
 use super::{ConsumerGroup, ConsumerMember};
 use crate::config::GroupConfig;
-use crate::subscription::CONSUMER;
 
-/// The group type's name in the Kafka protocol.
-pub(crate) const TYPE: &str = "consumer";
 /// The member type ids in ConsumerGroupDescribe.
 const MEMBER_CLASSIC: i8 = 0;
 const MEMBER_CONSUMER: i8 = 1;
@@ -63,25 +59,6 @@ impl ConsumerGroup {
             target_assignment: named(target, image),
             member_type: if member.classic.is_some() { MEMBER_CLASSIC } else { MEMBER_CONSUMER },
         }
-    }
-
-    /// Returns the group's ListGroups entry if it matches the filters.
-    pub(crate) fn list(
-        &self,
-        name: &Arc<str>,
-        states: &[String],
-        types: &[String],
-    ) -> Option<ListedGroup> {
-        let passes = |filter: &[String], value: &str| {
-            filter.is_empty() || filter.iter().any(|it| it.eq_ignore_ascii_case(value))
-        };
-        let state = self.state().name();
-        (passes(states, state) && passes(types, TYPE)).then(|| ListedGroup {
-            group_id: name.to_string(),
-            protocol_type: CONSUMER.to_owned(),
-            group_state: state.to_owned(),
-            group_type: TYPE.to_owned(),
-        })
     }
 }
 

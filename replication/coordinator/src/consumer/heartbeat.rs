@@ -6,7 +6,7 @@
 //!    interval.
 //! 3. The member takes one reconciliation step towards its target.
 //!
-//! The result is a list of records, which `lives.rs` appends and replays. Source: KIP-848, KIP-1263
+//! The result is a list of records, which `queue.rs` appends and replays. Source: KIP-848, KIP-1263
 //! (initial epoch 1, assignment intervals).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,38 +17,24 @@ use millrace_net::ErrorCode;
 use millrace_net::messages::consumer_group_heartbeat::{
     Assignment, ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, TopicPartitions,
 };
-use millrace_replication::{ConfigResource, Image, ResourceType};
+use millrace_replication::Image;
 
 use super::assignor::{self, Assignor, Counts, Subscriber, Subscribers};
 use super::member::target_record;
 use super::pattern::Resolved;
 use super::reconcile::Reconcile;
 use super::record::ConsumerRecord;
-use super::{
-    ConsumerGroup, ConsumerMember, EPOCH_AWAY, Held, MemberState, MemberTimer, Target, TimerChange,
-    pattern,
+use super::{ConsumerGroup, ConsumerMember, EPOCH_AWAY, Held, MemberState, TYPE, Target, pattern};
+use crate::config::{GroupConfig, Settings};
+use crate::membership::{
+    self, InstanceOwner, MemberTimer, Refusal, TimerChange, check_instance, check_not_blank,
+    invalid, refusal, unknown_member,
 };
-use crate::config::GroupConfig;
 use crate::request::Requester;
 
 /// The minimum time between two resolutions of a group's regular expressions, in ms, because each
 /// one scans all topics. Kafka uses the same value.
 const REGEX_INTERVAL_MS: u64 = 10_000;
-
-/// The error code and message for a rejected request.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Refusal {
-    pub error: ErrorCode,
-    pub words: String,
-}
-
-pub(crate) fn refusal(error: ErrorCode, words: impl Into<String>) -> Refusal {
-    Refusal { error, words: words.into() }
-}
-
-fn invalid(words: &str) -> Refusal {
-    refusal(ErrorCode::InvalidRequest, words)
-}
 
 /// Validates the parts of a request that do not depend on the group's state.
 pub(crate) fn check(
@@ -56,17 +42,12 @@ pub(crate) fn check(
     version: i16,
     config: &GroupConfig,
 ) -> Result<(), Refusal> {
-    let is_blank = |text: &Option<String>| text.as_deref().is_some_and(str::is_empty);
     let epoch = request.member_epoch;
-    if request.group_id.is_empty() {
-        return Err(invalid("GroupId can't be empty."));
-    }
-    if is_blank(&request.instance_id) {
-        return Err(invalid("InstanceId can't be empty."));
-    }
-    if is_blank(&request.rack_id) {
-        return Err(invalid("RackId can't be empty."));
-    }
+    check_not_blank(&[
+        ("GroupId", Some(&request.group_id)),
+        ("InstanceId", request.instance_id.as_deref()),
+        ("RackId", request.rack_id.as_deref()),
+    ])?;
     if request.member_id.is_empty() && (version >= 1 || epoch != 0) {
         return Err(invalid("MemberId can't be empty."));
     }
@@ -101,45 +82,6 @@ pub(crate) fn check(
         }
     }
     Ok(())
-}
-
-/// A group's effective settings: the broker's defaults, or the group's overrides clamped to their
-/// bounds.
-#[derive(Clone, Copy, Debug)]
-#[expect(clippy::struct_field_names, reason = "all are times, and units stand last")]
-pub(crate) struct Settings {
-    pub session_timeout_ms: u64,
-    pub heartbeat_interval_ms: u64,
-    pub assignment_interval_ms: u64,
-}
-
-impl Settings {
-    pub(crate) fn of(config: &GroupConfig, image: &Image, group: &str) -> Self {
-        let config = &config.consumer;
-        let resource = ConfigResource { kind: ResourceType::Group, name: group.to_owned() };
-        let own = image.config(&resource);
-        let number = |name: &str, default: u64, (min, max): (u64, u64)| {
-            let own = own.and_then(|own| own.get(name)).and_then(|value| value.parse::<u64>().ok());
-            own.map_or(default, |own| own.clamp(min, max.max(min)))
-        };
-        Self {
-            session_timeout_ms: number(
-                "consumer.session.timeout.ms",
-                config.session_timeout_ms,
-                config.session_timeout_ms_bounds,
-            ),
-            heartbeat_interval_ms: number(
-                "consumer.heartbeat.interval.ms",
-                config.heartbeat_interval_ms,
-                config.heartbeat_interval_ms_bounds,
-            ),
-            assignment_interval_ms: number(
-                "consumer.assignment.interval.ms",
-                config.assignment_interval_ms,
-                config.assignment_interval_ms_bounds,
-            ),
-        }
-    }
 }
 
 /// A group together with the inputs that are needed to plan a change to it.
@@ -185,6 +127,7 @@ impl Planner<'_> {
         let id = if request.member_id.is_empty() { new_id } else { &request.member_id };
         self.check_room(id)?;
         let entering = self.find(request, id)?;
+        check_epoch(&entering.member, request)?;
         let before = entering.member.assigned.clone();
         let mut updated = entering.member.clone();
         update(&mut updated, request, requester);
@@ -198,43 +141,27 @@ impl Planner<'_> {
 
     /// Rejects a new member if the group is full. Existing members always pass.
     pub(crate) fn check_room(&self, id: &str) -> Result<(), Refusal> {
-        let max = self.config.consumer.size_max;
-        if self.group.members.len() >= max && !self.group.members.contains_key(id) {
-            let words =
-                format!("The consumer group has reached its maximum capacity of {max} members.");
-            return Err(refusal(ErrorCode::GroupMaxSizeReached, words));
-        }
-        Ok(())
+        membership::check_room(TYPE, &self.group.members, id, self.config.consumer.size_max)
     }
 
-    fn find(&self, request: &ConsumerGroupHeartbeatRequest, id: &str) -> Result<Entering, Refusal> {
+    /// Returns the member that a request refers to.
+    pub(super) fn find(
+        &self,
+        request: &ConsumerGroupHeartbeatRequest,
+        id: &str,
+    ) -> Result<Entering, Refusal> {
         let joins = request.member_epoch == 0;
-        let Some(instance) = &request.instance_id else {
-            let member = self.member(id, joins)?;
-            check_epoch(&member, request)?;
-            return Ok(Entering { member, replaced: None });
-        };
-        let Some(known) = self.group.static_member(instance) else {
-            if !joins {
-                let words = format!("Instance id {instance} is unknown.");
-                return Err(refusal(ErrorCode::UnknownMemberId, words));
+        if let Some(instance) = &request.instance_id {
+            let known = self.group.static_member(instance);
+            let owner = known.map(|it| InstanceOwner {
+                id: &it.id,
+                is_replaceable: it.epoch == EPOCH_AWAY || it.classic.is_some(),
+            });
+            if let (true, Some(known)) = (check_instance(id, instance, joins, owner)?, known) {
+                return Ok(replacing(known, id));
             }
-            return Ok(Entering { member: self.member(id, true)?, replaced: None });
-        };
-        if *known.id == *id {
-            check_epoch(known, request)?;
-            return Ok(Entering { member: known.clone(), replaced: None });
         }
-        let (error, what) = match (joins, known.epoch == EPOCH_AWAY || known.classic.is_some()) {
-            (true, true) => return Ok(replacing(known, id)),
-            (true, false) => {
-                (ErrorCode::UnreleasedInstanceId, "cannot join the group: it is owned")
-            }
-            (false, _) => (ErrorCode::FencedInstanceId, "was fenced"),
-        };
-        let words =
-            format!("Static member {id} with instance id {instance} {what} by {}.", known.id);
-        Err(refusal(error, words))
+        Ok(Entering { member: self.member(id, joins)?, replaced: None })
     }
 
     /// Returns the member with this id, or an empty member if the id is unknown and is joining.
@@ -242,10 +169,7 @@ impl Planner<'_> {
         match self.group.members.get(id) {
             Some(member) => Ok(member.clone()),
             None if joins => Ok(ConsumerMember::new(Arc::from(id))),
-            None => {
-                let words = format!("Member {id} is not a member of group {}.", self.name);
-                Err(refusal(ErrorCode::UnknownMemberId, words))
-            }
+            None => Err(unknown_member(id, self.name)),
         }
     }
 
@@ -377,11 +301,7 @@ impl Planner<'_> {
     ) -> (i32, Target) {
         let group = self.group;
         let now = self.now.wall.0;
-        let interval = i64::try_from(self.settings.assignment_interval_ms).unwrap_or(i64::MAX);
-        // A wall clock that moved backwards must not delay the assignment.
-        let since = now.saturating_sub(group.target_at);
-        let is_early = group.target_at != 0 && (0..interval).contains(&since);
-        if epoch <= group.target_epoch || is_early {
+        if epoch <= group.target_epoch || !self.settings.may_assign(self.now, group.target_at) {
             let id = entering.replaced.as_ref().unwrap_or(&updated.id);
             return (group.target_epoch, group.targets.get(id).cloned().unwrap_or_default());
         }
@@ -494,8 +414,7 @@ impl Planner<'_> {
         ConsumerGroupHeartbeatResponse {
             member_id: Some(member.id.to_string()),
             member_epoch: member.epoch,
-            heartbeat_interval_ms: i32::try_from(self.settings.heartbeat_interval_ms)
-                .unwrap_or(i32::MAX),
+            heartbeat_interval_ms: self.settings.heartbeat_interval_ms,
             assignment: reports
                 .then(|| Assignment { topic_partitions: reported(&member.assigned) }),
             ..ConsumerGroupHeartbeatResponse::default()
@@ -578,16 +497,7 @@ fn check_epoch(
     let said = request.member_epoch;
     let owned = request.topic_partitions.as_deref();
     let is_lost_response = said == member.previous_epoch && is_subset(owned, &member.assigned);
-    if said == 0 || said == member.epoch || (said < member.epoch && is_lost_response) {
-        return Ok(());
-    }
-    let than = if said > member.epoch { "greater" } else { "smaller" };
-    let words = format!(
-        "The consumer group member has a {than} member epoch ({said}) than the one known by the \
-         group coordinator ({}). The member must abandon all its partitions and rejoin.",
-        member.epoch
-    );
-    Err(refusal(ErrorCode::FencedMemberEpoch, words))
+    membership::check_epoch(TYPE, said, member.epoch, is_lost_response)
 }
 
 /// Whether `owned` is a subset of `held`. It is `false` if the member did not report its

@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use millrace_net::ErrorCode;
 use millrace_net::messages::consumer_group_heartbeat::{
     ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse,
 };
 
-use super::heartbeat::{Planner, Refusal, leave_records, refusal};
+use super::heartbeat::{Planner, leave_records};
 use super::record::ConsumerRecord;
 use super::{ConsumerGroup, ConsumerMember, EPOCH_AWAY, Held};
+use crate::membership::Refusal;
 
 impl Planner<'_> {
     /// Plans the change for a heartbeat with epoch -1 (leave) or -2 (temporary leave of a static
@@ -19,7 +19,7 @@ impl Planner<'_> {
         &self,
         request: &ConsumerGroupHeartbeatRequest,
     ) -> Result<(Leaving, ConsumerGroupHeartbeatResponse), Refusal> {
-        let member = self.leaving(request)?;
+        let member = self.find(request, &request.member_id)?.member;
         let response = ConsumerGroupHeartbeatResponse {
             member_id: Some(request.member_id.clone()),
             member_epoch: request.member_epoch,
@@ -27,35 +27,12 @@ impl Planner<'_> {
         };
         if request.member_epoch == EPOCH_AWAY {
             // The static member keeps its membership and partitions until its session expires.
-            let mut away = member.clone();
+            let mut away = member;
             away.epoch = EPOCH_AWAY;
             away.pending = Held::new();
             return Ok((Leaving::Away(Box::new(away.current_record())), response));
         }
         Ok((Leaving::Gone(BTreeSet::from([Arc::clone(&member.id)])), response))
-    }
-
-    fn leaving(&self, request: &ConsumerGroupHeartbeatRequest) -> Result<&ConsumerMember, Refusal> {
-        let id = request.member_id.as_str();
-        let Some(instance) = &request.instance_id else {
-            let words = || format!("Member {id} is not a member of group {}.", self.name);
-            let member = self.group.members.get(id);
-            return member.ok_or_else(|| refusal(ErrorCode::UnknownMemberId, words()));
-        };
-        match self.group.static_member(instance) {
-            None => {
-                let words = format!("Instance id {instance} is unknown.");
-                Err(refusal(ErrorCode::UnknownMemberId, words))
-            }
-            Some(known) if *known.id != *id => {
-                let words = format!(
-                    "Static member {id} with instance id {instance} was fenced by {}.",
-                    known.id
-                );
-                Err(refusal(ErrorCode::FencedInstanceId, words))
-            }
-            Some(known) => Ok(known),
-        }
     }
 
     /// Returns the records that remove members and bump the group epoch, so that their partitions

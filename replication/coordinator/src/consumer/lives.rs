@@ -1,15 +1,6 @@
-//! Runs groups whose state changes only by replaying records. Each group has at most one write in
-//! flight; later requests and timers are queued.
-//!
-//! ```text
-//!  request, timer ─▶ queue ─▶ plan ─▶ records ─▶ log ─▶ replay ─▶ response ─▶ next in queue
-//!                               └─▶ no records: respond at once
-//! ```
-//!
-//! Every plan is based on committed state, so a failed append needs no rollback. Classic groups use
-//! the queue too, while they change protocol or are deleted. Offset fetches and commits bypass it.
+//! Handles the requests and follow-up steps of consumer groups, in the order of the group's queue.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use millrace_io::Now;
@@ -19,133 +10,22 @@ use millrace_net::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequ
 use millrace_net::messages::join_group::JoinGroupRequest;
 use millrace_net::messages::leave_group::LeaveGroupRequest;
 
-use super::heartbeat::{Planner, Refusal, Settings, check, refusal};
+use super::heartbeat::{Planner, check};
 use super::leave::Leaving;
 use super::pattern::{Resolved, Resolving};
 use super::record::ConsumerRecord;
-use super::{ConsumerGroup, MemberState, MemberTimer, convert};
-use crate::context::{Output, Timer};
+use super::{ConsumerGroup, MemberState, convert};
+use crate::GroupCoordinator;
+use crate::context::Output;
 use crate::group::{Group, GroupState};
+use crate::membership::{MemberTimer, Refusal, TimerChange, Timers, refusal};
+use crate::queue::{After, Outcome};
 use crate::record::GroupRecord;
-use crate::request::{GroupRequest, GroupResponse, Requester, refuse_consumer_heartbeat};
-use crate::then::Then;
-use crate::{GroupCoordinator, describe};
-
-/// The delay before a timer fires again after its records could not be appended, in ms.
-const RETRY_MS: u64 = 500;
-
-/// A change to one of a member's timers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum TimerChange {
-    /// Sets the timer to fire after this many ms.
-    Set(u64),
-    /// Like `Set`, but leaves a running timer unchanged.
-    SetOnce(u64),
-    /// Cancels the timer.
-    Cancel,
-}
-
-/// An item in a group's queue.
-#[derive(Debug)]
-pub(crate) enum Work {
-    /// A client request.
-    Request(Ticket, GroupRequest),
-    /// A timer that fired.
-    Timer(Timer),
-    /// A follow-up step of an earlier change.
-    After(After),
-}
-
-/// A follow-up step to run after a change's records are replayed.
-#[derive(Debug)]
-pub(crate) enum After {
-    /// Resolve the group's regular expressions.
-    Resolve,
-    /// Retry the request, because the group's type has changed.
-    Again(Ticket, GroupRequest),
-    /// Start the classic timers and a rebalance after a downgrade.
-    BecameClassic,
-    /// Check for a downgrade, because a classic member may have replaced the last member with the
-    /// consumer protocol.
-    MaybeDowngrade,
-}
-
-/// The queue of pending work for one group.
-#[derive(Debug, Default)]
-pub(crate) struct Line {
-    /// Whether an append or a regular expression resolution is in flight for the group.
-    pub is_busy: bool,
-    pub waiting: VecDeque<Work>,
-}
-
-impl Line {
-    /// Whether the group has no work in flight or queued.
-    pub(crate) fn is_idle(&self) -> bool {
-        !self.is_busy && self.waiting.is_empty()
-    }
-}
-
-/// A planned change: its records, and what to do once they are committed.
-#[derive(Debug, Default)]
-pub(crate) struct Outcome {
-    pub records: Vec<GroupRecord>,
-    pub reply: Option<(Ticket, GroupResponse)>,
-    pub timers: super::classic::Timers,
-    /// The offset of an image whose topics are known not to require a new group epoch.
-    pub image_checked: Option<i64>,
-    pub after: Option<After>,
-    /// The timer that caused the change. It fires again if the append fails.
-    pub of_timer: Option<(Arc<str>, MemberTimer)>,
-}
+use crate::request::{
+    GroupRequest, GroupResponse, Requester, refuse_consumer_describe, refuse_consumer_heartbeat,
+};
 
 impl GroupCoordinator {
-    /// Runs a request, or queues it if its group is busy.
-    pub(crate) fn in_line(&mut self, ticket: Ticket, request: GroupRequest) {
-        let group = request.group_id().and_then(|name| self.groups.get_mut(name));
-        match group {
-            Some(group) if !group.line.is_idle() => {
-                group.line.waiting.push_back(Work::Request(ticket, request));
-            }
-            Some(_) | None => self.run_request(ticket, request),
-        }
-    }
-
-    /// Runs a group's expired timer, or queues it if the group is busy.
-    pub(crate) fn timer_in_line(&mut self, name: &Arc<str>, timer: Timer) {
-        let Some(group) = self.groups.get_mut(name) else { return };
-        if group.line.is_idle() {
-            self.run_timer(name, &timer);
-            self.advance(name);
-        } else {
-            group.line.waiting.push_back(Work::Timer(timer));
-        }
-    }
-
-    /// Runs queued work until the queue is empty or the group is busy again.
-    pub(crate) fn advance(&mut self, name: &Arc<str>) {
-        while let Some(group) = self.groups.get_mut(name)
-            && !group.line.is_busy
-            && let Some(work) = group.line.waiting.pop_front()
-        {
-            match work {
-                Work::Request(ticket, request) | Work::After(After::Again(ticket, request)) => {
-                    self.run_request(ticket, request);
-                }
-                Work::Timer(timer) => self.run_timer(name, &timer),
-                Work::After(After::Resolve) => self.resolve_regexes(name),
-                Work::After(After::BecameClassic) => self.become_classic(name),
-                Work::After(After::MaybeDowngrade) => {
-                    let outcome = self.plan(name, |it| it.downgrade(&BTreeSet::new()));
-                    if let Some(records) = outcome.flatten() {
-                        let after = Some(After::BecameClassic);
-                        self.finish(name, Outcome { records, after, ..Outcome::default() });
-                    }
-                }
-            }
-        }
-        self.drop_if_vacant(name);
-    }
-
     /// Calls `make` with a planner for the group. Returns `None` unless it is a consumer group.
     fn plan<R>(&self, name: &Arc<str>, make: impl FnOnce(&Planner<'_>) -> R) -> Option<R> {
         let group = self.groups.get(name)?.consumer.as_deref()?;
@@ -165,102 +45,8 @@ impl GroupCoordinator {
             name,
             group,
             is_new,
-            settings: Settings::of(&self.cx.config, &self.cx.image, name),
+            settings: self.cx.config.consumer_settings(&self.cx.image, name),
         }
-    }
-
-    /// Appends an outcome's records. The rest of the outcome is applied when they are committed.
-    pub(crate) fn finish(&mut self, name: &Arc<str>, mut outcome: Outcome) {
-        let records = std::mem::take(&mut outcome.records);
-        if records.is_empty() {
-            self.conclude(name, outcome);
-            return;
-        }
-        if let Some(group) = self.groups.get_mut(name) {
-            group.line.is_busy = true;
-        }
-        let then = Then::Consumer { group: Arc::clone(name), outcome: Box::new(outcome) };
-        self.cx.append(records, then);
-    }
-
-    /// Applies an outcome's timers, follow-up step and response after its records were replayed.
-    pub(crate) fn conclude(&mut self, name: &Arc<str>, outcome: Outcome) {
-        let Self { groups, cx, .. } = self;
-        if let Some(group) = groups.get_mut(name) {
-            if let Some(consumer) = group.consumer.as_deref_mut() {
-                for (id, timer, change) in outcome.timers {
-                    let is_set = consumer.timer(&id, timer).is_some();
-                    let at = match change {
-                        TimerChange::SetOnce(_) if is_set => continue,
-                        TimerChange::Set(ms) | TimerChange::SetOnce(ms) => {
-                            Some(cx.now.mono.plus_ms(ms))
-                        }
-                        TimerChange::Cancel => None,
-                    };
-                    if consumer.members.contains_key(&id) {
-                        consumer.set_timer(cx, name, (&id, timer), at);
-                    }
-                }
-                consumer.image_checked = outcome.image_checked.or(consumer.image_checked);
-            }
-            if let Some(after) = outcome.after {
-                group.line.waiting.push_front(Work::After(after));
-            }
-        }
-        if let Some((ticket, response)) = outcome.reply {
-            cx.reply(ticket, response);
-        }
-    }
-
-    /// Replays an outcome's committed records and continues with the group's queue.
-    pub(crate) fn on_consumer_committed(
-        &mut self,
-        name: &Arc<str>,
-        records: &[GroupRecord],
-        outcome: Outcome,
-    ) {
-        for record in records {
-            match record {
-                GroupRecord::Offset(..) => {}
-                GroupRecord::Group(..) | GroupRecord::Consumer(..) => self.apply(record),
-            }
-        }
-        if let Some(group) = self.groups.get_mut(name) {
-            group.line.is_busy = false;
-        }
-        self.conclude(name, outcome);
-        self.advance(name);
-    }
-
-    /// Handles a failed append. The group's state is unchanged, and the request gets an error.
-    pub(crate) fn on_consumer_failed(
-        &mut self,
-        name: &Arc<str>,
-        outcome: Outcome,
-        error: ErrorCode,
-    ) {
-        if let Some((ticket, response)) = outcome.reply {
-            self.cx.reply(ticket, response.failed(error));
-        }
-        match outcome.after {
-            Some(After::Again(ticket, request)) => {
-                let response = request.refuse(error);
-                self.cx.reply(ticket, response);
-            }
-            Some(After::Resolve | After::BecameClassic | After::MaybeDowngrade) | None => {}
-        }
-        let Self { groups, cx, .. } = self;
-        if let Some(group) = groups.get_mut(name) {
-            group.line.is_busy = false;
-            if let Some(consumer) = group.consumer.as_deref_mut() {
-                consumer.regexes_resolved = None;
-                if let Some((id, timer)) = outcome.of_timer {
-                    let at = cx.now.mono.plus_ms(RETRY_MS);
-                    consumer.set_timer(cx, name, (&id, timer), Some(at));
-                }
-            }
-        }
-        self.advance(name);
     }
 
     // Requests.
@@ -282,11 +68,7 @@ impl GroupCoordinator {
             }
         });
         match planned {
-            Ok(outcome) => {
-                let name = self.ensure(&name);
-                self.finish(&name, outcome);
-                self.advance(&name);
-            }
+            Ok(outcome) => self.finish(&name, outcome),
             Err(Refusal { error, words }) => {
                 let response = refuse_consumer_heartbeat(error, Some(words));
                 self.cx.reply(ticket, GroupResponse::ConsumerHeartbeat(response));
@@ -309,6 +91,7 @@ impl GroupCoordinator {
         let mut is_upgrade = false;
         let group = match known {
             Some(Group { consumer: Some(consumer), .. }) => consumer,
+            Some(other) if !other.is_classic() => return Err(self.not_found(name, super::TYPE)),
             Some(_) | None if request.member_epoch != 0 => {
                 let words = format!("Group {name} is not a consumer group, or does not exist.");
                 return Err(refusal(ErrorCode::GroupIdNotFound, words));
@@ -391,22 +174,12 @@ impl GroupCoordinator {
     pub(crate) fn join_consumer(
         &mut self,
         ticket: Ticket,
-        request: Box<JoinGroupRequest>,
-        requester: Requester,
+        request: &JoinGroupRequest,
+        requester: &Requester,
     ) {
         let name: Arc<str> = Arc::from(request.group_id.as_str());
-        let Some(group) = self.groups.get(&name).and_then(|it| it.consumer.as_deref()) else {
-            return;
-        };
-        if group.members.is_empty() {
-            // Delete the empty consumer group, then retry the join to create a classic group.
-            let records = group.tombstones().into_iter().map(|it| named(&name, it)).collect();
-            let after = Some(After::Again(ticket, GroupRequest::Join(request, requester)));
-            self.finish(&name, Outcome { records, after, ..Outcome::default() });
-            return;
-        }
         let new_id = self.cx.uuid();
-        let planned = self.plan(&name, |planner| planner.join(&request, &requester, &new_id));
+        let planned = self.plan(&name, |planner| planner.join(request, requester, &new_id));
         let outcome = match planned {
             Some(Ok((change, response))) => Outcome {
                 records: change.records.into_iter().map(|it| named(&name, it)).collect(),
@@ -423,7 +196,6 @@ impl GroupCoordinator {
             None => return,
         };
         self.finish(&name, outcome);
-        self.advance(&name);
     }
 
     /// Handles a SyncGroup, Heartbeat or LeaveGroup request for a consumer group.
@@ -454,12 +226,13 @@ impl GroupCoordinator {
             | GroupRequest::Fetch(_)
             | GroupRequest::FetchStable(_)
             | GroupRequest::DeleteOffsets(_)
+            | GroupRequest::Share(_)
+            | GroupRequest::Streams(_)
             | GroupRequest::ConsumerHeartbeat(..)
             | GroupRequest::ConsumerDescribe { .. } => Outcome::default(),
         });
         if let Some(outcome) = outcome {
             self.finish(name, outcome);
-            self.advance(name);
         }
     }
 
@@ -470,64 +243,31 @@ impl GroupCoordinator {
             Some(Group { name, consumer: Some(consumer), .. }) => {
                 consumer.describe(name, &self.cx.config, &self.cx.image)
             }
-            Some(_) | None => describe::describe_no_consumer(group_id),
+            Some(_) | None => {
+                let Refusal { error, words } = self.not_found(group_id, super::TYPE);
+                refuse_consumer_describe(group_id, error, Some(words))
+            }
         };
         GroupResponse::ConsumerDescribed(described)
     }
 
-    /// Deletes a consumer group if it is empty, for DeleteGroups or on expiry.
-    pub(crate) fn delete_consumer(&mut self, name: &Arc<str>, ticket: Option<Ticket>) {
-        let Some(group) = self.groups.get(name) else { return };
-        let Some(consumer) = &group.consumer else { return };
-        let reply = |error| ticket.map(|ticket| (ticket, GroupResponse::Deleted(error)));
-        let outcome = if consumer.members.is_empty() {
-            let records = group.offset_tombstones().into_iter();
-            let own = consumer.tombstones().into_iter().map(|it| named(name, it));
-            let records = records.chain(own).collect();
-            Outcome { records, reply: reply(ErrorCode::None), ..Outcome::default() }
-        } else {
-            Outcome { reply: reply(ErrorCode::NonEmptyGroup), ..Outcome::default() }
-        };
-        self.finish(name, outcome);
-    }
-
     // Timers and follow-up steps.
 
-    fn run_timer(&mut self, name: &Arc<str>, timer: &Timer) {
-        let Some(group) = self.groups.get_mut(name) else { return };
-        let now = self.cx.now.mono;
-        // The timer may have been reset while it was queued.
-        let is_due = |at: Option<millrace_io::Mono>| at.is_some_and(|at| at <= now);
-        match timer {
-            Timer::Join(_) if is_due(group.join_deadline) => group.on_join_due(&mut self.cx),
-            Timer::Sync(_) if is_due(group.sync_deadline) => group.on_sync_due(&mut self.cx),
-            Timer::Session(_, number) => {
-                if is_due(group.members.get(number).and_then(|member| member.deadline)) {
-                    group.on_session_due(&mut self.cx, *number);
-                }
-            }
-            Timer::Pending(_, id) => {
-                if is_due(group.pending.get(id).and_then(|pending| pending.deadline)) {
-                    group.on_pending_due(&mut self.cx, id);
-                }
-            }
-            Timer::Member(_, kind, id) => {
-                let Some(consumer) = group.consumer.as_deref_mut() else { return };
-                if !is_due(consumer.timer(id, *kind)) {
-                    return;
-                }
-                consumer.forget_timer(id, *kind);
-                let gone = BTreeSet::from([Arc::clone(id)]);
-                if let Some(outcome) = self.plan(name, |planner| removal(planner, &gone)) {
-                    let of_timer = Some((Arc::clone(id), *kind));
-                    self.finish(name, Outcome { of_timer, ..outcome });
-                }
-            }
-            Timer::Join(_) | Timer::Sync(_) | Timer::Expiry => {}
+    /// Plans the removal of a member whose timer has expired.
+    pub(crate) fn consumer_removal(&self, name: &Arc<str>, id: &Arc<str>) -> Outcome {
+        let gone = BTreeSet::from([Arc::clone(id)]);
+        self.plan(name, |planner| removal(planner, &gone)).unwrap_or_default()
+    }
+
+    pub(crate) fn maybe_downgrade(&mut self, name: &Arc<str>) {
+        let outcome = self.plan(name, |it| it.downgrade(&BTreeSet::new()));
+        if let Some(records) = outcome.flatten() {
+            let after = Some(After::BecameClassic);
+            self.finish(name, Outcome { records, after, ..Outcome::default() });
         }
     }
 
-    fn resolve_regexes(&mut self, name: &Arc<str>) {
+    pub(crate) fn resolve_regexes(&mut self, name: &Arc<str>) {
         #[expect(
             clippy::redundant_closure_for_method_calls,
             reason = "the method itself is of one lifetime, the plan is made in any"
@@ -567,7 +307,7 @@ impl GroupCoordinator {
     }
 
     /// Starts the members' sessions and a rebalance after a downgrade to a classic group.
-    fn become_classic(&mut self, name: &Arc<str>) {
+    pub(crate) fn become_classic(&mut self, name: &Arc<str>) {
         let Some(group) = self.groups.get_mut(name) else { return };
         let numbers: Vec<_> = group.members.keys().copied().collect();
         for number in numbers {
@@ -578,11 +318,10 @@ impl GroupCoordinator {
         }
     }
 
-    /// Starts the members' timers after loading, which gives each a full session timeout to
-    /// reconnect.
-    pub(crate) fn begin_sessions(&mut self, name: &Arc<str>) {
-        let timers = self.plan(name, |planner| {
-            let mut timers = super::classic::Timers::new();
+    /// Returns the timers that the members get when the group has been loaded.
+    pub(crate) fn consumer_sessions(&self, name: &Arc<str>) -> Option<Timers> {
+        self.plan(name, |planner| {
+            let mut timers = Timers::new();
             for member in planner.group.members.values() {
                 let classic = member.classic.as_ref();
                 let session = classic.map_or(planner.settings.session_timeout_ms, |it| {
@@ -596,10 +335,7 @@ impl GroupCoordinator {
                 }
             }
             timers
-        });
-        if let Some(timers) = timers {
-            self.conclude(name, Outcome { timers, ..Outcome::default() });
-        }
+        })
     }
 }
 

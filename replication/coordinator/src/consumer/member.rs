@@ -195,12 +195,15 @@ fn held_record(held: &Held) -> Vec<HeldPartitions> {
 
 /// Builds a member's target assignment record.
 pub(crate) fn target_record(member: &str, target: &Target) -> ConsumerRecord {
+    ConsumerRecord::Target(member.to_owned(), Some(target_value(target)))
+}
+
+pub(crate) fn target_value(target: &Target) -> TargetValue {
     let topics = target.iter().map(|(topic_id, partitions)| TargetPartitions {
         topic_id: *topic_id,
         partitions: partitions.iter().copied().collect(),
     });
-    let value = TargetValue { topic_partitions: topics.collect() };
-    ConsumerRecord::Target(member.to_owned(), Some(value))
+    TargetValue { topic_partitions: topics.collect() }
 }
 
 /// Reads the target assignment from a record's value.

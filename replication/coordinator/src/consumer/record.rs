@@ -28,7 +28,7 @@ pub(crate) use crate::records::consumer_group_target_assignment_member_value::{
 pub(crate) use crate::records::consumer_group_target_assignment_metadata_value::ConsumerGroupTargetAssignmentMetadataValue as TargetEpochValue;
 
 /// The only version of every key and value.
-const VERSION: i16 = 0;
+pub(crate) const VERSION: i16 = 0;
 
 /// A record of a consumer group. A value of `None` is a tombstone.
 #[derive(Clone, Debug, PartialEq)]
@@ -164,7 +164,7 @@ impl ConsumerRecord {
     }
 }
 
-fn decode_value<V>(
+pub(crate) fn decode_value<V>(
     bytes: Option<&[u8]>,
     decode: impl FnOnce(&mut Reader<'_>, i16) -> Result<V, WireError>,
 ) -> Result<Option<V>, WireError> {

@@ -227,7 +227,11 @@ fn an_expression_stands_for_the_topics_that_match_now_and_later() {
     bench.reported(beat("a", -1));
     let left = bench.log.iter().rev().find_map(|record| match record {
         GroupRecord::Consumer(_, ConsumerRecord::Regex(regex, value)) => Some((regex, value)),
-        GroupRecord::Consumer(..) | GroupRecord::Offset(..) | GroupRecord::Group(..) => None,
+        GroupRecord::Consumer(..)
+        | GroupRecord::Offset(..)
+        | GroupRecord::Group(..)
+        | GroupRecord::Share(..)
+        | GroupRecord::Streams(..) => None,
     });
     assert_eq!(left, Some((&"t.*".to_owned(), &None)), "nobody subscribes to it any more");
 }

@@ -69,12 +69,10 @@ fn live_members_of_the_consumer_protocol_are_taken_over() {
 }
 
 #[test]
-fn groups_of_other_protocols_are_kept_to_the_byte_and_nobody_takes_their_names() {
+fn share_and_streams_groups_are_taken_over_and_written_to_the_byte() {
     for text in VERSIONS {
-        let config = GroupConfig { offsets_retention_ms: 1_000, ..GroupConfig::default() };
-        let mut bench = loaded(text, config);
-        let names: Vec<&str> = bench.coordinator.foreign_groups().map(|it| &**it).collect();
-        assert_eq!(names, ["g-share", "g-streams"]);
+        let mut bench = loaded(text, GroupConfig::default());
+        assert_eq!(bench.coordinator.foreign_groups().count(), 0);
         let ticket = bench.request(GroupRequest::List { states: Vec::new(), types: Vec::new() });
         let GroupResponse::Listed(Ok(listed)) = &bench.responses[&ticket] else { panic!() };
         let mut types: Vec<_> =
@@ -100,15 +98,13 @@ fn groups_of_other_protocols_are_kept_to_the_byte_and_nobody_takes_their_names()
             let ticket = bench.request(GroupRequest::Delete { group_id: name.to_owned() });
             assert_eq!(bench.responses[&ticket], GroupResponse::Deleted(ErrorCode::NonEmptyGroup));
         }
-        // Long after all members are gone: whatever else expires, nothing of these does.
-        bench.pass(30 * 24 * 3_600_000);
         let mut last = BTreeMap::new();
         for (key, value) in records(text) {
             last.insert(key, value);
         }
-        let is_foreign = |key: &[u8]| key[1] >= 10 && key[1] != 16;
+        let is_membership = |key: &[u8]| key[1] >= 10 && key[1] != 16;
         let is_theirs = |key: &[u8]| {
-            is_foreign(key) || key.windows(9).any(|it| it == b"g-streams") && key[1] <= 1
+            is_membership(key) || key.windows(9).any(|it| it == b"g-streams") && key[1] <= 1
         };
         let wanted: BTreeMap<Vec<u8>, Vec<u8>> = last
             .into_iter()
@@ -125,4 +121,15 @@ fn groups_of_other_protocols_are_kept_to_the_byte_and_nobody_takes_their_names()
         }) {}
         assert_eq!(reported, wanted);
     }
+}
+
+#[test]
+fn a_group_of_an_unknown_type_is_preserved() {
+    let mut bench = loaded("0063000167 0000ff", GroupConfig::default());
+    assert_eq!(bench.delete_group(), ErrorCode::NonEmptyGroup);
+    let mut written = Vec::new();
+    bench.coordinator.snapshot_piece(&mut SnapshotWalk::default(), 9, |key, value| {
+        written.push((key.to_vec(), value.to_vec()));
+    });
+    assert_eq!(written, bench.loaded);
 }

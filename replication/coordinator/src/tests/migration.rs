@@ -132,7 +132,7 @@ fn a_group_whose_assignor_put_user_data_into_assignments_stays_classic() {
 
 #[test]
 fn a_classic_member_that_joins_within_the_assignment_interval_can_sync() {
-    let consumer = ConsumerConfig { assignment_interval_ms: 1_000, ..ConsumerConfig::default() };
+    let consumer = ConsumerConfig::default();
     let mut bench = Bench::new(GroupConfig { consumer, ..GroupConfig::default() });
     bench.topic("t", 2);
     bench.beats(joining("new", &["t"]));

@@ -157,8 +157,8 @@ impl Handler<'_> {
             }
             result = AdminResponse::LogFailed;
         }
-        // A Metadata request is not throttled: the client only sees that its topic is missing.
-        if wait_ms > 0 && to.api != ApiKey::Metadata {
+        // An implicit creation is not throttled: the client only sees that its topic is missing.
+        if wait_ms > 0 && !matches!(to.api, ApiKey::Metadata | ApiKey::StreamsGroupHeartbeat) {
             to = self.network.mutation_throttled(self.cx, &to, wait_ms);
         }
         then(self, &to, result);
@@ -173,7 +173,7 @@ const fn strict_quota_from(api: ApiKey) -> Option<i16> {
         ApiKey::CreateTopics => Some(6),
         ApiKey::DeleteTopics => Some(5),
         ApiKey::CreatePartitions => Some(3),
-        ApiKey::Metadata => Some(0),
+        ApiKey::Metadata | ApiKey::StreamsGroupHeartbeat => Some(0),
         _ => None,
     }
 }

@@ -29,6 +29,8 @@ pub(crate) type Results = Flatten<IntoIter<Option<OwnerResponse>>>;
 /// The requests to send, each with the position of its result.
 #[derive(Default)]
 pub(crate) struct Gather {
+    /// Whether offset lookups go to the leader of their partition if that is another broker.
+    pub(super) follows_leaders: bool,
     requests: Vec<(usize, PartitionId, OwnerRequest)>,
     share_states: Vec<(usize, StateRequest)>,
     results: Vec<Option<OwnerResponse>>,
@@ -65,7 +67,7 @@ impl Gather {
 impl Handler<'_> {
     /// Sends every request to its partition, and runs `then` when all have replied.
     pub(super) fn gather(&mut self, to: &ReplyTo, gather: Gather, then: impl Then<Results>) {
-        let Gather { requests, share_states, results } = gather;
+        let Gather { follows_leaders, requests, share_states, results } = gather;
         if results.len() >= ITEMS_MAX as usize {
             self.cx.counters.frames_refused.add(1);
             self.network.close_client(self.cx, to.client);
@@ -79,7 +81,12 @@ impl Handler<'_> {
         let key = self.park(to, Pending::Gather(Box::new(waiting)));
         for (item, partition, request) in requests {
             let item = u32::try_from(item).expect("the number of items was checked");
-            self.request(partition, self.cx.ticket(key, item), request);
+            let ticket = self.cx.ticket(key, item);
+            if follows_leaders {
+                self.request_by_coordinators(partition, ticket, request);
+            } else {
+                self.request(partition, ticket, request);
+            }
         }
         for (item, request) in share_states {
             let ticket =

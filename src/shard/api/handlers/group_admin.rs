@@ -1,13 +1,9 @@
-//! ListGroups, DescribeGroups, ConsumerGroupDescribe (KIP-848) and DeleteGroups.
+//! ListGroups, DescribeGroups and DeleteGroups.
 
 use std::collections::BTreeSet;
 
 use millrace_authorizer::{Operation, ResourceKind};
-use millrace_coordinator::{GroupRequest, GroupResponse, refuse_consumer_describe};
-use millrace_net::ErrorCode;
-use millrace_net::messages::consumer_group_describe::{
-    ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse,
-};
+use millrace_coordinator::{GroupRequest, GroupResponse};
 use millrace_net::messages::delete_groups::{
     DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse,
 };
@@ -19,9 +15,6 @@ use crate::shard::api::handlers::gather::Gather;
 use crate::shard::context::{OwnerRequest, OwnerResponse};
 use crate::shard::coordinators::coordinators;
 use crate::shard::network::ReplyTo;
-
-const HIDDEN: &str =
-    "The group has described topic(s) that the client is not authorized to describe.";
 
 impl Handler<'_> {
     pub(crate) fn list_groups(&mut self, to: &ReplyTo, body: ListGroupsRequest) {
@@ -71,44 +64,6 @@ impl Handler<'_> {
             }
             handler.reply(to, &response);
         });
-    }
-
-    pub(crate) fn consumer_group_describe(
-        &mut self,
-        to: &ReplyTo,
-        body: ConsumerGroupDescribeRequest,
-    ) {
-        let is_served = self.serves_consumer_groups();
-        let (valid, refused): (Vec<_>, Vec<_>) =
-            body.group_ids.into_iter().partition(|id| is_served && !id.is_empty());
-        let error =
-            if is_served { ErrorCode::InvalidGroupId } else { ErrorCode::UnsupportedVersion };
-        let mut response = ConsumerGroupDescribeResponse::default();
-        response.groups.extend(refused.iter().map(|id| refuse_consumer_describe(id, error, None)));
-        let describe = |group_id| GroupRequest::ConsumerDescribe { group_id };
-        self.request_from_groups(
-            to,
-            valid.into_iter().map(describe),
-            move |handler, to, results| {
-                for result in results {
-                    let GroupResponse::ConsumerDescribed(mut group) = result else { continue };
-                    let assigned =
-                        group.members.iter().flat_map(|it| [&it.assignment, &it.target_assignment]);
-                    let sees = |topic| handler.network.sees_topic(to.client, topic);
-                    if !assigned.flat_map(|it| &it.topic_partitions).all(|it| sees(&it.topic_name))
-                    {
-                        let (error, why) = (ErrorCode::TopicAuthorizationFailed, HIDDEN.to_owned());
-                        group = refuse_consumer_describe(&group.group_id, error, Some(why));
-                    } else if body.include_authorized_operations && group.error_code == 0 {
-                        group.authorized_operations = handler
-                            .network
-                            .operations(to.client, (ResourceKind::Group, &group.group_id));
-                    }
-                    response.groups.push(group);
-                }
-                handler.reply(to, &response);
-            },
-        );
     }
 
     pub(crate) fn delete_groups(&mut self, to: &ReplyTo, body: DeleteGroupsRequest) {

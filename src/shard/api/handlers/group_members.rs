@@ -1,17 +1,16 @@
 //! The requests of group members: JoinGroup, SyncGroup, Heartbeat and LeaveGroup in the classic
-//! protocol, and ConsumerGroupHeartbeat (KIP-848).
+//! protocol, ConsumerGroupHeartbeat (KIP-848) and ShareGroupHeartbeat (KIP-932).
 
 use millrace_authorizer::{Operation, ResourceKind};
-use millrace_coordinator::{GroupRequest, GroupResponse};
+use millrace_coordinator::{GroupRequest, GroupResponse, ShareRequest};
 use millrace_net::ErrorCode;
-use millrace_net::messages::consumer_group_heartbeat::{
-    ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse,
-};
+use millrace_net::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
 use millrace_net::messages::heartbeat::HeartbeatRequest;
 use millrace_net::messages::join_group::JoinGroupRequest;
 use millrace_net::messages::leave_group::{LeaveGroupRequest, MemberIdentity};
+use millrace_net::messages::share_group_heartbeat::ShareGroupHeartbeatRequest;
 use millrace_net::messages::sync_group::{SyncGroupRequest, SyncGroupResponse};
-use millrace_replication::controller::GROUP_VERSION;
+use millrace_replication::controller::{GROUP_VERSION, SHARE_VERSION, STREAMS_VERSION};
 
 use crate::shard::api::Handler;
 use crate::shard::network::ReplyTo;
@@ -69,32 +68,61 @@ impl Handler<'_> {
         to: &ReplyTo,
         body: ConsumerGroupHeartbeatRequest,
     ) {
-        let refused = |error: ErrorCode| ConsumerGroupHeartbeatResponse {
-            error_code: error.code(),
-            error_message: Some(error.name().to_owned()),
-            ..Default::default()
-        };
-        if !self.serves_consumer_groups() {
-            return self.reply(to, &refused(ErrorCode::UnsupportedVersion));
-        }
-        let sees = |topic: &String| self.network.may_topic(to.client, Operation::Describe, topic);
-        // A client that is not authorized for the group must not learn anything about the topics.
-        let may_join =
-            self.network.sees(to.client, Operation::Read, (ResourceKind::Group, &body.group_id));
-        if may_join && !body.subscribed_topic_names.iter().flatten().all(sees) {
-            return self.reply(to, &refused(ErrorCode::TopicAuthorizationFailed));
-        }
+        let admitted = self.admit_member(
+            to,
+            self.serves_consumer_groups(),
+            &body.group_id,
+            body.subscribed_topic_names.iter().flatten(),
+        );
         let query = GroupRequest::ConsumerHeartbeat(Box::new(body), self.requester(to));
-        self.request_from_group(to, query, |result| {
+        self.request_if(to, admitted, query, |result| {
             if let GroupResponse::ConsumerHeartbeat(it) = result { Some(it) } else { None }
         });
     }
 
+    pub(crate) fn share_group_heartbeat(&mut self, to: &ReplyTo, body: ShareGroupHeartbeatRequest) {
+        let topics = body.subscribed_topic_names.iter().flatten();
+        let admitted = self.admit_member(to, self.serves_share_groups(), &body.group_id, topics);
+        let query = ShareRequest::Heartbeat(body, self.requester(to));
+        self.request_if(to, admitted, query.into(), |result| {
+            if let GroupResponse::ShareHeartbeat(it) = result { Some(it) } else { None }
+        });
+    }
+
+    /// Checks that a member's group type is enabled and that it may describe its topics.
+    pub(super) fn admit_member<'t>(
+        &self,
+        to: &ReplyTo,
+        is_served: bool,
+        group: &str,
+        mut topics: impl Iterator<Item = &'t String>,
+    ) -> Result<(), ErrorCode> {
+        if !is_served {
+            return Err(ErrorCode::UnsupportedVersion);
+        }
+        // A client that is not authorized for the group must not learn anything about the topics.
+        if !self.network.may(to.client, Operation::Read, (ResourceKind::Group, group)) {
+            return Err(ErrorCode::GroupAuthorizationFailed);
+        }
+        let sees_all = topics.all(|it| self.network.may_topic(to.client, Operation::Describe, it));
+        if sees_all { Ok(()) } else { Err(ErrorCode::TopicAuthorizationFailed) }
+    }
+
     /// True if the cluster's features and this broker's configuration allow consumer groups.
     pub(super) fn serves_consumer_groups(&self) -> bool {
-        let view = self.cx.view();
-        let protocols = view.list("group.coordinator.rebalance.protocols");
-        self.cx.image.feature_level(GROUP_VERSION) > 0
-            && protocols.iter().any(|it| it.eq_ignore_ascii_case("consumer"))
+        self.cx.image.feature_level(GROUP_VERSION) > 0 && self.has_protocol("consumer")
+    }
+
+    pub(super) fn serves_share_groups(&self) -> bool {
+        self.cx.image.feature_level(SHARE_VERSION) > 0
+    }
+
+    pub(super) fn serves_streams_groups(&self) -> bool {
+        self.cx.image.feature_level(STREAMS_VERSION) > 0 && self.has_protocol("streams")
+    }
+
+    fn has_protocol(&self, name: &str) -> bool {
+        let protocols = self.cx.view().list("group.coordinator.rebalance.protocols");
+        protocols.iter().any(|it| it.eq_ignore_ascii_case(name))
     }
 }

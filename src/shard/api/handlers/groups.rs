@@ -55,6 +55,20 @@ impl Handler<'_> {
         if creates { self.with_topic(to, OFFSETS_TOPIC, send) } else { send(self, to, ()) }
     }
 
+    /// Like [`Self::request_from_group`], but responds with the error in `admitted` if it has one.
+    pub(super) fn request_if<R: millrace_net::Message + Default>(
+        &mut self,
+        to: &ReplyTo,
+        admitted: Result<(), ErrorCode>,
+        request: GroupRequest,
+        finish: impl FnOnce(GroupResponse) -> Option<R> + Send + 'static,
+    ) {
+        match admitted {
+            Ok(()) => self.request_from_group(to, request, finish),
+            Err(error) => self.reply(to, &finish(request.refuse(error)).unwrap_or_default()),
+        }
+    }
+
     /// Returns the client id, host and API version that the coordinator records for a member.
     pub(super) fn requester(&self, to: &ReplyTo) -> Requester {
         let client = self.network.client(to.client);

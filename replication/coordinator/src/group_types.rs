@@ -1,0 +1,143 @@
+//! What depends on a group's type. Classic, consumer, share and streams groups have one namespace.
+
+use std::sync::Arc;
+
+use millrace_io::ticket::Ticket;
+use millrace_net::ErrorCode;
+use millrace_net::messages::list_groups::ListedGroup;
+
+use crate::group::{Group, GroupState};
+use crate::membership::{Refusal, refusal};
+use crate::queue::{After, Outcome};
+use crate::stored::StoredRecord::{Metadata, Topics};
+use crate::stored::named;
+use crate::{GroupCoordinator, GroupRecord, GroupRequest, consumer, share, streams};
+
+/// What ListGroups and the metrics report about a group, with Kafka's names.
+pub(crate) struct Summary<'a> {
+    pub kind: &'static str,
+    pub protocol_type: &'a str,
+    pub state: &'static str,
+    pub members: usize,
+}
+
+impl Summary<'_> {
+    /// Returns the group's ListGroups entry if it matches the filters.
+    pub(crate) fn listed(
+        &self,
+        name: &str,
+        states: &[String],
+        types: &[String],
+    ) -> Option<ListedGroup> {
+        let passes = |filter: &[String], value: &str| {
+            filter.is_empty() || filter.iter().any(|it| it.eq_ignore_ascii_case(value))
+        };
+        (passes(states, self.state) && passes(types, self.kind)).then(|| ListedGroup {
+            group_id: name.to_owned(),
+            protocol_type: self.protocol_type.to_owned(),
+            group_state: self.state.to_owned(),
+            group_type: self.kind.to_owned(),
+        })
+    }
+}
+
+impl Group {
+    pub(crate) const fn is_classic(&self) -> bool {
+        self.consumer.is_none() && self.share.is_none() && self.streams.is_none()
+    }
+
+    pub(crate) fn summary(&self) -> Summary<'_> {
+        let of = |kind, state, members| Summary { kind, protocol_type: kind, state, members };
+        if let Some(it) = &self.consumer {
+            of(consumer::TYPE, it.state().name(), it.members.len())
+        } else if let Some(it) = &self.share {
+            of(share::TYPE, it.state(), it.stored.members.len())
+        } else if let Some(it) = &self.streams {
+            of(streams::TYPE, it.state(), it.stored.members.len())
+        } else {
+            let protocol_type = self.protocol_type.as_deref().unwrap_or_default();
+            Summary { protocol_type, ..of("classic", self.state().name(), self.members.len()) }
+        }
+    }
+
+    pub(crate) fn has_no_members(&self) -> bool {
+        self.state() == GroupState::Empty && self.summary().members == 0
+    }
+
+    /// Whether a consumer, share or streams group has this member.
+    pub(crate) fn has_member(&self, id: &str) -> bool {
+        self.consumer.as_ref().is_some_and(|it| it.members.contains_key(id))
+            || self.share.as_ref().is_some_and(|it| it.stored.members.contains_key(id))
+            || self.streams.as_ref().is_some_and(|it| it.stored.members.contains_key(id))
+    }
+
+    /// Returns the records of a consumer, share or streams group, without its offsets.
+    pub(crate) fn membership_records(&self) -> impl Iterator<Item = GroupRecord> {
+        let consumer = self.consumer.iter().flat_map(|it| it.snapshot_records());
+        consumer
+            .map(|it| GroupRecord::Consumer(self.name.to_string(), it))
+            .chain(
+                self.share.iter().flat_map(|it| named(&self.name, it.stored.records().collect())),
+            )
+            .chain(
+                self.streams.iter().flat_map(|it| named(&self.name, it.stored.records().collect())),
+            )
+    }
+
+    /// Returns the tombstones for the same records of an empty group, in Kafka's order.
+    pub(crate) fn membership_tombstones(&self) -> Vec<GroupRecord> {
+        if let Some(it) = &self.share {
+            named(&self.name, it.stored.tombstones([Topics(None), Metadata(None)]))
+        } else if let Some(it) = &self.streams {
+            named(&self.name, it.stored.tombstones([Metadata(None), Topics(None)]))
+        } else {
+            let records = self.consumer.iter().flat_map(|it| it.tombstones());
+            records.map(|it| GroupRecord::Consumer(self.name.to_string(), it)).collect()
+        }
+    }
+}
+
+impl GroupCoordinator {
+    /// Returns the error for a group that is missing or is not of the type `kind`.
+    pub(crate) fn not_found(&self, name: &str, kind: &str) -> Refusal {
+        let words = if self.groups.get(name).is_none_or(Group::has_no_state) {
+            format!("Group {name} not found.")
+        } else {
+            format!("Group {name} is not a {kind} group.")
+        };
+        refusal(ErrorCode::GroupIdNotFound, words)
+    }
+
+    /// Rejects the heartbeat of an established member whose group is missing, with Kafka's message.
+    pub(crate) fn check_exists(&self, name: &str, kind: &str, epoch: i32) -> Result<(), Refusal> {
+        if epoch > 0 && self.groups.get(name).is_none_or(Group::has_no_state) {
+            return Err(refusal(
+                ErrorCode::GroupIdNotFound,
+                format!("{kind} group {name} not found."),
+            ));
+        }
+        Ok(())
+    }
+
+    /// Handles JoinGroup for a group that is not classic. An empty consumer or streams group is
+    /// replaced by a classic group, which keeps its offsets.
+    pub(crate) fn join_other_type(
+        &mut self,
+        name: &Arc<str>,
+        ticket: Ticket,
+        request: GroupRequest,
+    ) {
+        let Some(group) = self.groups.get(name) else { return };
+        if group.share.is_none() && group.has_no_members() {
+            let (records, after) =
+                (group.membership_tombstones(), Some(After::Again(ticket, request)));
+            self.finish(name, Outcome { records, after, ..Outcome::default() });
+        } else if let (Some(_), GroupRequest::Join(request, requester)) =
+            (&group.consumer, &request)
+        {
+            self.join_consumer(ticket, request, requester);
+        } else {
+            self.cx.reply(ticket, request.refuse(ErrorCode::InconsistentGroupProtocol));
+        }
+    }
+}

@@ -1,0 +1,256 @@
+//! Initializes and deletes a share group's state at the share coordinators.
+//!
+//! The group first records its intent, then sends the requests, and then records their results. State
+//! that may exist is therefore always listed, and an interrupted change can be repeated. A group runs
+//! one task at a time, so a deletion never overtakes an initialization. Heartbeats continue during a
+//! task of their own, and wait during that of an administrator.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use millrace_io::Now;
+use millrace_io::ticket::Ticket;
+use millrace_net::ErrorCode;
+use millrace_replication::Image;
+use millrace_wire::Uuid;
+
+use super::{Record, ShareGroup, Topics, admin};
+use crate::consumer::Target;
+use crate::queue::{After, Outcome, Work};
+use crate::records::share_group_state_partition_metadata_value::{TopicInfo, TopicPartitionsInfo};
+use crate::stored::named;
+use crate::{GroupCoordinator, GroupRequest, GroupResponse, Output};
+
+/// The start offset that leaves the choice to `share.auto.offset.reset`.
+const OFFSET_UNSET: i64 = -1;
+
+/// A change to the state of one share partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StateChange {
+    /// Replaces the state with one that has no records in flight.
+    Initialize {
+        /// The epoch that fences older writers.
+        state_epoch: i32,
+        /// The first offset to deliver, or -1.
+        start_offset: i64,
+    },
+    /// Deletes the state.
+    Delete,
+}
+
+/// A set of requests to the share coordinators.
+#[derive(Debug, Default)]
+pub(crate) struct StateTask {
+    pub changes: BTreeMap<(Uuid, i32), StateChange>,
+    pub results: BTreeMap<(Uuid, i32), ErrorCode>,
+    /// The administrator's response, as it is if every change succeeds.
+    pub reply: Option<(Ticket, GroupResponse)>,
+    /// Whether the group's queue waits for the task.
+    pub blocks: bool,
+}
+
+impl StateTask {
+    /// Returns the first error of each topic that has one.
+    pub(super) fn failed_topics(&self) -> BTreeMap<Uuid, ErrorCode> {
+        let failed = self.results.iter().rev().filter(|(_, error)| !error.is_none());
+        failed.map(|((topic, _), error)| (*topic, *error)).collect()
+    }
+}
+
+/// The partitions for which a group has or may have state, without those of deleted topics.
+#[derive(Debug, Default)]
+pub(super) struct StatePartitions {
+    pub initializing: Target,
+    pub initialized: Target,
+    pub deleting: BTreeSet<Uuid>,
+}
+
+impl StatePartitions {
+    pub(super) fn of(value: Option<&Topics>, image: &Image) -> Self {
+        let Some(value) = value else { return Self::default() };
+        let exists = |id: &Uuid| image.topic_by_id(*id).is_some();
+        let read = |topics: &[TopicPartitionsInfo]| {
+            let topics =
+                topics.iter().filter(|it| exists(&it.topic_id) && !it.partitions.is_empty());
+            topics.map(|it| (it.topic_id, it.partitions.iter().copied().collect())).collect()
+        };
+        Self {
+            initializing: read(&value.initializing_topics),
+            initialized: read(&value.initialized_topics),
+            deleting: value.deleting_topics.iter().map(|it| it.topic_id).filter(exists).collect(),
+        }
+    }
+
+    /// Returns the topics that have or may have state.
+    pub(super) fn topics(&self) -> BTreeSet<Uuid> {
+        let listed = self.initialized.keys().chain(self.initializing.keys());
+        listed.chain(&self.deleting).copied().collect()
+    }
+
+    /// Records the intent of a task.
+    pub(super) fn begin(&mut self, task: &StateTask) {
+        for (&(topic, index), change) in &task.changes {
+            if *change == StateChange::Delete {
+                self.initializing.remove(&topic);
+                self.initialized.remove(&topic);
+                self.deleting.insert(topic);
+            } else {
+                self.deleting.remove(&topic);
+                self.initializing.entry(topic).or_default().insert(index);
+            }
+        }
+    }
+
+    /// Records the results of a task.
+    fn end(&mut self, task: &StateTask) {
+        let failed = task.failed_topics();
+        for (key @ (topic, index), change) in &task.changes {
+            // A heartbeat's task initializes a topic as a whole. Otherwise its retry would take the
+            // remaining partitions for added ones, and ignore `share.auto.offset.reset`.
+            let is_whole = !failed.contains_key(topic);
+            if *change == StateChange::Delete {
+                if is_whole {
+                    self.deleting.remove(topic);
+                }
+            } else if is_whole || task.reply.is_some() && task.results[key].is_none() {
+                self.initializing.entry(*topic).or_default().remove(index);
+                self.initialized.entry(*topic).or_default().insert(*index);
+            }
+        }
+    }
+
+    /// Begins a task for those partitions of `topics` that are not initialized, if there are any.
+    pub(super) fn initialize_missing(
+        &mut self,
+        image: &Image,
+        topics: impl Iterator<Item = Uuid>,
+        state_epoch: i32,
+    ) -> Option<StateTask> {
+        let mut task = StateTask::default();
+        for topic in topics {
+            let known = self.initialized.get(&topic);
+            // Records in an added partition must not be skipped.
+            let start_offset = if known.is_some() { 0 } else { OFFSET_UNSET };
+            let change = StateChange::Initialize { state_epoch, start_offset };
+            let all = partitions_of(image, topic);
+            let missing = all.filter(|(_, index)| known.is_none_or(|it| !it.contains(index)));
+            task.changes.extend(missing.map(|key| (key, change)));
+        }
+        self.begin(&task);
+        (!task.changes.is_empty()).then_some(task)
+    }
+}
+
+pub(super) fn partitions_of(image: &Image, topic: Uuid) -> impl Iterator<Item = (Uuid, i32)> {
+    let count = image.topic_by_id(topic).map_or(0, |it| it.partition_count());
+    (0..i32::try_from(count).unwrap_or(i32::MAX)).map(move |index| (topic, index))
+}
+
+impl ShareGroup {
+    /// Returns the record that stores `partitions`, unless they are stored already.
+    pub(super) fn topics_record(
+        &self,
+        partitions: &StatePartitions,
+        image: &Image,
+    ) -> Option<Record> {
+        let name = |id: &Uuid| image.topic_by_id(*id).map(|it| it.name.to_string());
+        let write = |topics: &Target| {
+            let topics = topics.iter().filter(|(_, it)| !it.is_empty()).filter_map(|(id, it)| {
+                let partitions = it.iter().copied().collect();
+                Some(TopicPartitionsInfo { topic_id: *id, topic_name: name(id)?, partitions })
+            });
+            topics.collect()
+        };
+        let deleting = |id: &Uuid| Some(TopicInfo { topic_id: *id, topic_name: name(id)? });
+        let value = Topics {
+            initializing_topics: write(&partitions.initializing),
+            initialized_topics: write(&partitions.initialized),
+            deleting_topics: partitions.deleting.iter().filter_map(deleting).collect(),
+        };
+        let is_stored = *self.stored.topics.as_ref().unwrap_or(&Topics::default()) == value;
+        (!is_stored).then_some(Record::Topics(Some(value)))
+    }
+}
+
+impl GroupCoordinator {
+    /// Queues an administrator's request for an empty group if a task is still running.
+    pub(super) fn waits_for_state_task(
+        &mut self,
+        name: &str,
+        ticket: Ticket,
+        request: impl FnOnce() -> GroupRequest,
+    ) -> bool {
+        let Some(group) = self.groups.get_mut(name) else { return false };
+        let share = group.share.as_mut().filter(|it| it.stored.members.is_empty());
+        let Some(task) = share.and_then(|it| it.task.as_mut()) else { return false };
+        task.blocks = true;
+        group.line.is_busy = true;
+        group.line.waiting.push_front(Work::Request(ticket, request()));
+        true
+    }
+
+    /// Sends the requests of a task whose intent is committed.
+    pub(crate) fn begin_state_task(&mut self, name: &Arc<str>, task: Box<StateTask>) {
+        if task.changes.is_empty() {
+            return self.end_state_task(name, *task);
+        }
+        let Some(group) = self.groups.get_mut(name) else { return };
+        let Some(share) = &mut group.share else { return };
+        self.cx.outputs.extend(task.changes.iter().map(|(&partition, &change)| {
+            Output::ShareState { group: Arc::clone(name), partition, change }
+        }));
+        group.line.is_busy = task.blocks;
+        share.task = Some(task);
+    }
+
+    /// Reports the result of an [`Output::ShareState`].
+    pub fn on_share_state(
+        &mut self,
+        now: Now,
+        name: &Arc<str>,
+        partition: (Uuid, i32),
+        error: ErrorCode,
+    ) {
+        self.cx.now = now;
+        let Some(group) = self.groups.get_mut(name) else { return };
+        let Some(share) = &mut group.share else { return };
+        let finished = share.task.take_if(|task| {
+            task.results.insert(partition, error);
+            task.results.len() == task.changes.len()
+        });
+        if let Some(task) = finished {
+            group.line.is_busy &= !task.blocks;
+            group.line.waiting.push_front(Work::After(After::EndStateTask(task)));
+            self.advance(name);
+        }
+    }
+
+    /// Records the results of a task, and forgets deleted topics.
+    pub(crate) fn end_state_task(&mut self, name: &Arc<str>, mut task: StateTask) {
+        let Some(group) = self.groups.get_mut(name) else { return };
+        let Some(share) = &mut group.share else { return };
+        share.image_checked = None;
+        let mut partitions = share.partitions(&self.cx.image);
+        partitions.end(&task);
+        let reply = task.reply.take().map(|(ticket, it)| (ticket, admin::with_results(it, &task)));
+        let records = if let Some((_, GroupResponse::Deleted(ErrorCode::None))) = reply {
+            [group.offset_tombstones(), group.membership_tombstones()].concat()
+        } else {
+            named(name, Vec::from_iter(share.topics_record(&partitions, &self.cx.image)))
+        };
+        self.finish(name, Outcome { records, reply, ..Outcome::default() });
+    }
+
+    /// Removes deleted topics from the records of all share groups. The share coordinators delete
+    /// the state of such topics by themselves.
+    pub(crate) fn forget_deleted_share_topics(&mut self) {
+        let mut names = Vec::new();
+        for group in self.groups.values_mut().filter(|it| it.share.is_some()) {
+            group.line.waiting.push_back(Work::After(After::EndStateTask(Box::default())));
+            names.push(Arc::clone(&group.name));
+        }
+        for name in names {
+            self.advance(&name);
+        }
+    }
+}

@@ -1,0 +1,285 @@
+//! Derives the task counts and the internal topics of a topology from the topics that exist.
+//!
+//! 1. A repartition topic without a fixed count takes the largest input of its writer.
+//! 2. Copartitioned topics must agree, and impose their count on such repartition topics.
+//! 3. A subtopology has as many tasks and changelog partitions as its largest input has partitions.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use millrace_net::ErrorCode;
+use millrace_net::messages::streams_group_heartbeat as request;
+use millrace_replication::Image;
+use millrace_replication::controller::NewTopic;
+use millrace_wire::Uuid;
+
+use super::{StreamsStatus, Topology};
+use crate::consumer::topics_hash;
+use crate::membership::{Refusal, refusal};
+use crate::records::streams_group_topology_value::{
+    CopartitionGroup, Subtopology, TopicConfig, TopicInfo,
+};
+
+/// The most topics that a status names.
+const NAMES_MAX: usize = 3;
+
+pub(super) fn invalid_topology(words: impl Into<String>) -> Refusal {
+    refusal(ErrorCode::StreamsInvalidTopology, words)
+}
+
+impl Subtopology {
+    /// Returns the topics that the subtopology reads.
+    pub(super) fn inputs(&self) -> impl Iterator<Item = &str> {
+        let repartitioned = self.repartition_source_topics.iter().map(|it| &it.name);
+        self.source_topics.iter().chain(repartitioned).map(String::as_str)
+    }
+
+    fn internal_topics(&self) -> impl Iterator<Item = &TopicInfo> {
+        self.repartition_source_topics.iter().chain(&self.state_changelog_topics)
+    }
+}
+
+impl Topology {
+    pub(super) fn of(topology: request::Topology) -> Self {
+        let topic = |it: request::TopicInfo| {
+            let configs = it.topic_configs.into_iter();
+            TopicInfo {
+                name: it.name,
+                partitions: it.partitions,
+                replication_factor: it.replication_factor,
+                topic_configs: configs
+                    .map(|it| TopicConfig { key: it.key, value: it.value })
+                    .collect(),
+            }
+        };
+        let group = |it: request::CopartitionGroup| CopartitionGroup {
+            source_topics: it.source_topics,
+            source_topic_regex: it.source_topic_regex,
+            repartition_source_topics: it.repartition_source_topics,
+        };
+        let subtopologies = topology.subtopologies.into_iter().map(|it| Subtopology {
+            subtopology_id: it.subtopology_id,
+            source_topics: it.source_topics,
+            source_topic_regex: it.source_topic_regex,
+            state_changelog_topics: it.state_changelog_topics.into_iter().map(topic).collect(),
+            repartition_sink_topics: it.repartition_sink_topics,
+            repartition_source_topics: it
+                .repartition_source_topics
+                .into_iter()
+                .map(topic)
+                .collect(),
+            copartition_groups: it.copartition_groups.into_iter().map(group).collect(),
+        });
+        Self { epoch: topology.epoch, subtopologies: subtopologies.collect() }
+    }
+
+    pub(super) fn by_id(&self) -> BTreeMap<&str, &Subtopology> {
+        self.subtopologies.iter().map(|it| (it.subtopology_id.as_str(), it)).collect()
+    }
+}
+
+/// A topology as it applies to the topics of one image.
+#[derive(Debug, Default)]
+pub(super) struct Layout {
+    pub image_offset: i64,
+    /// The hash of the topology's topics.
+    pub hash: i64,
+    /// The reason why no tasks can be assigned, if there is one.
+    pub problem: Option<(StreamsStatus, String)>,
+    /// The task count of each subtopology. It is empty while there is a problem.
+    pub tasks: BTreeMap<String, i32>,
+    /// The partition count of each internal topic, if the counts are consistent.
+    pub partitions: BTreeMap<String, i32>,
+    /// The internal topics to create.
+    pub missing: Vec<NewTopic>,
+}
+
+impl Layout {
+    pub(super) fn of(topology: &Topology, image: &Image) -> Result<Self, Refusal> {
+        let all: Vec<&Subtopology> = topology.by_id().into_values().collect();
+        let internal = all.iter().flat_map(|it| it.internal_topics());
+        let internal: BTreeMap<&str, _> = internal.map(|it| (it.name.as_str(), it)).collect();
+        let sources = all.iter().flat_map(|it| &it.source_topics).map(String::as_str);
+        let names: BTreeSet<&str> = sources.clone().chain(internal.keys().copied()).collect();
+        let hash = topics_hash(names.into_iter(), image);
+        let mut layout = Self { image_offset: image.offset(), hash, ..Self::default() };
+
+        if let Some(names) = summary(sources.filter(|it| image.topic(it).is_none())) {
+            let detail = format!("Source topics {names} are missing.");
+            return Ok(Self {
+                problem: Some((StreamsStatus::MissingSourceTopics, detail)),
+                ..layout
+            });
+        }
+        let mut counts = Counts { image, decided: BTreeMap::new() };
+        counts.decide_repartition_topics(&all)?;
+        if let Err(detail) = counts.decide_rest(&all, &internal) {
+            let problem = Some((StreamsStatus::IncorrectlyPartitionedTopics, detail));
+            return Ok(Self { problem, ..layout });
+        }
+        for (name, topic) in internal {
+            layout.partitions.insert(name.to_owned(), counts.decided[name]);
+            if image.topic(name).is_none() {
+                layout.missing.push(new_topic(topic, counts.decided[name]));
+            }
+        }
+        if let Some(names) = summary(layout.missing.iter().map(|it| it.name.as_str())) {
+            let detail = format!("Internal topics are missing: {names}");
+            layout.problem = Some((StreamsStatus::MissingInternalTopics, detail));
+        } else {
+            layout.tasks =
+                all.iter().map(|it| (it.subtopology_id.clone(), counts.tasks(it))).collect();
+        }
+        Ok(layout)
+    }
+}
+
+/// The partition counts of existing topics, and those decided for internal topics.
+struct Counts<'a> {
+    image: &'a Image,
+    decided: BTreeMap<&'a str, i32>,
+}
+
+impl<'a> Counts<'a> {
+    fn existing(&self, name: &str) -> Option<i32> {
+        i32::try_from(self.image.topic(name)?.partition_count()).ok()
+    }
+
+    fn get(&self, name: &str) -> i32 {
+        self.existing(name).or_else(|| self.decided.get(name).copied()).unwrap_or(0)
+    }
+
+    fn tasks(&self, subtopology: &Subtopology) -> i32 {
+        subtopology.inputs().map(|it| self.get(it)).max().unwrap_or(0)
+    }
+
+    fn decide_repartition_topics(&mut self, all: &[&'a Subtopology]) -> Result<(), Refusal> {
+        const FAILED: &str = "Failed to compute number of partitions for all repartition topics";
+        let mut readers: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
+        for (at, subtopology) in all.iter().enumerate() {
+            for topic in &subtopology.repartition_source_topics {
+                readers.entry(&topic.name).or_default().push(at);
+                if topic.partitions > 0 {
+                    self.decided.insert(&topic.name, topic.partitions);
+                }
+            }
+        }
+        // Kafka passes over the subtopologies until all are decided. The queue has the same order,
+        // and so the same result, but revisits only those with a newly decided input.
+        let mut queue: BTreeSet<(usize, usize)> = (0..all.len()).map(|at| (0, at)).collect();
+        let mut is_done = vec![false; all.len()];
+        while let Some((pass, at)) = queue.pop_first() {
+            let sources = all[at].source_topics.iter().filter_map(|it| self.existing(it));
+            let repartitioned = all[at].repartition_source_topics.iter();
+            let repartitioned = repartitioned.filter_map(|it| self.decided.get(it.name.as_str()));
+            let Some(count) = sources.chain(repartitioned.copied()).max() else { continue };
+            is_done[at] = true;
+            for sink in &all[at].repartition_sink_topics {
+                self.decided.entry(sink).or_insert(count);
+                let waiting = readers.remove(sink.as_str()).into_iter().flatten();
+                let waiting = waiting.filter(|it| !is_done[*it]);
+                queue.extend(waiting.map(|it| (pass + usize::from(it < at), it)));
+            }
+        }
+        let mut sinks = all.iter().flat_map(|it| &it.repartition_sink_topics);
+        if sinks.any(|it| !self.decided.contains_key(it.as_str())) {
+            return Err(invalid_topology(format!(
+                "{FAILED}. There may be loops in the topology that cannot be resolved."
+            )));
+        }
+        if readers.keys().any(|it| !self.decided.contains_key(it)) {
+            return Err(invalid_topology(format!(
+                "{FAILED}, because a repartition source topic is never used as a sink topic."
+            )));
+        }
+        Ok(())
+    }
+
+    /// Applies copartitioning, decides the changelogs, and compares with the existing topics.
+    fn decide_rest(
+        &mut self,
+        all: &[&'a Subtopology],
+        internal: &BTreeMap<&str, &TopicInfo>,
+    ) -> Result<(), String> {
+        for subtopology in all {
+            for group in &subtopology.copartition_groups {
+                self.copartition(subtopology, group)?;
+            }
+        }
+        for subtopology in all {
+            let tasks = self.tasks(subtopology);
+            for topic in &subtopology.state_changelog_topics {
+                let count = self.decided.entry(&topic.name).or_default();
+                *count = tasks.max(*count);
+            }
+        }
+        for name in internal.keys() {
+            let (expected, found) = (self.decided[name], self.get(name));
+            if expected != found {
+                return Err(format!(
+                    "Existing topic {name} has different number of partitions: expected \
+                     {expected}, found {found}"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn copartition(&mut self, of: &'a Subtopology, group: &CopartitionGroup) -> Result<(), String> {
+        fn picked<'a, T>(items: &'a [T], indexes: &[i16]) -> Vec<&'a T> {
+            indexes.iter().filter_map(|at| items.get(usize::try_from(*at).ok()?)).collect()
+        }
+        let repartitioned = picked(&of.repartition_source_topics, &group.repartition_source_topics);
+        let mut deciding = picked(&of.source_topics, &group.source_topics);
+        if deciding.is_empty() {
+            deciding.extend(repartitioned.iter().filter(|it| it.partitions > 0).map(|it| &it.name));
+        }
+        deciding.sort_unstable();
+        let largest = repartitioned.iter().map(|it| self.get(&it.name)).max().unwrap_or(0);
+        let count = deciding.first().map_or(largest, |it| self.get(it));
+        if deciding.iter().any(|it| self.get(it) != count) {
+            let counts: Vec<_> =
+                deciding.iter().map(|it| format!("{it}={}", self.get(it))).collect();
+            return Err(format!(
+                "Following topics do not have the same number of partitions: [{{{}}}]",
+                counts.join(", ")
+            ));
+        }
+        for TopicInfo { name, partitions, .. } in repartitioned {
+            if ![0, count].contains(partitions) {
+                return Err(format!(
+                    "Number of partitions [{partitions}] of repartition topic [{name}] doesn't \
+                     match number of partitions [{count}] of the source topic."
+                ));
+            }
+            self.decided.insert(name, count);
+        }
+        Ok(())
+    }
+}
+
+fn new_topic(topic: &TopicInfo, partitions: i32) -> NewTopic {
+    let configs = topic.topic_configs.iter().map(|it| (it.key.clone(), Some(it.value.clone())));
+    NewTopic {
+        name: topic.name.clone(),
+        id: Uuid::ZERO,
+        partitions,
+        replication_factor: if topic.replication_factor == 0 {
+            -1
+        } else {
+            topic.replication_factor
+        },
+        assignments: Vec::new(),
+        configs: configs.collect(),
+    }
+}
+
+/// Lists the first few names, or returns `None` if there are none.
+fn summary<'a>(names: impl Iterator<Item = &'a str>) -> Option<String> {
+    let names = Vec::from_iter(names.collect::<BTreeSet<_>>());
+    let (shown, rest) = names.split_at(names.len().min(NAMES_MAX));
+    match rest.len() {
+        _ if shown.is_empty() => None,
+        0 => Some(shown.join(", ")),
+        more => Some(format!("{} and {more} additional topics", shown.join(", "))),
+    }
+}

@@ -1,0 +1,280 @@
+//! Streams groups: the assignor, timers, endpoints, and random histories of members that behave like
+//! Kafka Streams.
+
+use std::collections::BTreeSet;
+
+use millrace_net::messages::streams_group_heartbeat::{
+    CopartitionGroup, Endpoint, StreamsGroupHeartbeatRequest as Request,
+    StreamsGroupHeartbeatResponse as Response, Subtopology, TaskIds, TopicInfo, Topology,
+};
+use millrace_replication::random::Random;
+
+use super::*;
+use crate::streams::assignor::{Candidate, assign};
+use crate::streams::tasks::{self, Role, Task, Tasks};
+
+/// A stream thread. Its process is named by the first letter of its id.
+#[derive(Default)]
+struct Thread {
+    id: &'static str,
+    epoch: i32,
+    endpoint_epoch: i32,
+    owned: [Vec<TaskIds>; 3],
+}
+
+impl Thread {
+    fn new(id: &'static str) -> Self {
+        Self { id, ..Self::default() }
+    }
+
+    fn request(&self) -> Request {
+        let subtopology = Subtopology {
+            subtopology_id: "0".to_owned(),
+            source_topics: vec!["t".to_owned(), "u".to_owned()],
+            state_changelog_topics: vec![TopicInfo { name: "c".to_owned(), ..Default::default() }],
+            ..Default::default()
+        };
+        let [active_tasks, standby_tasks, warmup_tasks] = self.owned.clone().map(Some);
+        Request {
+            group_id: "g".to_owned(),
+            member_id: self.id.to_owned(),
+            member_epoch: self.epoch,
+            endpoint_information_epoch: self.endpoint_epoch,
+            rebalance_timeout_ms: 20_000,
+            topology: (self.epoch == 0)
+                .then(|| Topology { epoch: 0, subtopologies: vec![subtopology] }),
+            process_id: Some(self.id[..1].to_owned()),
+            user_endpoint: Some(Endpoint { host: self.id[..1].to_owned(), port: 1 }),
+            active_tasks,
+            standby_tasks,
+            warmup_tasks,
+            ..Default::default()
+        }
+    }
+
+    fn beat(&mut self, bench: &mut Bench) -> Response {
+        let response = send(bench, self.request());
+        if response.error_code != 0 || self.epoch < 0 {
+            assert_ne!(code(response.error_code), ErrorCode::InvalidRequest, "{response:?}");
+            *self = Self::new(self.id);
+            return response;
+        }
+        (self.epoch, self.endpoint_epoch) =
+            (response.member_epoch, response.endpoint_information_epoch);
+        if let (Some(active), Some(standby)) = (&response.active_tasks, &response.standby_tasks) {
+            self.owned = [active.clone(), standby.clone(), Vec::new()];
+        }
+        response
+    }
+
+    fn tasks(&self) -> Tasks<'_> {
+        tasks::read(self.owned.each_ref(), 0).collect()
+    }
+}
+
+fn send(bench: &mut Bench, request: Request) -> Response {
+    let ticket = bench.request(StreamsRequest::Heartbeat(Box::new(request), requester(1)).into());
+    bench.fail_held(ErrorCode::NotEnoughReplicas);
+    let GroupResponse::StreamsHeartbeat(response, _) = &bench.responses[&ticket] else { panic!() };
+    (**response).clone()
+}
+
+fn resize(bench: &mut Bench, partitions: i32) {
+    for (name, count) in [("t", partitions), ("u", 1), ("c", partitions)] {
+        bench.topic(name, count);
+    }
+}
+
+fn settle(bench: &mut Bench, threads: &mut [Thread]) {
+    for _ in 0..7 {
+        bench.pass(1_000);
+        for thread in &mut *threads {
+            thread.beat(bench);
+        }
+    }
+    assert_eq!(bench.coordinator.groups["g"].summary().state, "Stable");
+}
+
+fn settled<const N: usize>(ids: [&'static str; N]) -> (Bench, [Thread; N]) {
+    let mut config = GroupConfig::default();
+    config.streams.standby_replicas.default = 1;
+    let (mut bench, mut threads) = (Bench::new(config), ids.map(Thread::new));
+    resize(&mut bench, 4);
+    settle(&mut bench, &mut threads);
+    (bench, threads)
+}
+
+/// Checks that no task is active twice or twice in one process, and counts the actives and standbys.
+fn checked<'a>(members: impl Iterator<Item = (&'a str, Tasks<'a>)>) -> (usize, usize) {
+    let (mut active, mut local) = (BTreeSet::new(), BTreeSet::new());
+    for (process, tasks) in members {
+        for (role, task) in tasks.into_keys() {
+            assert!(role != Role::Active || active.insert(task), "{task:?} is active twice");
+            assert!(local.insert((process, task)), "{task:?} is twice in {process}");
+        }
+    }
+    (active.len(), local.len() - active.len())
+}
+
+#[test]
+fn random_histories_never_share_a_task_and_settle() {
+    for seed in 0..30 {
+        let (mut bench, mut threads) = settled(["a1", "a2", "b1", "c1"]);
+        let mut random = Random::new(seed);
+        let count =
+            |threads: &[Thread]| checked(threads.iter().map(|it| (&it.id[..1], it.tasks())));
+        for _ in 0..200 {
+            let thread = &mut threads[random.u32() as usize % 4];
+            match random.u32() % 16 {
+                0 => {
+                    thread.epoch = -1;
+                    thread.beat(&mut bench);
+                }
+                // The append fails, or the response is lost.
+                action @ 1..5 => {
+                    bench.holds = action == 1;
+                    send(&mut bench, thread.request());
+                    bench.holds = false;
+                }
+                5 => bench.fail_over(),
+                6 => resize(&mut bench, (random.u32() % 7) as i32),
+                _ => _ = thread.beat(&mut bench),
+            }
+            bench.pass(150);
+            count(&threads);
+        }
+        resize(&mut bench, 5);
+        settle(&mut bench, &mut threads);
+        assert_eq!(count(&threads), (5, 5), "seed {seed}");
+    }
+}
+
+/// KAFKA-19661: the state must not depend on what only the previous coordinator had in memory.
+#[test]
+fn a_new_coordinator_continues_without_a_rebalance_and_repeats_the_endpoints() {
+    let (mut bench, [mut thread, _]) = settled(["a1", "a2"]);
+    bench.restart();
+    assert_eq!(bench.coordinator.groups["g"].summary().state, "Stable");
+    let records = bench.log.len();
+    thread.endpoint_epoch = 0;
+    let endpoints = thread.beat(&mut bench).partitions_by_user_endpoint.unwrap();
+    let partitions: Vec<_> =
+        endpoints[0].active_partitions.iter().map(|it| &it.partitions[..]).collect();
+    assert_eq!(
+        partitions,
+        [&[0, 1, 2, 3][..], &[0]],
+        "both threads, and only partitions that exist"
+    );
+    assert_eq!(thread.beat(&mut bench).partitions_by_user_endpoint, None);
+    assert_eq!(bench.log.len(), records);
+}
+
+#[test]
+fn a_member_that_does_not_revoke_in_time_is_removed() {
+    let (mut bench, [slow]) = settled(["a1"]);
+    Thread::new("b1").beat(&mut bench);
+    for error in [ErrorCode::None, ErrorCode::None, ErrorCode::UnknownMemberId] {
+        assert_eq!(code(send(&mut bench, slow.request()).error_code), error);
+        bench.pass(10_000);
+    }
+}
+
+#[test]
+fn offsets_expire_with_the_empty_group_and_transactions_are_fenced() {
+    let (mut bench, [thread]) = settled(["a1"]);
+    bench.commit("a1", thread.epoch, 5);
+    let request = commit_request("a1", thread.epoch - 1, 6);
+    let ticket = bench.request(GroupRequest::CommitInTransaction { producer: (1, 0), request });
+    assert_eq!(bench.committed(ticket), ErrorCode::IllegalGeneration);
+    bench.coordinator.cx.config.offsets_retention_ms = 0;
+    bench.coordinator.expire();
+    bench.pump();
+    assert_eq!(bench.fetch(), 5);
+    bench.pass(3_600_000);
+    assert_eq!(bench.coordinator.group_count(), 0);
+}
+
+#[test]
+fn malformed_topologies_are_refused_and_store_nothing() {
+    let faults: [fn(&mut Vec<Subtopology>); 3] = [
+        |all| all.push(all[0].clone()),
+        |all| all[0].source_topics.clear(),
+        |all| {
+            all[0]
+                .copartition_groups
+                .push(CopartitionGroup { source_topics: vec![2], ..Default::default() })
+        },
+    ];
+    for fault in faults {
+        let (mut bench, mut request) = (Bench::without_delay(), Thread::new("a1").request());
+        fault(&mut request.topology.as_mut().unwrap().subtopologies);
+        assert_eq!(code(send(&mut bench, request).error_code), ErrorCode::StreamsInvalidTopology);
+        assert_eq!(bench.coordinator.group_count(), 0);
+    }
+}
+
+fn stateful(count: u32) -> BTreeMap<Task<'static>, bool> {
+    (0..count as i32).map(|index| (("0", index), true)).collect()
+}
+
+/// KAFKA-20899: every task gets its standbys, wherever the previous ones were.
+#[test]
+fn assignments_are_complete_and_even_and_keep_active_tasks_in_place() {
+    let (mut random, mut targets) = (Random::new(2), Vec::new());
+    let active = |it: &Tasks<'static>| -> BTreeSet<_> {
+        it.keys().copied().filter(|it| it.0 == Role::Active).collect()
+    };
+    for round in 0..500 {
+        let (tasks, standbys) = (stateful(random.u32() % 20), round % 3);
+        let members: Vec<_> = (0..=random.u32() % 8)
+            .map(|_| Candidate {
+                process: ["a", "b", "c", "d"][random.u32() as usize % 4],
+                before: targets.pop().unwrap_or_default(),
+                ..Candidate::default()
+            })
+            .collect();
+        targets = assign(&members, &tasks, standbys);
+        let processes = || members.iter().map(|it| it.process);
+        let standbys = standbys.min(processes().collect::<BTreeSet<_>>().len() - 1);
+        assert_eq!(
+            checked(processes().zip(targets.clone())),
+            (tasks.len(), tasks.len() * standbys)
+        );
+        let quota = tasks.len() / members.len();
+        for (member, target) in members.iter().zip(&targets) {
+            let (old, new) = (active(&member.before), active(target));
+            let keepable = old.iter().filter(|it| tasks.contains_key(&it.1)).count();
+            assert!((quota..=quota + 1).contains(&new.len()), "round {round}");
+            assert!(old.intersection(&new).count() >= keepable.min(quota), "round {round}");
+        }
+    }
+}
+
+/// KAFKA-20719: after a restart, a task returns to the process with its most recent state.
+#[test]
+fn a_task_follows_its_state_and_its_standby_avoids_its_zone() {
+    let members =
+        [("a", "x", 5), ("b", "x", 9), ("c", "y", 1)].map(|(process, zone, offset)| Candidate {
+            process,
+            tags: vec![Some(zone)],
+            on_disk: vec![(("0", 0), offset)],
+            before: Tasks::new(),
+        });
+    let targets = assign(&members, &stateful(1), 1);
+    let roles: Vec<_> = targets.iter().map(|it| it.keys().next().map(|it| it.0)).collect();
+    assert_eq!(roles, [None, Some(Role::Active), Some(Role::Standby)]);
+}
+
+/// KAFKA-19926.
+#[test]
+fn the_initial_delay_applies_whenever_the_group_was_empty() {
+    let (mut bench, [mut thread]) = settled(["a1"]);
+    thread.epoch = -1;
+    thread.beat(&mut bench);
+    let status = thread.beat(&mut bench).status.unwrap();
+    assert_eq!(status[0].status_code, StreamsStatus::AssignmentDelayed as i8);
+    for (ms, state) in [(2_999, "Assigning"), (1, "Reconciling")] {
+        bench.pass(ms);
+        assert_eq!(bench.coordinator.groups["g"].summary().state, state);
+    }
+}

@@ -1,7 +1,8 @@
-//! `millrace group` lists, describes, resets and deletes consumer groups.
+//! `millrace group` lists, describes, resets and deletes groups of all types.
 
 mod describe;
 mod reset;
+mod share;
 
 use std::collections::BTreeMap;
 
@@ -18,9 +19,12 @@ use super::Common;
 use super::cluster::Cluster;
 use super::error::{CliError, Failures, check};
 
+/// Offsets by topic and partition.
+type Offsets = BTreeMap<String, BTreeMap<i32, i64>>;
+
 #[derive(Debug, Subcommand)]
 pub enum Group {
-    /// List all consumer groups.
+    /// List all groups: classic, consumer, share and streams.
     List(List),
     /// Show the members, assignments, committed offsets and lag of groups.
     Describe(describe::Describe),
@@ -121,11 +125,7 @@ fn listed(cluster: &mut Cluster, node: i32, name: &str) -> Result<Option<ListedG
 }
 
 /// Returns a group's committed offsets by topic and partition.
-fn committed(
-    cluster: &mut Cluster,
-    node: i32,
-    group: &str,
-) -> Result<BTreeMap<String, BTreeMap<i32, i64>>, CliError> {
+fn committed(cluster: &mut Cluster, node: i32, group: &str) -> Result<Offsets, CliError> {
     let request = OffsetFetchRequest {
         group_id: group.to_owned(),
         topics: None,
@@ -144,7 +144,7 @@ fn committed(
     let response = cluster.node(node)?.call(&request)?;
     let place = format!("offsets of group {group}");
     check(&place, response.error_code, None)?;
-    let mut found: BTreeMap<String, BTreeMap<i32, i64>> = BTreeMap::new();
+    let mut found = Offsets::new();
     for topic in response.topics {
         let offsets = topic.partitions.iter().map(|it| (it.partition_index, it.committed_offset));
         found.entry(topic.name).or_default().extend(offsets);

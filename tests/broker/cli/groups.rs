@@ -374,3 +374,28 @@ fn control_characters_in_a_group_id_are_escaped_in_all_output() {
     let log = broker.said.lock().unwrap().join("\n");
     assert!(!log.contains('\x1b') && !log.contains("\nforged"), "{log}");
 }
+
+#[test]
+fn a_share_group_is_created_by_a_reset_and_survives_a_restart() {
+    let mut broker = Broker::start();
+    broker.ok(&["produce", "t", "--partition", "0"], b"1\n2\n3\n");
+    broker.ok(
+        &["group", "reset", "g", "--share", "--topic", "t", "--to-offset", "1", "--execute"],
+        b"",
+    );
+    let offset = &broker.json(&["group", "describe", "g"])[0]["offsets"][0];
+    assert_eq!((&offset["committed"], &offset["lag"]), (&json!(1), &json!(2)));
+    broker.end("KILL");
+    broker.start_again();
+    let begun = std::time::Instant::now();
+    while !broker.run(&["group", "list"], b"").status.success() {
+        assert!(begun.elapsed() < TIMEOUT);
+    }
+    assert_eq!(broker.json(&["group", "list"])[0]["type"], "share");
+    let plan = broker.json(&["group", "reset", "g", "--all-topics", "--shift-by", "1"]);
+    assert_eq!(plan[0]["new_offset"], 2);
+    // A spreadsheet saves the plan with a byte order mark and CRLF.
+    let words = ["group", "reset", "g", "--from-file", "/dev/stdin", "--export"];
+    assert_eq!(broker.ok(&words, b"\xEF\xBB\xBFt,0,2\r\n"), "t,0,2\n");
+    assert_eq!(broker.ok(&["group", "delete", "g"], b""), "deleted g\n");
+}

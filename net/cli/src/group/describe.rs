@@ -1,4 +1,4 @@
-//! `millrace group describe` shows the members, assignments and lag of consumer groups.
+//! `millrace group describe` shows the members, assignments and lag of groups.
 
 use std::collections::BTreeMap;
 
@@ -6,10 +6,12 @@ use clap::Args;
 use millrace_net::ErrorCode;
 use millrace_net::messages::consumer_group_describe::ConsumerGroupDescribeRequest;
 use millrace_net::messages::describe_groups::DescribeGroupsRequest;
+use millrace_net::messages::share_group_describe::ShareGroupDescribeRequest;
+use millrace_net::messages::streams_group_describe::{StreamsGroupDescribeRequest, TaskIds};
 use millrace_wire::{Reader, WireError};
 use serde_json::{Value, json};
 
-use super::{committed, coordinator, listed};
+use super::{committed, coordinator, listed, share};
 use crate::Common;
 use crate::cluster::Cluster;
 use crate::error::{CliError, Failures, check};
@@ -30,9 +32,10 @@ pub struct Describe {
 
 const OFFSET_COLUMNS: [&str; 8] =
     ["topic", "partition", "committed", "high_watermark", "lag", "member", "host", "client"];
-const MEMBER_COLUMNS: [&str; 5] = ["member", "client", "host", "instance", "partitions"];
+const MEMBER_COLUMNS: [&str; 7] =
+    ["member", "client", "host", "instance", "partitions", "active", "standby"];
 
-/// A group of the classic or the consumer protocol.
+/// A group of any type.
 struct Group {
     state: String,
     /// The name of the group's protocol or assignor.
@@ -47,6 +50,8 @@ struct Member {
     instance: Option<String>,
     /// The assigned partitions by topic.
     assigned: Vec<(String, Vec<i32>)>,
+    /// The active and the standby tasks of a streams group member, as Kafka Streams names them.
+    tasks: Option<[Vec<String>; 2]>,
 }
 
 /// A partition that has a committed offset or is assigned to a member.
@@ -55,8 +60,8 @@ struct Position {
     committed: Option<i64>,
     high_watermark: Option<i64>,
     lag: Option<i64>,
-    /// The index of the member to which the partition is assigned.
-    reader: Option<usize>,
+    /// The indexes of the members to which the partition is assigned, in ascending order.
+    readers: Vec<usize>,
 }
 
 type Positions = BTreeMap<(String, i32), Position>;
@@ -81,19 +86,38 @@ impl Describe {
     /// Prints a group, or returns it as JSON with `--json`.
     fn one(&self, cluster: &mut Cluster, name: &str) -> Result<Option<Value>, CliError> {
         let node = coordinator(cluster, name)?;
-        let group = described(cluster, node, name)?;
-        let committed = committed(cluster, node, name)?;
+        let kind = listed(cluster, node, name)?.map(|it| it.group_type.to_ascii_lowercase());
+        let group = match kind.as_deref() {
+            Some("consumer") if cluster.node(node)?.supports::<ConsumerGroupDescribeRequest>() => {
+                consumer_group(cluster, node, name)?
+            }
+            Some(share::TYPE) => share_group(cluster, node, name)?,
+            Some("streams") => streams_group(cluster, node, name)?,
+            _ => classic_group(cluster, node, name)?,
+        };
+        let (committed, lags) = if kind.as_deref() == Some(share::TYPE) {
+            let progress = share::progress(cluster, node, name)?;
+            (progress.starts, progress.lags)
+        } else {
+            (committed(cluster, node, name)?, BTreeMap::new())
+        };
         if group.state == "Dead" && committed.is_empty() {
             return Err(missing(name));
         }
-        let positions = positions(cluster, &group.members, &committed)?;
+        let mut positions = positions(cluster, &group.members, &committed)?;
+        // Records after a share group's start offset may be finished, which only the broker knows.
+        for (partition, lag) in lags {
+            let position = positions.entry(partition).or_default();
+            position.lag = lag.map(|lag| lag.min(position.lag.unwrap_or(lag)));
+        }
         if self.common.output().is_json() {
             return Ok(Some(group_json(name, node, &group, &positions)));
         }
         let (state, count) = (&group.state, group.members.len());
         output::line(&format!("group {name}  {state}  coordinator {node}  {count} members"))?;
         if count > 0 {
-            output::line(&table(&MEMBER_COLUMNS, &member_rows(&group.members)))?;
+            let rows = member_rows(&group.members);
+            output::line(&table(&MEMBER_COLUMNS[..rows[0].len()], &rows))?;
         }
         if !positions.is_empty() && !self.members {
             let rows: Vec<_> = positions.iter().map(|it| row(it, &group.members)).collect();
@@ -110,14 +134,17 @@ fn member_rows(members: &[Member]) -> Vec<Vec<Value>> {
     };
     let row = |it: &Member| {
         let assigned: Vec<String> = it.assigned.iter().map(assigned).collect();
-        vec![json!(it.id), json!(it.client), json!(it.host), json!(it.instance), json!(assigned)]
+        let cells =
+            [json!(it.id), json!(it.client), json!(it.host), json!(it.instance), json!(assigned)];
+        cells.into_iter().chain(it.tasks.iter().flatten().map(|it| json!(it))).collect()
     };
     members.iter().map(row).collect()
 }
 
 /// Returns the cells for [`OFFSET_COLUMNS`].
 fn row(((topic, index), it): (&(String, i32), &Position), members: &[Member]) -> Vec<Value> {
-    let reader = it.reader.map(|at| &members[at]);
+    // The table of members shows who shares a partition.
+    let reader = if let [only] = it.readers[..] { members.get(only) } else { None };
     vec![
         json!(topic),
         json!(index),
@@ -139,13 +166,17 @@ fn group_json(name: &str, node: i32, group: &Group, positions: &Positions) -> Va
         objects(&OFFSET_COLUMNS[..columns], kept.map(row).collect())
     };
     let member = |(at, it): (usize, &Member)| {
-        json!({
+        let mut member = json!({
             "member": it.id,
             "client": it.client,
             "host": it.host,
             "instance": it.instance,
-            "partitions": rows(&|position| position.reader == Some(at), 5),
-        })
+            "partitions": rows(&|position| position.readers.binary_search(&at).is_ok(), 5),
+        });
+        if let Some([active, standby]) = &it.tasks {
+            (member["active"], member["standby"]) = (json!(active), json!(standby));
+        }
+        member
     };
     json!({
         "group": name,
@@ -157,27 +188,18 @@ fn group_json(name: &str, node: i32, group: &Group, positions: &Positions) -> Va
     })
 }
 
-/// Describes a group with the API that matches its protocol.
-fn described(cluster: &mut Cluster, node: i32, name: &str) -> Result<Group, CliError> {
-    let kind = listed(cluster, node, name)?.map(|group| group.group_type.to_ascii_lowercase());
-    if kind.as_deref() == Some("consumer")
-        && cluster.node(node)?.supports::<ConsumerGroupDescribeRequest>()
-    {
-        return consumer_group(cluster, node, name);
-    }
+fn classic_group(cluster: &mut Cluster, node: i32, name: &str) -> Result<Group, CliError> {
     let request =
         DescribeGroupsRequest { groups: vec![name.to_owned()], ..DescribeGroupsRequest::default() };
     let response = cluster.node(node)?.call(&request)?;
     let group = response.groups.into_iter().next().ok_or_else(|| no_result(node, name))?;
-    if group.error_code == ErrorCode::GroupIdNotFound.code() {
-        return Err(missing(name));
-    }
-    check(format_args!("group {name}"), group.error_code, group.error_message.as_deref())?;
+    check_group(name, group.error_code, group.error_message.as_deref())?;
     let members = group.members.into_iter().map(|member| Member {
         id: member.member_id,
         client: member.client_id,
         host: member.client_host,
         instance: member.group_instance_id,
+        tasks: None,
         // The assignment has another format if the protocol type is not `consumer`.
         assigned: assigned(&member.member_assignment).unwrap_or_default(),
     });
@@ -196,10 +218,7 @@ fn consumer_group(cluster: &mut Cluster, node: i32, name: &str) -> Result<Group,
     };
     let response = cluster.node(node)?.call(&request)?;
     let group = response.groups.into_iter().next().ok_or_else(|| no_result(node, name))?;
-    if group.error_code == ErrorCode::GroupIdNotFound.code() {
-        return Err(missing(name));
-    }
-    check(format_args!("group {name}"), group.error_code, group.error_message.as_deref())?;
+    check_group(name, group.error_code, group.error_message.as_deref())?;
     let members = group.members.into_iter().map(|member| {
         let topics = member.assignment.topic_partitions.into_iter();
         Member {
@@ -207,6 +226,7 @@ fn consumer_group(cluster: &mut Cluster, node: i32, name: &str) -> Result<Group,
             client: member.client_id,
             host: member.client_host,
             instance: member.instance_id,
+            tasks: None,
             assigned: topics.map(|topic| (topic.topic_name, topic.partitions)).collect(),
         }
     });
@@ -215,6 +235,89 @@ fn consumer_group(cluster: &mut Cluster, node: i32, name: &str) -> Result<Group,
         state: group.group_state,
         protocol: group.assignor_name,
     })
+}
+
+fn share_group(cluster: &mut Cluster, node: i32, name: &str) -> Result<Group, CliError> {
+    let request =
+        ShareGroupDescribeRequest { group_ids: vec![name.to_owned()], ..Default::default() };
+    let group =
+        cluster.node(node)?.call(&request)?.groups.pop().ok_or_else(|| no_result(node, name))?;
+    check_group(name, group.error_code, group.error_message.as_deref())?;
+    let members = group.members.into_iter().map(|it| {
+        let assigned = it
+            .assignment
+            .topic_partitions
+            .into_iter()
+            .map(|it| (it.topic_name, it.partitions))
+            .collect();
+        Member {
+            id: it.member_id,
+            client: it.client_id,
+            host: it.client_host,
+            instance: None,
+            assigned,
+            tasks: None,
+        }
+    });
+    Ok(Group {
+        members: members.collect(),
+        state: group.group_state,
+        protocol: group.assignor_name,
+    })
+}
+
+/// Describes a streams group. A member's partitions are the inputs of its active tasks.
+fn streams_group(cluster: &mut Cluster, node: i32, name: &str) -> Result<Group, CliError> {
+    let request =
+        StreamsGroupDescribeRequest { group_ids: vec![name.to_owned()], ..Default::default() };
+    let group =
+        cluster.node(node)?.call(&request)?.groups.pop().ok_or_else(|| no_result(node, name))?;
+    check_group(name, group.error_code, group.error_message.as_deref())?;
+    let topics = cluster.metadata(None)?.topics.into_iter();
+    let counts: BTreeMap<_, _> =
+        topics.filter_map(|it| Some((it.name?, it.partitions.len()))).collect();
+    let mut inputs: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for it in group.topology.and_then(|it| it.subtopologies).unwrap_or_default() {
+        let repartitioned = it.repartition_source_topics.into_iter().map(|it| it.name);
+        inputs
+            .insert(it.subtopology_id, it.source_topics.into_iter().chain(repartitioned).collect());
+    }
+    let names = |all: Vec<TaskIds>| {
+        let tasks =
+            all.iter().flat_map(|it| std::iter::repeat(&it.subtopology_id).zip(&it.partitions));
+        tasks.map(|(id, index)| format!("{id}_{index}")).collect()
+    };
+    let members = group.members.into_iter().map(|it| {
+        let mut assigned = Vec::new();
+        for tasks in &it.assignment.active_tasks {
+            for topic in inputs.get(&tasks.subtopology_id).into_iter().flatten() {
+                let exists =
+                    |index: &i32| counts.get(topic).is_some_and(|count| (*index as usize) < *count);
+                assigned.push((
+                    topic.clone(),
+                    tasks.partitions.iter().copied().filter(exists).collect(),
+                ));
+            }
+        }
+        let tasks = Some([it.assignment.active_tasks, it.assignment.standby_tasks].map(names));
+        Member {
+            id: it.member_id,
+            client: it.client_id,
+            host: it.client_host,
+            instance: it.instance_id,
+            assigned,
+            tasks,
+        }
+    });
+    let protocol = group.assignor_name.unwrap_or_default();
+    Ok(Group { members: members.collect(), state: group.group_state, protocol })
+}
+
+fn check_group(name: &str, code: i16, message: Option<&str>) -> Result<(), CliError> {
+    if code == ErrorCode::GroupIdNotFound.code() {
+        return Err(missing(name));
+    }
+    check(format_args!("group {name}"), code, message)
 }
 
 /// The wording is that of Kafka's tool, which scripts may match.
@@ -258,7 +361,7 @@ fn positions(
     for (at, member) in members.iter().enumerate() {
         for (topic, partitions) in &member.assigned {
             for index in partitions {
-                positions.entry((topic.clone(), *index)).or_default().reader = Some(at);
+                positions.entry((topic.clone(), *index)).or_default().readers.push(at);
             }
         }
     }

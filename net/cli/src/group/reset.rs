@@ -1,4 +1,4 @@
-//! `millrace group reset` changes a group's committed offsets.
+//! `millrace group reset` changes a group's committed offsets, or a share group's start offsets.
 //!
 //! It follows `kafka-consumer-groups.sh --reset-offsets`: nothing changes without `--execute`, the
 //! group must have no members, and an offset outside the partition is clamped to its start or end.
@@ -14,7 +14,7 @@ use millrace_net::messages::offset_commit::{
 };
 use serde_json::{Value, json};
 
-use super::{committed, coordinator, listed};
+use super::{Offsets, committed, coordinator, listed, share};
 use crate::Common;
 use crate::cluster::Cluster;
 use crate::error::{CliError, Failures, check};
@@ -43,6 +43,9 @@ pub struct Reset {
     /// Reset all topics for which the group has committed offsets.
     #[arg(long, conflicts_with = "topic")]
     all_topics: bool,
+    /// Create a group that does not exist as a share group. An existing share group needs no flag.
+    #[arg(long)]
+    share: bool,
     /// Only print the new offsets (the default).
     #[arg(long, conflicts_with = "execute")]
     dry_run: bool,
@@ -94,8 +97,6 @@ struct To {
 
 /// Partitions by topic.
 type Chosen = BTreeMap<String, Vec<i32>>;
-/// Offsets by topic and partition.
-type Offsets = BTreeMap<String, BTreeMap<i32, i64>>;
 
 const COLUMNS: [&str; 5] = ["group", "topic", "partition", "committed", "new_offset"];
 
@@ -124,9 +125,25 @@ impl Reset {
         plan: &BTreeMap<String, Offsets>,
     ) -> Result<Vec<Vec<Value>>, CliError> {
         let node = coordinator(cluster, name)?;
-        check_inactive(cluster, node, name)?;
-        let before = committed(cluster, node, name)?;
-        let chosen = self.choose(cluster, name, &before, plan)?;
+        let group = listed(cluster, node, name)?;
+        check_inactive(name, group.as_ref().map(|it| it.group_state.as_str()))?;
+        let is_share =
+            group.map_or(self.share, |it| it.group_type.eq_ignore_ascii_case(share::TYPE));
+        if self.share && !is_share {
+            return Err(CliError::refused(format!("group {name} exists and is not a share group")));
+        }
+        let (before, known) = if is_share {
+            let (progress, mut known) = (share::progress(cluster, node, name)?, Chosen::new());
+            for (topic, index) in progress.lags.into_keys() {
+                known.entry(topic).or_default().push(index);
+            }
+            (progress.starts, known)
+        } else {
+            let before = committed(cluster, node, name)?;
+            let known = keys(&before);
+            (before, known)
+        };
+        let chosen = self.choose(cluster, name, known, plan)?;
         let mut after = Offsets::new();
         let mut topics = Vec::new();
         for (topic, partitions) in &chosen {
@@ -137,7 +154,9 @@ impl Reset {
             after.insert(topic.clone(), found);
             topics.push(metadata);
         }
-        if self.execute {
+        if self.execute && is_share {
+            share::alter(cluster, node, name, &after)?;
+        } else if self.execute {
             commit(cluster, node, name, (&topics, &after))?;
         }
         let mut rows = Vec::new();
@@ -150,30 +169,23 @@ impl Reset {
         Ok(rows)
     }
 
-    /// Returns the partitions that the options select.
+    /// Returns the partitions that the options select. `known` has those of the group.
     fn choose(
         &self,
         cluster: &mut Cluster,
         group: &str,
-        before: &Offsets,
+        known: Chosen,
         plan: &BTreeMap<String, Offsets>,
     ) -> Result<Chosen, CliError> {
-        let keys = |offsets: &Offsets| -> Chosen {
-            let keys = |(topic, of): (&String, &BTreeMap<i32, i64>)| {
-                (topic.clone(), of.keys().copied().collect())
-            };
-            offsets.iter().map(keys).collect()
-        };
         if self.to.from_file.is_some() && self.topic.is_empty() {
             return Ok(plan.get(group).map(keys).unwrap_or_default());
         }
         if self.all_topics {
-            let chosen = keys(before);
-            return if chosen.is_empty() {
+            return if known.is_empty() {
                 Err(CliError::refused(format!("group {group} has no committed offsets"))
                     .hint("name the topics with --topic instead"))
             } else {
-                Ok(chosen)
+                Ok(known)
             };
         }
         let mut chosen = Chosen::new();
@@ -263,7 +275,9 @@ impl To {
     /// Reads the offsets in `--from-file`, by group.
     fn read_file(&self, names: &[String]) -> Result<BTreeMap<String, Offsets>, CliError> {
         let Some(path) = &self.from_file else { return Ok(BTreeMap::new()) };
-        let text = std::fs::read_to_string(path)
+        let text = std::fs::read(path)
+            .map_err(|error| error.to_string())
+            .and_then(|bytes| Ok(millrace_properties::decode::decode(&bytes)?))
             .map_err(|error| CliError::usage(format!("{}: {error}", path.display())))?;
         let only = if let [only] = names { Some(only.as_str()) } else { None };
         parse_csv(&text, only).map_err(|line| {
@@ -275,10 +289,13 @@ impl To {
     }
 }
 
+fn keys(offsets: &Offsets) -> Chosen {
+    offsets.iter().map(|(topic, of)| (topic.clone(), of.keys().copied().collect())).collect()
+}
+
 /// Fails if the group has members, because their next commit would overwrite the reset.
-fn check_inactive(cluster: &mut Cluster, node: i32, name: &str) -> Result<(), CliError> {
-    let state = listed(cluster, node, name)?.map(|group| group.group_state);
-    match state.as_deref() {
+fn check_inactive(name: &str, state: Option<&str>) -> Result<(), CliError> {
+    match state {
         None | Some("Empty" | "Dead") => Ok(()),
         Some(state) => Err(CliError::refused(format!(
             "group {name} is {state}: offsets can be reset only while it has no members"

@@ -7,6 +7,7 @@
 #![expect(clippy::too_many_lines, reason = "two functions are tables of requests")]
 
 mod access;
+mod group_types;
 
 use std::net::SocketAddr;
 

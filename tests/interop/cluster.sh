@@ -25,9 +25,7 @@ pause=${PAUSE:-6}
 writer=
 trap '[ -n "$writer" ] && kill "$writer" "$reader" 2>/dev/null; stop_cluster 2>/dev/null; [ -n "${KEEP:-}" ] || rm -rf "$WORK"' EXIT
 
-FORMAT_ARGS="--feature share.version=0 --feature streams.version=0"
 for id in $CONTROLLERS; do controller "$id" || { cat "$WORK/$id/format.log"; exit 1; }; done
-FORMAT_ARGS=
 brokers=()
 bootstrap=
 for kind in "${kinds[@]}"; do

@@ -50,7 +50,7 @@ inside() {
 }
 
 secured | properties 1 controller CONTROLLER
-FORMAT_ARGS="--feature share.version=0 --feature streams.version=0 --add-scram SCRAM-SHA-512=[name=node,password=node-secret]"
+FORMAT_ARGS="--add-scram SCRAM-SHA-512=[name=node,password=node-secret]"
 java_node 1 || { cat "$WORK/1/format.log"; exit 1; }
 FORMAT_ARGS=
 inside | properties 11 broker INSIDE

@@ -76,10 +76,7 @@ at_last() {
     exit
 }
 
-# Groups of share and streams have coordinators that Millrace has not got.
-FORMAT_ARGS="--feature share.version=0 --feature streams.version=0"
 for id in $CONTROLLERS; do controller "$id" || { cat "$work/$id/format.log"; exit 1; }; done
-FORMAT_ARGS=
 kafka_broker 11
 kafka_broker 12
 millrace_broker 13

@@ -32,6 +32,7 @@ tool_class() {
         kafka-metadata-shell) echo org.apache.kafka.shell.MetadataShell ;;
         kafka-e2e-latency) echo org.apache.kafka.tools.EndToEndLatency ;;
         kafka-streams-application-reset) echo org.apache.kafka.tools.StreamsResetter ;;
+        GroupTypes) echo GroupTypes ;;
         kafka-streams-groups) echo org.apache.kafka.tools.streams.StreamsGroupCommand ;;
         kafka-share-groups) echo org.apache.kafka.tools.consumer.group.ShareGroupCommand ;;
         kafka-storage) echo kafka.tools.StorageTool ;;

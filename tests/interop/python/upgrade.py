@@ -134,7 +134,8 @@ def rolling_upgrade(it):
         roll(it, load, program)
     subprocess.run(
         [f"{INTEROP}/kafka/tool.sh", "kafka-features", "--bootstrap-server", it.nodes[0].address, "upgrade",
-         "--feature", "eligible.leader.replicas.version=1"],
+         "--feature", "eligible.leader.replicas.version=1", "--feature", "share.version=1",
+         "--feature", "streams.version=1"],
         check=True,
     )
     roll(it, load, MILLRACE)

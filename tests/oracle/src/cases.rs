@@ -13,7 +13,9 @@ mod offsets;
 mod produce;
 mod quotas;
 mod resources;
+mod share_groups;
 mod states;
+mod streams_groups;
 mod topics;
 mod transactions;
 
@@ -32,6 +34,8 @@ pub fn all() -> Vec<Script> {
     configs::cases(&mut scripts);
     groups::cases(&mut scripts);
     consumers::cases(&mut scripts);
+    share_groups::cases(&mut scripts);
+    streams_groups::cases(&mut scripts);
     admin::cases(&mut scripts);
     quotas::cases(&mut scripts);
     mutations::cases(&mut scripts);

@@ -1,6 +1,7 @@
 //! Validation of dynamic settings beyond their types, such as the broker's bounds on group settings
 //! and the syntax of client metrics selectors. Sources: KIP-848, KIP-932, KIP-1071, KIP-714.
 
+use millrace_replication::image::Overrides;
 use millrace_replication::{Image, ResourceType};
 
 use super::layers::any_key;
@@ -103,6 +104,22 @@ pub fn check_group_value(view: &View<'_>, name: &str, value: &str) -> Result<(),
         && number > view.number(max)
     {
         return Err(format!("{name} is {number}, must be at most {max}, {}", view.number(max)));
+    }
+    Ok(())
+}
+
+/// Checks that a group's own settings leave its members time for a heartbeat in each session.
+pub fn check_group_times(view: &View<'_>, own: &Overrides) -> Result<(), String> {
+    for kind in ["consumer", "share", "streams"] {
+        let names =
+            ["session.timeout.ms", "heartbeat.interval.ms"].map(|it| format!("{kind}.{it}"));
+        let [session, heartbeat] = names.each_ref().map(|name| {
+            let own = own.get(name).and_then(|it| it.trim().parse().ok());
+            own.unwrap_or_else(|| view.number(&format!("group.{name}")))
+        });
+        if session <= heartbeat && names.iter().any(|it| own.contains_key(it)) {
+            return Err(names.join(" must be greater than "));
+        }
     }
     Ok(())
 }
@@ -306,6 +323,9 @@ mod tests {
         assert!(check("45000").is_ok() && check("60000").is_ok());
         assert!(check("44999").is_err() && check("60001").is_err());
         assert!(check("x").is_ok(), "another's business");
+        let own = |ms: &str| [("share.heartbeat.interval.ms".to_owned(), ms.to_owned())].into();
+        assert!(check_group_times(&view, &own("44999")).is_ok());
+        assert!(check_group_times(&view, &own("45000")).is_err());
     }
 
     #[test]

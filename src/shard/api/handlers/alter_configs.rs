@@ -16,10 +16,13 @@ use millrace_net::messages::incremental_alter_configs::{
 };
 use millrace_net::{ApiKey, ErrorCode};
 use millrace_replication::controller::{AlterConfig, AlterOp, AlterResource, Mode};
+use millrace_replication::image::Overrides;
 use millrace_replication::{ConfigResource, ResourceType};
 use tracing::info;
 
-use crate::config::resources::{check_broker_value, check_client_match, check_group_value};
+use crate::config::resources::{
+    check_broker_value, check_client_match, check_group_times, check_group_value,
+};
 use crate::config::{ListenerSecurity, View, base_name, connections};
 use crate::logging::{LogLevel, LogLevels, target};
 use crate::shard::api::Handler;
@@ -268,6 +271,11 @@ impl Handler<'_> {
                 check_client_match(value).map_err(invalid_config)?;
             }
         }
+        if kind == ResourceType::Group {
+            let before =
+                self.cx.image.config(&ConfigResource { kind, name: resource.name.clone() });
+            check_group_times(&view, &altered(to, before, resource)).map_err(invalid_config)?;
+        }
         // Limits inherited from Kafka may already be invalid. That must not block other changes.
         if names().any(|name| name.starts_with(PER_IP)) {
             self.after(to, resource, |view| self.check_connections(view))?;
@@ -283,13 +291,7 @@ impl Handler<'_> {
         let view = self.cx.view();
         let is_for_all = resource.name.is_empty();
         let before = if is_for_all { view.cluster } else { view.broker };
-        let mut after = before.filter(|_| is_incremental(to)).cloned().unwrap_or_default();
-        for (name, op, value) in &resource.changes {
-            match value {
-                Some(value) if *op == AlterOp::SET_ID => after.insert(name.clone(), value.clone()),
-                Some(_) | None => after.remove(name),
-            };
-        }
+        let after = altered(to, before, resource);
         if is_for_all {
             check(&View { cluster: Some(&after), ..view })
         } else {
@@ -403,6 +405,18 @@ fn level_changes<'a>(
         Ok((logger.as_str(), Some(level)))
     });
     changes.collect()
+}
+
+/// Returns a resource's settings as they are after the request.
+fn altered(to: &ReplyTo, before: Option<&Overrides>, resource: &Resource) -> Overrides {
+    let mut after = before.filter(|_| is_incremental(to)).cloned().unwrap_or_default();
+    for (name, op, value) in &resource.changes {
+        match value {
+            Some(value) if *op == AlterOp::SET_ID => after.insert(name.clone(), value.clone()),
+            Some(_) | None => after.remove(name),
+        };
+    }
+    after
 }
 
 /// AlterConfigs replaces the whole configuration of a resource, and does not support loggers.

@@ -14,6 +14,7 @@ import sys
 from pathlib import Path
 
 import cluster
+import group_types
 import inputs
 import operations
 import security
@@ -26,6 +27,7 @@ COPY = ROOT / "target/mutants"
 # How many seeds a mutant may survive.
 SEEDS = 1000
 MUTANTS = transactions.MUTANTS + security.MUTANTS + cluster.MUTANTS + operations.MUTANTS + inputs.MUTANTS + storage.MUTANTS
+MUTANTS += group_types.MUTANTS
 
 
 def mutated() -> dict[str, str]:

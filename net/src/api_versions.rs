@@ -132,6 +132,8 @@ pub const TABLE: &[Advertised] = &[
     row(ApiKey::ConsumerGroupHeartbeat, 0, 1, Listeners::Broker),
     row(ApiKey::ConsumerGroupDescribe, 0, 1, Listeners::Broker),
     row(ApiKey::ControllerRegistration, 0, 0, Listeners::Controller),
+    row(ApiKey::GetTelemetrySubscriptions, 0, 0, Listeners::Broker),
+    row(ApiKey::PushTelemetry, 0, 0, Listeners::Broker),
     row(ApiKey::AssignReplicasToDirs, 0, 0, Listeners::Controller),
     row(ApiKey::ListConfigResources, 0, 1, Listeners::Broker),
     row(ApiKey::DescribeTopicPartitions, 0, 0, Listeners::Broker),

@@ -153,6 +153,9 @@ pub mod fetch_snapshot;
 /// Finds the coordinator of a group or a transactional id.
 pub mod find_coordinator;
 #[rustfmt::skip]
+/// Tells a client which of its metrics to push, and how often.
+pub mod get_telemetry_subscriptions;
+#[rustfmt::skip]
 /// Renews the session of a classic group member.
 pub mod heartbeat;
 #[rustfmt::skip]
@@ -203,6 +206,9 @@ pub mod offset_for_leader_epoch;
 #[rustfmt::skip]
 /// Appends record batches to partitions.
 pub mod produce;
+#[rustfmt::skip]
+/// Delivers a client's metrics in the OpenTelemetry format.
+pub mod push_telemetry;
 #[rustfmt::skip]
 /// Reads the stored state of share partitions, and fences their earlier leaders.
 pub mod read_share_group_state;
@@ -322,6 +328,7 @@ pub const CATALOGUE: &[Entry] = &[
     entry::<fetch::FetchRequest>(),
     entry::<fetch_snapshot::FetchSnapshotRequest>(),
     entry::<find_coordinator::FindCoordinatorRequest>(),
+    entry::<get_telemetry_subscriptions::GetTelemetrySubscriptionsRequest>(),
     entry::<heartbeat::HeartbeatRequest>(),
     entry::<incremental_alter_configs::IncrementalAlterConfigsRequest>(),
     entry::<init_producer_id::InitProducerIdRequest>(),
@@ -339,6 +346,7 @@ pub const CATALOGUE: &[Entry] = &[
     entry::<offset_fetch::OffsetFetchRequest>(),
     entry::<offset_for_leader_epoch::OffsetForLeaderEpochRequest>(),
     entry::<produce::ProduceRequest>(),
+    entry::<push_telemetry::PushTelemetryRequest>(),
     entry::<read_share_group_state::ReadShareGroupStateRequest>(),
     entry::<read_share_group_state_summary::ReadShareGroupStateSummaryRequest>(),
     entry::<remove_raft_voter::RemoveRaftVoterRequest>(),

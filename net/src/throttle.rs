@@ -50,12 +50,14 @@ pub const fn throttle_time_leads_from(key: ApiKey) -> Option<i16> {
         | ApiKey::EndTxn
         | ApiKey::Fetch
         | ApiKey::FetchSnapshot
+        | ApiKey::GetTelemetrySubscriptions
         | ApiKey::IncrementalAlterConfigs
         | ApiKey::InitProducerId
         | ApiKey::ListConfigResources
         | ApiKey::ListPartitionReassignments
         | ApiKey::ListTransactions
         | ApiKey::OffsetForLeaderEpoch
+        | ApiKey::PushTelemetry
         | ApiKey::RemoveRaftVoter
         | ApiKey::ShareAcknowledge
         | ApiKey::ShareFetch

@@ -214,6 +214,7 @@ pairs! {
     fetch: FetchRequest, FetchResponse;
     fetch_snapshot: FetchSnapshotRequest, FetchSnapshotResponse;
     find_coordinator: FindCoordinatorRequest, FindCoordinatorResponse;
+    get_telemetry_subscriptions: GetTelemetrySubscriptionsRequest, GetTelemetrySubscriptionsResponse;
     heartbeat: HeartbeatRequest, HeartbeatResponse;
     incremental_alter_configs: IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse;
     init_producer_id: InitProducerIdRequest, InitProducerIdResponse;
@@ -230,6 +231,7 @@ pairs! {
     offset_fetch: OffsetFetchRequest, OffsetFetchResponse;
     offset_for_leader_epoch: OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse;
     produce: ProduceRequest, ProduceResponse;
+    push_telemetry: PushTelemetryRequest, PushTelemetryResponse;
     remove_raft_voter: RemoveRaftVoterRequest, RemoveRaftVoterResponse;
     renew_delegation_token: RenewDelegationTokenRequest, RenewDelegationTokenResponse;
     sasl_authenticate: SaslAuthenticateRequest, SaslAuthenticateResponse;

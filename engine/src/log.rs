@@ -117,6 +117,7 @@ pub struct Log {
     pub(crate) loose_snapshot: Option<Offset>,
     /// A pending truncation, which starts once no operation is in flight.
     pub(crate) cutting: Option<Cutting>,
+    pub(crate) moving: Moving,
     /// Whether an fsync failed, which the next recovery must know.
     pub(crate) has_sync_failed: bool,
     /// Whether `partition.metadata` waits for [`Log::store_topic_id`].
@@ -139,6 +140,16 @@ pub(crate) enum Phase {
     Failed,
     Deleting,
     Deleted,
+}
+
+/// The progress of a move to another log directory. See `relocation.rs`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Moving {
+    No,
+    /// Compaction is suspended.
+    Copying,
+    /// Writes are suspended too.
+    Paused,
 }
 
 /// The retry state of a producer snapshot. On a full disk, segments are deleted without the
@@ -209,6 +220,7 @@ impl Log {
             snapshot_retry: SnapshotRetry::None,
             loose_snapshot: None,
             cutting: None,
+            moving: Moving::No,
             has_sync_failed: false,
             is_topic_id_deferred: false,
             is_touched: false,

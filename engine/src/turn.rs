@@ -8,7 +8,7 @@ use millrace_io::{Completion, Mono, Now, Op};
 use crate::append::queue::Storage;
 use crate::event::LogEvent;
 use crate::idle::IDLE_MS;
-use crate::log::{Log, Phase};
+use crate::log::{Log, Moving, Phase};
 use crate::wires::{Outcome, Pending};
 
 impl Log {
@@ -173,6 +173,10 @@ impl Log {
                 self.maybe_sync(now, ops);
             }
             return;
+        }
+        // A roll that has begun is finished first.
+        if self.moving == Moving::Paused && self.appender.next.is_none() {
+            return self.end_paused_turn(now, ops);
         }
         if self.appender.storage == Storage::Healthy {
             self.prepare_next(ops);

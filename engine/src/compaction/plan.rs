@@ -12,7 +12,7 @@
 use millrace_io::Now;
 
 use crate::Offset;
-use crate::log::{Log, Phase};
+use crate::log::{Log, Moving, Phase};
 use crate::segment::Segment;
 
 /// The part of a log that can be compacted now.
@@ -53,7 +53,7 @@ impl Log {
     /// is disabled or already running.
     pub fn cleanable(&self, now: Now) -> Option<Cleanable> {
         let is_wanted = matches!(self.phase, Phase::Running) && self.spec.config.cleanup_compact;
-        if !is_wanted || self.compaction.is_some() {
+        if !is_wanted || self.compaction.is_some() || self.moving != Moving::No {
             return None;
         }
         let first_dirty = self.first_dirty_offset();

@@ -37,7 +37,7 @@ pub use brokers::{
 pub use cluster_state::{ClusterState, ReplicaRules};
 pub use configs::{AlterConfig, AlterOp, AlterResource, alter_configs, incremental_alter_configs};
 pub use controllers::{CONTROLLERS_SINCE, register_controller, unregister_controller};
-pub use directories::{FoundReplica, assign_directories, assign_replicas};
+pub use directories::{FoundReplica, assign_directories, assign_replicas, can_cordon, cordon};
 pub use elect_leaders::{ElectionDecision, ElectionType, elect_leaders};
 pub use features::{
     ELR_VERSION, FeatureDecision, FeatureUpdate, GROUP_VERSION, KRAFT_VERSION, METADATA_VERSION,

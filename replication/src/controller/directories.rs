@@ -119,15 +119,20 @@ pub(super) fn plan_lost_directories(
     plan_partitions(state, Passing::Gone(broker.id), None, there).chain([change.into()]).collect()
 }
 
+/// Whether the cluster's `metadata.version` supports cordoned directories.
+pub fn can_cordon(image: &Image) -> bool {
+    image.feature_level(METADATA_VERSION) >= CORDONED_SINCE
+}
+
 /// Returns the record that updates a broker's cordoned directories, if they have changed.
-pub(super) fn cordon(
+pub fn cordon(
     image: &Image,
     broker: &BrokerRegistration,
     cordoned: Option<&Vec<Uuid>>,
 ) -> Option<Record> {
     let known = broker.cordoned_log_dirs.as_deref().unwrap_or_default();
-    let is_known = image.feature_level(METADATA_VERSION) >= CORDONED_SINCE;
-    let cordoned = cordoned.filter(|it| is_known && it.as_slice() != known)?.clone();
+
+    let cordoned = cordoned.filter(|it| can_cordon(image) && it.as_slice() != known)?.clone();
     let change = unchanged(broker.id, broker.epoch);
     Some(BrokerRegistrationChangeRecord { cordoned_log_dirs: Some(cordoned), ..change }.into())
 }

@@ -9,7 +9,7 @@ use super::placement::{Placement, place};
 use super::{
     Context, Decision, Meter, Mode, RECORDS_PER_REQUEST_MAX, Refusal, RefusalKind, measure,
 };
-use crate::image::{Image, Partition};
+use crate::image::{BrokerRegistration, Image, Partition};
 use crate::record::{PartitionRecord, Record};
 use crate::types::{BrokerId, directory};
 
@@ -125,7 +125,7 @@ pub(super) fn check_manual(
     let refuse =
         |message: String| Err(Refusal::new(RefusalKind::InvalidReplicaAssignment, message));
     for replicas in placement {
-        check_replicas(image, replicas)?;
+        check_replicas(image, replicas, &[])?;
         if replicas.len() != replication_factor {
             return refuse(format!(
                 "The manual partition assignment includes a partition with {} replica(s), but this \
@@ -144,7 +144,12 @@ pub(super) fn check_manual(
 }
 
 /// Checks that a replica list is not empty, has no duplicates and names only registered brokers.
-pub(super) fn check_replicas(image: &Image, replicas: &[BrokerId]) -> Result<(), Refusal> {
+/// A cordoned broker may keep a replica that it has in `current`.
+pub(super) fn check_replicas(
+    image: &Image,
+    replicas: &[BrokerId],
+    current: &[BrokerId],
+) -> Result<(), Refusal> {
     let refuse =
         |message: String| Err(Refusal::new(RefusalKind::InvalidReplicaAssignment, message));
     if replicas.is_empty() {
@@ -156,6 +161,14 @@ pub(super) fn check_replicas(image: &Image, replicas: &[BrokerId]) -> Result<(),
         if replicas[..position].contains(replica) {
             return refuse(format!(
                 "The manual partition assignment includes the broker {replica} more than once."
+            ));
+        }
+        if !current.contains(replica)
+            && image.broker(*replica).is_some_and(BrokerRegistration::is_cordoned)
+        {
+            return refuse(format!(
+                "The manual partition assignment includes broker {replica}, but all its log \
+                 directories are cordoned."
             ));
         }
         if image.broker(*replica).is_none() {

@@ -40,7 +40,9 @@ pub(super) fn place(
     let mut racks = Racks::of(image, Random::new(seed));
     let factor = usize::try_from(replication_factor).unwrap_or(0);
     if racks.live == 0 {
-        return Err(refuse("All brokers are currently fenced.".to_owned()));
+        let is_any = image.brokers().any(BrokerRegistration::is_cordoned);
+        let or = if is_any { ", or have all their log directories cordoned" } else { "" };
+        return Err(refuse(format!("All brokers are currently fenced{or}.")));
     }
     if factor > racks.usable {
         return Err(refuse(format!(
@@ -140,9 +142,7 @@ fn rotated(list: &[BrokerId], turn: usize) -> impl Iterator<Item = BrokerId> {
 }
 
 fn takes_replicas(broker: &BrokerRegistration) -> bool {
-    let cordoned = broker.cordoned_log_dirs.as_deref().unwrap_or_default();
-    let is_closed = !cordoned.is_empty() && broker.log_dirs.iter().all(|id| cordoned.contains(id));
-    !broker.in_controlled_shutdown && !is_closed
+    !broker.in_controlled_shutdown && !broker.is_cordoned()
 }
 
 /// Shuffles a list with the Fisher-Yates algorithm.

@@ -82,7 +82,7 @@ fn alter(
     match replicas {
         None => cancel(state, topic, partition),
         Some(wanted) => {
-            check_replicas(state.image(), wanted)?;
+            check_replicas(state.image(), wanted, &partition.replicas)?;
             if factor_change == FactorChange::Refused {
                 check_factor(partition, wanted.len())?;
             }

@@ -148,6 +148,12 @@ pub struct BrokerRegistration {
 }
 
 impl BrokerRegistration {
+    /// Whether all its log directories are cordoned, so that it takes no new replicas.
+    pub fn is_cordoned(&self) -> bool {
+        let cordoned = self.cordoned_log_dirs.as_deref().unwrap_or_default();
+        !cordoned.is_empty() && self.log_dirs.iter().all(|id| cordoned.contains(id))
+    }
+
     /// The address that the broker advertises on a listener.
     pub fn endpoint(&self, listener: &str) -> Option<&Endpoint> {
         self.endpoints.iter().find(|endpoint| endpoint.name == listener)

@@ -11,6 +11,7 @@
     reason = "the admin port has its own threads and blocking sockets; no shard waits here"
 )]
 
+mod clients;
 mod groups;
 mod http;
 mod markdown;
@@ -54,6 +55,8 @@ pub struct MetricSources {
     pub backend: &'static str,
     /// The configured log directories.
     pub log_dirs: Vec<PathBuf>,
+    /// The metrics that clients have pushed.
+    pub telemetry: Arc<crate::telemetry::Telemetry>,
 }
 
 impl MetricSources {

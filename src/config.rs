@@ -18,6 +18,7 @@ mod assumed;
 mod authorization;
 pub mod bearer;
 pub mod broker;
+pub(crate) mod cordon;
 pub mod delegation;
 pub mod describe;
 pub mod env;

@@ -13,4 +13,5 @@ pub mod server;
 pub mod setup;
 pub mod shard;
 pub mod startup;
+pub mod telemetry;
 pub mod token_keys;

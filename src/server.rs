@@ -169,6 +169,7 @@ impl Server {
                 Backend::Auto | Backend::Uring => "io_uring",
             },
             log_dirs: Vec::new(),
+            telemetry: self.bound().map(|it| Arc::clone(&it.setup.telemetry)).unwrap_or_default(),
         }
     }
 
@@ -331,6 +332,7 @@ fn setup(
         rack: config.rack.clone(),
         replication_use: Arc::default(),
         share_sessions: Arc::default(),
+        telemetry: Arc::default(),
         log_levels: logging::levels(),
         tables: TABLES,
         statics: loaded.statics.clone(),

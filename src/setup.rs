@@ -141,6 +141,8 @@ pub struct Setup {
     pub replication_use: Arc<ReplicationUse>,
     /// The share sessions. A member may use its session on connections of different shards.
     pub share_sessions: Arc<std::sync::Mutex<millrace_share::Sessions>>,
+    /// The client metrics subscriptions, and what clients have pushed to any shard.
+    pub telemetry: Arc<crate::telemetry::Telemetry>,
     /// The log levels, which the `BROKER_LOGGER` resource describes and changes.
     pub log_levels: Arc<crate::logging::LogLevels>,
     /// The definitions of all settings.

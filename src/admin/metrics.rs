@@ -138,6 +138,7 @@ pub(super) fn text(sources: &MetricSources) -> String {
     for (family, (labels, value)) in process_families().iter().zip(process_values(sources)) {
         sample(&mut out, family, &labels, &value);
     }
+    super::clients::text(&mut out, &sources.telemetry.pushed());
     out
 }
 

@@ -7,6 +7,7 @@ use millrace_replication::BrokerId;
 use millrace_sasl::Secret;
 
 use super::authorization::authorizer;
+use super::cordon::{self, CORDONED};
 use super::delegation::DelegationConfig;
 use super::layers::ConfigError;
 use super::listeners::Listeners;
@@ -84,6 +85,8 @@ impl BrokerConfig {
         check_times(view)?;
         check_requests(view)?;
         let log_dirs = log_dirs(view)?;
+        cordon::check(view, &[], &view.list(CORDONED))
+            .map_err(|right| view.statics.refuse(CORDONED, &right))?;
         let shards = u16::try_from(view.number("millrace.shards")).unwrap_or(0);
         let listeners = Listeners::resolve(view)?;
         if !listeners.of_shards.is_empty() && node_id >= SHARD_ID_STEP {
@@ -177,7 +180,7 @@ fn replicas(view: &View<'_>) -> Replicas {
 /// The only built-in `ReplicaSelector` of Kafka that directs consumers to followers.
 const RACK_AWARE_SELECTOR: &str = "org.apache.kafka.common.replica.RackAwareReplicaSelector";
 
-fn log_dirs(view: &View<'_>) -> Result<Vec<String>, ConfigError> {
+pub(super) fn log_dirs(view: &View<'_>) -> Result<Vec<String>, ConfigError> {
     let mut dirs = view.list("log.dirs");
     if dirs.is_empty() {
         dirs = view.list("log.dir");

@@ -242,7 +242,7 @@ fn check_offset_reset(value: &str) -> Result<(), String> {
 }
 
 /// The client attributes that a client metrics subscription can match.
-const CLIENT_FIELDS: [&str; 6] = [
+pub(crate) const CLIENT_FIELDS: [&str; 6] = [
     "client_id",
     "client_instance_id",
     "client_software_name",
@@ -270,8 +270,8 @@ pub fn check_client_match(value: &str) -> Result<(), String> {
 }
 
 /// Detects common mistakes in a regular expression: unbalanced brackets, a repetition without an
-/// operand, and a trailing backslash. The pattern is never used for matching, so it is not
-/// compiled.
+/// operand, and a trailing backslash. It is not compiled, because the Kafka brokers of a cluster
+/// support constructs that Millrace does not.
 fn is_pattern(pattern: &str) -> bool {
     let mut groups = 0_u32;
     let mut in_class = false;

@@ -305,6 +305,22 @@ counters! {
     Counter isr_expansions,
     /// Log directories that are missing or unreadable.
     Gauge log_dirs_offline,
+    /// Log directories that take no new replicas because of `cordoned.log.dirs`.
+    Gauge log_dirs_cordoned,
+    /// Replicas that are being moved to another log directory or are waiting for that.
+    Gauge log_dir_moves_pending,
+    /// Replicas that were moved to another log directory.
+    Counter log_dir_moves,
+    /// Moves to another log directory that failed.
+    Counter log_dir_moves_failed,
+    /// Bytes that moves have copied to another log directory.
+    Counter log_dir_move_bytes,
+    /// Pushes of client metrics that were accepted.
+    Counter telemetry_pushes,
+    /// Pushes of client metrics that were rejected.
+    Counter telemetry_pushes_rejected,
+    /// Pushed data points that were dropped because of a limit or an unsupported type.
+    Counter telemetry_points_dropped,
     /// Shards that are serving clients.
     Gauge serving,
     /// Partitions of `__consumer_offsets` whose groups are being loaded.

@@ -16,6 +16,7 @@ use millrace_io::ticket::REQUESTS_MAX;
 
 use crate::shard::api::handlers::fetch::Fetches;
 use crate::shard::api::handlers::produce::Spares;
+use crate::shard::api::handlers::telemetry::Pushes;
 use crate::shard::api::requests::Pending;
 use crate::shard::api::uncreated::Uncreated;
 use crate::shard::context::Context;
@@ -36,6 +37,7 @@ pub(crate) struct Api {
     /// The unused ids in this shard's block for idempotent producers.
     producer_ids: Range<i64>,
     uncreated: Uncreated,
+    pushes: Pushes,
 }
 
 impl Api {
@@ -48,6 +50,7 @@ impl Api {
             produce_spares: Spares::default(),
             producer_ids: 0..0,
             uncreated: Uncreated::default(),
+            pushes: Pushes::default(),
         }
     }
 

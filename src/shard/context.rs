@@ -8,6 +8,7 @@ mod admin;
 mod known;
 pub(crate) mod messages;
 mod metadata_log;
+pub(crate) mod move_id;
 mod outbox;
 pub(crate) mod partition;
 pub(crate) mod shares;
@@ -25,15 +26,15 @@ pub(crate) use metadata_log::{
     Follow, Found, Identity, MetadataLogRequest, MetadataLogResponse, Piece, Said, Standing,
 };
 pub(crate) use partition::{
-    Acks, AppendFailure, Appended, EndTransaction, FetchMessage, First, FoundOffset, LogSize,
-    OwnerRequest, OwnerResponse, PartitionId, PartitionRead, ReadDone, Verified, WaiterRef, Watch,
-    owner_of,
+    Acks, AppendFailure, Appended, EndTransaction, FetchMessage, First, FoundOffset, FutureLog,
+    LogSize, OwnerRequest, OwnerResponse, PartitionId, PartitionRead, ReadDone, Verified,
+    WaiterRef, Watch, owner_of,
 };
 pub(crate) use tokens::{
     CERTIFICATES_OWNER, CHANNEL_OWNER, COMPACTION_OWNER, CONTROLLER_OWNER, GROUP_TASKS_OWNER,
-    GROUPS_OWNER, LIFECYCLE_OWNER, LOG_OWNER_BASE, LOGINS_OWNER, METADATA_OWNER, PEERS_OWNER,
-    QUORUM_OWNER, REPLAY_OWNER, SCRUB_OWNER, SHARE_LOG_OWNER, SHARES_OWNER, TRANSACTIONS_OWNER,
-    WAL_OWNER,
+    GROUPS_OWNER, LIFECYCLE_OWNER, LOG_OWNER_BASE, LOGINS_OWNER, METADATA_OWNER, MOVE_OWNER,
+    PEERS_OWNER, QUORUM_OWNER, REPLAY_OWNER, SCRUB_OWNER, SHARE_LOG_OWNER, SHARES_OWNER,
+    TELEMETRY_OWNER, TRANSACTIONS_OWNER, WAL_OWNER,
 };
 pub(crate) use topics::{OFFSETS_TOPIC, TopicInfo};
 
@@ -50,7 +51,7 @@ use millrace_replication::random::Random;
 use millrace_replication::{BrokerId, Image};
 use millrace_wire::Uuid;
 
-use crate::config::{View, topic_config};
+use crate::config::{View, cordon, topic_config};
 use crate::metrics::counters::Counters;
 use crate::setup::{METADATA_DIRECTORY, METADATA_LEADER_EPOCH, Setup};
 use crate::shard::context::outbox::Outbox;
@@ -208,6 +209,11 @@ impl Context {
     pub(crate) fn used_log_dirs(&self) -> impl Iterator<Item = usize> + use<> {
         let used = |(dir, id): (usize, &Option<Uuid>)| id.is_some().then_some(dir);
         self.directory_ids.iter().enumerate().filter_map(used).collect::<Vec<_>>().into_iter()
+    }
+
+    /// The indexes of the log directories that take no new replicas.
+    pub(crate) fn cordoned_log_dirs(&self) -> Vec<usize> {
+        cordon::cordoned(&self.setup, &self.image)
     }
 
     /// The directory of the metadata log's segments.

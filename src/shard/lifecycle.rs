@@ -33,6 +33,7 @@ mod image;
 mod locations;
 mod lost;
 mod metadata_log;
+mod moves;
 mod offsets;
 mod placing;
 mod postponed;
@@ -185,7 +186,9 @@ impl Supervisor<'_> {
         // A new idempotent producer needs a block of ids before its first record.
         let others = ImageDelta { producer_ids_changed: false, ..ImageDelta::clone(delta) };
         // After a crash, a successor of the deleted topic would adopt a directory without an id.
-        let frees_name = !delta.deleted_topics.is_empty() && self.replicas.has_unidentified_logs();
+        // It must not take the name of a directory that a move is renaming either.
+        let frees_name = !delta.deleted_topics.is_empty()
+            && (self.replicas.has_unidentified_logs() || self.replicas.is_switching_dirs());
         is_opening && !others.is_empty() || frees_name
     }
 
@@ -284,7 +287,10 @@ impl Supervisor<'_> {
             }
             return true;
         }
-        self.open_deferred() || self.settle_truncations() || self.maybe_close_logs()
+        self.open_deferred()
+            || self.settle_truncations()
+            || self.maybe_close_logs()
+            || self.replicas.advance_moves(self.cx)
     }
 
     /// Opens more deferred logs, and starts the renewal after the last. Returns true on progress.
@@ -329,6 +335,9 @@ impl Supervisor<'_> {
         self.begin_checkpoints();
         self.lifecycle.truncations.try_again();
         self.pursue_postponed();
+        if self.cx.id == ShardId(0) {
+            self.cx.setup.telemetry.expire(self.cx.now.mono);
+        }
         self.lifecycle
             .deadlines
             .add(self.cx.now.mono.plus_ms(self.cx.setup.checkpoint_ms), Timer::Checkpoint);
@@ -341,7 +350,7 @@ impl Supervisor<'_> {
             .replicas
             .partitions()
             .iter()
-            .filter(|partition| partition.log_dir == log_dir)
+            .filter(|it| it.log_dir == log_dir || self.replicas.former_dir(it.id) == Some(log_dir))
             .filter_map(|partition| {
                 let directory = format!("{}-{}", partition.topic, partition.id.index);
                 let checkpoint = match &partition.opening {
@@ -377,6 +386,7 @@ impl Supervisor<'_> {
         if self.cx.id == ShardId(0) {
             self.network.watch_certificates(self.cx);
             self.begin_offset_files();
+            self.metadata().report_cordoned();
         }
         self.coordinators().begin_transactions();
     }

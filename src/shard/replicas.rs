@@ -6,6 +6,7 @@ mod deferred;
 mod deletions;
 mod following;
 mod leading;
+mod moves;
 mod opening;
 mod partitions;
 mod repair;
@@ -39,6 +40,7 @@ use crate::shard::network::{Channel, Network, PeerEvent};
 use crate::shard::replicas::compaction::Compactions;
 use crate::shard::replicas::deferred::Deferred;
 use crate::shard::replicas::following::Followers;
+use crate::shard::replicas::moves::Moves;
 use crate::shard::replicas::partitions::Partitions;
 use crate::shard::replicas::reports::Reports;
 use crate::shard::replicas::shortage::Shortage;
@@ -58,6 +60,8 @@ enum Timer {
     Scrub,
     /// A compaction continues, or the next one begins.
     Compaction,
+    /// A move between log directories continues.
+    Move,
     /// The ISRs are checked for lagging followers.
     Replicas,
     /// The backoff of a leader's fetcher is over.
@@ -72,6 +76,8 @@ pub(crate) enum ReplicaMessage {
     Cleaned((usize, Arc<str>, i32), Offset),
     /// A stray directory was renamed, so a partition of that name can be created.
     Vacated { dir: usize, directory: String },
+    /// These replicas, by topic and index, are to be created in these log directories.
+    Preferences(Arc<[(Arc<str>, i32, usize)]>),
 }
 
 impl ComponentMessage for ReplicaMessage {}
@@ -85,7 +91,7 @@ pub(crate) enum ReplicaNotice {
     Reports(Vec<ReplicaReport>),
     /// The sender has applied the latest image.
     Applied,
-    /// The sender created a partition in a log directory that the metadata does not name yet.
+    /// The sender put a partition into a log directory that the metadata does not name yet.
     Chosen(PartitionId, Uuid),
     /// A replica is out of disk space and holds up its ISR.
     StepAside,
@@ -126,6 +132,7 @@ pub(crate) struct Replicas {
     throttles: Throttles,
     reports: Reports,
     compactions: Compactions,
+    moves: Moves,
     shortage: Shortage,
     deadlines: Deadlines<Timer>,
     events: VecDeque<ReplicaEvent>,
@@ -144,6 +151,7 @@ impl Replicas {
             throttles: Throttles::default(),
             reports: Reports::default(),
             compactions: Compactions::new((cx.random.u64(), cx.random.u64())),
+            moves: Moves::default(),
             shortage: Shortage::default(),
             deadlines: Deadlines::default(),
             events: VecDeque::new(),
@@ -207,6 +215,7 @@ impl Replicas {
     pub(crate) fn on_message(&mut self, cx: &mut Context, message: ReplicaMessage) {
         match message {
             ReplicaMessage::Cleaned(key, offset) => self.on_cleaned(cx, key, offset),
+            ReplicaMessage::Preferences(all) => self.on_preferences(cx, &all),
             ReplicaMessage::Vacated { dir, directory } => self.on_vacated(cx, dir, &directory),
         }
     }
@@ -220,6 +229,8 @@ impl Replicas {
             Timer::ProducerExpiry => self.expire_producers(cx),
             Timer::Scrub => self.on_scrub_due(cx, network),
             Timer::Compaction => self.on_compaction_due(cx),
+            // Moves continue at the end of the turn.
+            Timer::Move => {}
             Timer::Replicas => self.on_replicas_due(cx),
             Timer::Follow(leader) => self.on_follow_due(cx, network, leader),
             Timer::Making => self.maybe_report_applied(cx),

@@ -113,8 +113,8 @@ pub const BROKER: &[ConfigKey] = keys! {
         "Duration of one sample of the controller mutation quota, in seconds.";
     "controller.socket.timeout.ms" Int Some("30000"), Any, ReadOnly, Accepted,
         "Timeout of connections to the controller, in milliseconds.";
-    "cordoned.log.dirs" List Some(""), Set(&[]), PerBroker, Promise("keep new partitions out of these directories"),
-        "Log directories in which no new partitions are placed.";
+    "cordoned.log.dirs" List Some(""), Set(&[]), PerBroker, Used,
+        "Entries of log.dirs that keep their replicas and take no new ones, or * for all.";
     "create.topic.policy.class.name" Class None, Any, ReadOnly, Promise("reject topics that violate the policy"),
         "Java class that validates new topics.";
     "default.replication.factor" Int Some("1"), Any, ReadOnly, Used,
@@ -477,6 +477,10 @@ pub const BROKER: &[ConfigKey] = keys! {
         "Number of shards, each with one thread. 0 means one less than the number of CPUs that the process may use, and at least one.";
     "millrace.small.request.max.bytes" Int Some("4194304"), AtLeast(65536), ReadOnly, Used,
         "Maximum size of a request other than Produce, in bytes. A larger request closes its connection.";
+    "millrace.telemetry.advertise" String Some("auto"), OneOf(&["auto", "always", "never"]), ClusterWide, Used,
+        "When new connections are offered the client telemetry APIs. auto offers them while a client metrics subscription exists.";
+    "millrace.telemetry.series.max" Int Some("50000"), AtLeast(0), ClusterWide, Used,
+        "Maximum number of series that all clients together add to /metrics. Further ones are dropped and counted.";
     "millrace.tls.kernel" Boolean Some("true"), Any, ReadOnly, Used,
         "Whether large fetches use kernel TLS where it is available, so that they can be sent with sendfile.";
     "millrace.validation" String Some("full"), OneOf(&["header", "full"]), ClusterWide, Used,
@@ -815,8 +819,8 @@ pub const BROKER: &[ConfigKey] = keys! {
         "Password of the truststore.";
     "ssl.truststore.type" String Some("JKS"), Any, PerBroker, Used,
         "File format of the truststore: JKS, PKCS12 or PEM.";
-    "telemetry.max.bytes" Int Some("1048576"), AtLeast(1), ReadOnly, Accepted,
-        "Maximum size in bytes of one push of client metrics.";
+    "telemetry.max.bytes" Int Some("1048576"), AtLeast(1), ReadOnly, Used,
+        "Maximum size in bytes of one push of client metrics, before and after decompression.";
     "transaction.abort.timed.out.transaction.cleanup.interval.ms" Int Some("10000"), AtLeast(1), ReadOnly, Used,
         "Interval of the check for timed-out transactions, in milliseconds.";
     "transaction.max.timeout.ms" Int Some("900000"), AtLeast(1), ReadOnly, Used,

@@ -159,10 +159,10 @@ pub const GROUP: &[ConfigKey] = keys! {
 
 /// The settings of client metrics subscriptions, sorted by name.
 pub const CLIENT_METRICS: &[ConfigKey] = keys! {
-    "interval.ms" Int Some("300000"), Between(100, 3_600_000), ClusterWide, Accepted,
+    "interval.ms" Int Some("300000"), Between(100, 3_600_000), ClusterWide, Used,
         "Interval at which clients push metrics, in milliseconds.";
-    "match" List Some(""), Set(&[]), ClusterWide, Accepted,
+    "match" List Some(""), Set(&[]), ClusterWide, Used,
         "Selectors of the clients that the subscription applies to, as key=pattern.";
-    "metrics" List Some(""), Set(&[]), ClusterWide, Accepted,
+    "metrics" List Some(""), Set(&[]), ClusterWide, Used,
         "Prefixes of the metrics to push; * for all.";
 };

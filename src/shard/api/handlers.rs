@@ -51,6 +51,7 @@ pub(crate) mod share_fetch;
 pub(crate) mod share_group_offsets;
 pub(crate) mod share_state;
 pub(crate) mod streams_heartbeat;
+pub(crate) mod telemetry;
 pub(crate) mod transactions;
 pub(crate) mod txn_offset_commit;
 pub(crate) mod unauthorized;

@@ -156,6 +156,8 @@ table! {
     ConsumerGroupHeartbeat => decoded(consumer_group_heartbeat), Own, Local, Serving;
     ConsumerGroupDescribe => decoded(consumer_group_describe), Own, Local, Serving;
     ControllerRegistration => decoded(controller_registration), Cluster(ClusterAction), Local, Always;
+    GetTelemetrySubscriptions => decoded(get_telemetry_subscriptions), Own, Local, Serving;
+    PushTelemetry => decoded(push_telemetry), Own, Local, Serving;
     AssignReplicasToDirs => decoded(assign_replicas_to_dirs), Cluster(ClusterAction), Local, Always;
     ListConfigResources => decoded(list_config_resources), Cluster(DescribeConfigs), Local, Serving;
     DescribeTopicPartitions => decoded(describe_topic_partitions), Own, Local, Serving;

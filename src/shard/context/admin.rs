@@ -44,6 +44,8 @@ pub(crate) enum AdminRequest {
     /// Sets feature levels atomically.
     UpdateFeatures(Vec<FeatureUpdate>, Mode),
     ProducerIds,
+    /// Records the cordoned log directories of the broker in this process.
+    Cordon(Vec<Uuid>),
     /// Manages brokers, controllers or replicas.
     Brokers(BrokerRequest),
 }
@@ -118,6 +120,7 @@ pub(crate) enum BrokerRequest {
         epoch: i64,
         replicas: Vec<FoundReplica>,
     },
+
     /// Allocates a block of producer ids to the broker.
     ProducerIds {
         broker: BrokerId,

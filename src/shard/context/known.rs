@@ -32,6 +32,10 @@ pub(crate) struct Known {
     pub tails: BTreeMap<PartitionId, Vec<Tail>>,
     /// Stray directories that could not be renamed, by log directory and name.
     pub(crate) occupied: BTreeSet<(usize, String)>,
+    /// The `-future` directories, each with its partition if the move is to start again.
+    pub futures: Vec<(Option<PartitionId>, usize, String)>,
+    /// The directories that finished moves have replaced.
+    pub replaced: Vec<(PartitionId, usize, String)>,
     /// The entry names in each log directory.
     pub names: Vec<BTreeSet<String>>,
     /// For each log directory, the broker epoch of the previous process if it shut down cleanly.

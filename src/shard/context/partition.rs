@@ -71,6 +71,8 @@ pub(crate) enum OwnerRequest {
     Producers,
     /// Returns the log's size and directory.
     Size,
+    /// Moves the log to the log directory with this index. The response is that of [`Self::Size`].
+    Move(usize),
     /// Runs a request on the partition's group coordinator.
     Group(Box<GroupRequest>),
     /// Runs a transactional offset commit, with verification as in [`Self::AppendInTransaction`].
@@ -270,8 +272,18 @@ pub(crate) struct FoundOffset {
 pub(crate) struct LogSize {
     /// The total size of all segments.
     pub bytes: u64,
-    /// The log directory's path as configured.
-    pub log_dir: String,
+    /// The index of the log directory.
+    pub log_dir: usize,
+    pub future: Option<Box<FutureLog>>,
+}
+
+/// The copy of a log that is being moved to another log directory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct FutureLog {
+    pub log_dir: usize,
+    pub bytes: u64,
+    /// The number of offsets that it lacks.
+    pub lag: u64,
 }
 
 /// Whether the leader alone or the whole ISR must have a batch before it is acknowledged.

@@ -32,6 +32,10 @@ pub(crate) const REPLAY_OWNER: u32 = 12;
 pub(crate) const GROUP_TASKS_OWNER: u32 = 13;
 /// The background scrub.
 pub(crate) const SCRUB_OWNER: u32 = 15;
+/// Moves between log directories.
+pub(crate) const MOVE_OWNER: u32 = 16;
+/// The decoding of the metrics that clients push.
+pub(crate) const TELEMETRY_OWNER: u32 = 17;
 /// Reads that load share coordinators.
 pub(crate) const SHARE_LOG_OWNER: u32 = 30;
 /// Reads of share partitions.

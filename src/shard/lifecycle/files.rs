@@ -61,6 +61,7 @@ impl Supervisor<'_> {
             self.lifecycle.checkpoint_bytes += content.len() as u64;
             self.begin_slow_write(job(dir, 0), path, content);
         }
+        self.replicas.forget_former_dirs();
     }
 
     /// Starts writing the shard's checkpoints with fsync, so that they survive a power failure.

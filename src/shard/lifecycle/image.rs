@@ -35,6 +35,7 @@ impl Supervisor<'_> {
         self.network.update_logins(self.cx);
         self.network.update_authorizer(self.cx);
         if self.cx.id == ShardId(0) {
+            self.cx.setup.telemetry.update(&self.cx.image);
             let unsupported = stored_promises(&self.cx.image, self.network.has_authorizer());
             let overridden =
                 overridden_settings(&topic_config::view(&self.cx.setup, &self.cx.image));
@@ -65,6 +66,12 @@ impl Supervisor<'_> {
         // The replication throttle rates are broker settings.
         if delta.quotas_changed || is_broker_changed && self.cx.has_peers {
             self.update_quotas();
+        }
+        if self.cx.id == ShardId(0) {
+            self.metadata().report_cordoned();
+            if delta.configs.iter().any(|it| it.kind == ResourceType::ClientMetrics) {
+                self.cx.setup.telemetry.update(&self.cx.image);
+            }
         }
         self.coordinators().apply_delta(delta);
         self.replicas.apply_delta(self.cx, self.network, delta);

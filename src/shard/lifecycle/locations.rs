@@ -18,7 +18,7 @@
 //!
 //! This module does no I/O. Source: KIP-858, Kafka's `LogManager.loadLog` (duplicate partitions).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use millrace_engine::OtherReplicas;
 use millrace_replication::{BrokerId, Image, directory};
@@ -52,6 +52,14 @@ pub(super) enum Source {
     AnyReplica,
 }
 
+/// What decides where, and whether, a partition without a directory is created.
+pub(super) struct Rules {
+    pub needed: Source,
+    pub cordoned: Vec<usize>,
+    /// The partitions that were moved to a missing log directory, which the metadata may not know.
+    pub moved_away: BTreeSet<PartitionId>,
+}
+
 /// Whether the node had registered log directories, and none of them is among `dirs`.
 pub(super) fn are_all_new(image: &Image, node: BrokerId, dirs: &[Option<Uuid>]) -> bool {
     let registered = image.broker(node).map(|it| it.log_dirs.as_slice()).unwrap_or_default();
@@ -67,7 +75,7 @@ pub(super) fn find(
     node: BrokerId,
     dirs: &[Option<Uuid>],
     directories: &BTreeMap<PartitionId, Vec<usize>>,
-    needed: Source,
+    Rules { needed, cordoned, moved_away }: &Rules,
 ) -> Result<Locations, Duplicate> {
     let index_of = |id: Uuid| dirs.iter().position(|dir| *dir == Some(id));
     let registered = image.broker(node).map(|broker| broker.log_dirs.as_slice());
@@ -82,7 +90,8 @@ pub(super) fn find(
     {
         let Some(place) = partition.replicas.iter().position(|id| *id == node) else { continue };
         let id = PartitionId { topic: topic.id, index: partition.index };
-        let said = partition.directories.get(place).copied().unwrap_or(directory::MIGRATING);
+        let recorded = partition.directories.get(place).copied().unwrap_or(directory::MIGRATING);
+        let said = if moved_away.contains(&id) { directory::LOST } else { recorded };
         let is_said =
             ![directory::MIGRATING, directory::UNASSIGNED, directory::LOST].contains(&said);
         let directory = || format!("{}-{}", topic.name, partition.index);
@@ -90,7 +99,7 @@ pub(super) fn find(
             dirs.iter().all(Option::is_some)
                 && match other_replicas(partition, node) {
                     OtherReplicas::Complete => true,
-                    OtherReplicas::Lagging => needed == Source::AnyReplica,
+                    OtherReplicas::Lagging => *needed == Source::AnyReplica,
                     OtherReplicas::None => false,
                 }
         };
@@ -101,7 +110,7 @@ pub(super) fn find(
             }
             [] if is_said && let Some(dir) = index_of(said) => Location::New(dir),
             [] if !is_said && said != directory::LOST && is_complete || can_be_copied() => {
-                emptiest(dirs, &counts).map_or(Location::Offline, Location::New)
+                emptiest(dirs, &counts, cordoned).map_or(Location::Offline, Location::New)
             }
             [] => Location::Offline,
         };
@@ -117,7 +126,7 @@ pub(super) fn find(
                 lost
             }
         };
-        if is_in != said {
+        if is_in != recorded {
             locations.assigned.push((id, is_in));
         }
         locations.by_partition.insert(id, home);
@@ -126,9 +135,9 @@ pub(super) fn find(
 }
 
 /// Returns the usable log directory with the fewest partitions, which is Kafka's choice too.
-fn emptiest(dirs: &[Option<Uuid>], counts: &[usize]) -> Option<usize> {
+fn emptiest(dirs: &[Option<Uuid>], counts: &[usize], cordoned: &[usize]) -> Option<usize> {
     let used = (0..dirs.len()).filter(|index| dirs[*index].is_some());
-    used.min_by_key(|index| counts[*index])
+    used.min_by_key(|index| (cordoned.contains(index), counts[*index]))
 }
 
 #[cfg(test)]
@@ -199,7 +208,12 @@ mod tests {
         dirs: &[Option<Uuid>],
         directories: &BTreeMap<PartitionId, Vec<usize>>,
     ) -> Result<Locations, Duplicate> {
-        super::find(image, node, dirs, directories, Source::CompleteReplica)
+        let rules = Rules {
+            needed: Source::CompleteReplica,
+            cordoned: Vec::new(),
+            moved_away: BTreeSet::new(),
+        };
+        super::find(image, node, dirs, directories, &rules)
     }
 
     fn locations(found: &Locations) -> Vec<Location> {

@@ -12,10 +12,11 @@ use millrace_replication::{BrokerId, Image, directory};
 use millrace_wire::Uuid;
 use tracing::{error, warn};
 
+use crate::config::cordon::cordoned;
 use crate::logging::target;
 use crate::shard::context::{PartitionId, other_replicas};
 use crate::shard::lifecycle::Supervisor;
-use crate::shard::lifecycle::locations::{self, Duplicate, Locations, Source};
+use crate::shard::lifecycle::locations::{self, Duplicate, Locations, Rules, Source};
 use crate::shard::lifecycle::postponed::Job;
 use crate::shard::lifecycle::start::What;
 use crate::shard::metadata::Registration;
@@ -34,6 +35,7 @@ impl Supervisor<'_> {
             return self.cx.fail(reason);
         }
         let Some(image) = self.lifecycle.start.image.clone() else { return };
+        self.resolve_kafka_duplicates(&image);
         let has_lost_records = self.find_missing_directories(&image);
         let count = self.cx.setup.log_dirs.len();
         let known: Vec<Option<Uuid>> = (0..count).map(|dir| self.directory_id(dir)).collect();
@@ -100,6 +102,10 @@ impl Supervisor<'_> {
             if !partition.replicas.contains(&node) || start.places.contains_key(&id) {
                 continue;
             }
+            if start.moved_away.contains(&id) {
+                is_any = true;
+                continue;
+            }
             let name = format!("{}-{}", topic.name, partition.index);
             let usable =
                 || (0..start.known.names.len()).filter(|dir| start.found[*dir].failure.is_none());
@@ -152,7 +158,13 @@ impl Supervisor<'_> {
         } else {
             Source::CompleteReplica
         };
-        locations::find(image, node, ids, &self.lifecycle.start.places, needed).map_err(
+        let start = &self.lifecycle.start;
+        let rules = Rules {
+            needed,
+            cordoned: cordoned(&self.cx.setup, image),
+            moved_away: start.moved_away.clone(),
+        };
+        locations::find(image, node, ids, &start.places, &rules).map_err(
             |Duplicate { directory, dirs: [first, second] }| {
                 let path = |dir: usize| self.cx.setup.log_dirs[dir].path.join(&directory);
                 format!(

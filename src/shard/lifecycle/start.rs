@@ -56,6 +56,9 @@ enum Stage {
     Read,
     /// The metadata log is opened and replayed.
     Metadata,
+    SyncReplaced,
+    /// Interrupted moves between log directories are completed or prepared to start again.
+    Moves,
     /// Partition directories are checked against the metadata to find strays.
     Strays,
     /// Partitions are located, and new log directories are formatted.
@@ -111,6 +114,8 @@ pub(super) struct Start {
     /// The stray partition directories, each with the index of its log directory.
     pub(super) strays: Vec<(usize, String)>,
     pub(super) renamed_in: BTreeSet<usize>,
+    /// The partitions that were moved to a log directory that is missing.
+    pub(super) moved_away: BTreeSet<PartitionId>,
     /// The end offset and file name of the newest metadata snapshot in each directory.
     snapshots: BTreeMap<usize, (i64, String)>,
     pub(super) log: Option<Log>,
@@ -323,7 +328,9 @@ impl Supervisor<'_> {
             Stage::FindMetadata => Stage::FindPartitions,
             Stage::FindPartitions => Stage::Read,
             Stage::Read => Stage::Metadata,
-            Stage::Metadata => Stage::Strays,
+            Stage::Metadata => Stage::SyncReplaced,
+            Stage::SyncReplaced => Stage::Moves,
+            Stage::Moves => Stage::Strays,
             Stage::Strays => Stage::Place,
             Stage::Place => Stage::Rename,
             Stage::Rename => Stage::SyncDirs,
@@ -361,6 +368,8 @@ impl Supervisor<'_> {
                 }
                 return;
             }
+            Stage::SyncReplaced => self.sync_replaced(),
+            Stage::Moves => self.resolve_moves(),
             Stage::Strays => self.look_for_strays(),
             Stage::Place => self.place_partitions(),
             Stage::Rename => self.put_strays_aside(),

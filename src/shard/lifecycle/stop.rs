@@ -66,6 +66,7 @@ impl Supervisor<'_> {
         if before == Phase::Draining
             && !self.network.has_clients()
             && !self.replicas.has_deferred_logs()
+            && !self.replicas.is_moving()
         {
             self.cx.phase = Phase::Closing;
             self.replicas.close_logs(self.cx);

@@ -21,14 +21,13 @@ use tracing::warn;
 
 use crate::logging::target;
 use crate::setup::METADATA_DIRECTORY;
+use crate::shard::context::move_id::{DELETE, split_suffixed, suffixed_name};
 use crate::shard::context::{LIFECYCLE_OWNER, PartitionId};
 use crate::shard::lifecycle::Supervisor;
 use crate::shard::lifecycle::dirs::is_partition;
 use crate::shard::lifecycle::postponed::Job;
 use crate::shard::lifecycle::start::{Outcome, What};
 
-/// The maximum length of a file name.
-const NAME_BYTES_MAX: usize = 255;
 /// The token sequence number of removals whose result is ignored.
 const SEQ_REMOVAL: u32 = (1 << 29) - 1;
 
@@ -54,11 +53,7 @@ enum Judged {
 }
 
 fn judge(image: &Image, node: BrokerId, directory: &str) -> Judged {
-    if let Some((_, rest)) = directory.rsplit_once('.')
-        && let Some(unique) = rest.strip_suffix("-delete")
-        && unique.len() == 32
-        && unique.bytes().all(|byte| byte.is_ascii_hexdigit())
-    {
+    if split_suffixed(directory, DELETE).is_some() {
         return Judged::Leftover;
     }
     let Some((topic, index)) = partition_of(directory) else { return Judged::Other };
@@ -82,11 +77,8 @@ pub(super) fn partition_of(directory: &str) -> Option<(&str, i32)> {
 
 /// Returns the new name of a stray directory.
 fn stray_name(directory: &str, unique: u128) -> String {
-    let (topic, index) = directory.rsplit_once('-').unwrap_or((directory, "0"));
-    let suffix = format!("-{index}.{unique:032x}-stray");
-    // Topic names are ASCII, so any byte index is a character boundary.
-    let kept = topic.get(..topic.len().min(NAME_BYTES_MAX - suffix.len())).unwrap_or(topic);
-    format!("{kept}{suffix}")
+    let (topic, index) = partition_of(directory).unwrap_or((directory, 0));
+    suffixed_name(topic, index, unique, "stray")
 }
 
 impl Supervisor<'_> {
@@ -208,7 +200,7 @@ mod tests {
         assert_eq!(stray_name("a-b-7", unique), format!("a-b-7.{hex}-stray"));
         let long = format!("{}-12", "t".repeat(249));
         let name = stray_name(&long, unique);
-        assert_eq!(name.len(), NAME_BYTES_MAX);
+        assert_eq!(name.len(), 255);
         assert!(name.ends_with(&format!("t-12.{hex}-stray")));
     }
 

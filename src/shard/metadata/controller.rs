@@ -446,6 +446,7 @@ impl Controller {
                 }
                 return Ok((entries, AdminResponse::Done));
             }
+            AdminRequest::Cordon(dirs) => self.cordon_own(&dirs),
             AdminRequest::Brokers(request) => self.decide_for_brokers(now, request)?,
             AdminRequest::ProducerIds => {
                 let epoch = image.broker(self.me()).map_or(-1, |broker| broker.epoch);

@@ -136,7 +136,13 @@ impl MetadataMut<'_> {
         self.cx.request_from_controller(ticket, AdminRequest::Brokers(request), None);
     }
 
-    /// Reports the log directory of a new partition to the local controller.
+    /// Reports the cordoned log directories to the local controller.
+    pub(super) fn cordon_here(&mut self, dirs: Vec<Uuid>) {
+        let ticket = self.cx.ticket(self.state.requests.insert(None), Recipient::Metadata.item());
+        self.cx.request_from_controller(ticket, AdminRequest::Cordon(dirs), None);
+    }
+
+    /// Reports the log directory of a new or moved partition to the local controller.
     pub(super) fn assign_here(&mut self, partition: PartitionId, directory: Uuid) {
         let request = BrokerRequest::AssignReplicas {
             broker: BrokerId(self.cx.setup.node_id),

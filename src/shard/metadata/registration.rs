@@ -11,6 +11,7 @@
 //!
 //! Source: KIP-631, Kafka's `BrokerLifecycleManager`.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -22,7 +23,7 @@ use millrace_net::messages::broker_registration::{BrokerRegistrationRequest, Fea
 use millrace_net::messages::controller_registration::ControllerRegistrationRequest;
 use millrace_net::{ApiKey, ErrorCode};
 use millrace_replication::BrokerId;
-use millrace_replication::controller::supported_features;
+use millrace_replication::controller::{can_cordon, supported_features};
 use millrace_wire::Uuid;
 use tracing::warn;
 
@@ -37,6 +38,8 @@ use crate::shard::network::{Channel, Sent};
 pub(super) const TIMEOUT_MS: u64 = 4_500;
 /// The delay of a heartbeat that should not wait for the regular interval.
 const SOON_MS: u64 = 10;
+/// The most partitions in one AssignReplicasToDirs request. Kafka uses the same value.
+const ASSIGNMENTS_MAX: usize = 2_250;
 /// How long a controlled shutdown waits for leaderships to move. Kafka uses the same value.
 pub(super) const LEAVE_MS_MAX: u64 = 300_000;
 /// How long a controlled shutdown waits for a silent controller, which may have stopped too.
@@ -128,7 +131,10 @@ impl MetadataMut<'_> {
         if member.own.assigned.is_empty() || !member.is_assigning.is_empty() {
             return false;
         }
-        member.is_assigning = std::mem::take(&mut member.own.assigned);
+        // Only the last directory of a partition that was moved several times counts.
+        let count = member.own.assigned.len().min(ASSIGNMENTS_MAX);
+        let latest: BTreeMap<_, _> = member.own.assigned.drain(..count).collect();
+        member.is_assigning = latest.into_iter().collect();
         let mut directories: Vec<DirectoryData> = Vec::new();
         for (PartitionId { topic, index }, id) in &member.is_assigning {
             let at = directories.iter().position(|directory| directory.id == *id);
@@ -158,7 +164,7 @@ impl MetadataMut<'_> {
             want_fence: member.steps_aside,
             want_shut_down: member.phase == Phase::Leaving,
             offline_log_dirs: member.lost_dirs.clone(),
-            cordoned_log_dirs: None,
+            cordoned_log_dirs: cordoned_ids(self.cx),
             replica_states: self.state.collected.for_heartbeat(),
         };
         self.network.call(self.cx, Channel::Controller, &request, (0, TIMEOUT_MS));
@@ -334,15 +340,34 @@ impl MetadataMut<'_> {
         let Some(member) = &mut self.state.member else { return };
         let assigned = std::mem::take(&mut member.is_assigning);
         if !has_succeeded {
-            member.own.assigned.extend(assigned);
+            member.own.assigned.splice(..0, assigned);
+        } else if matches!(member.phase, Phase::Serving | Phase::Leaving) {
+            // Assignments take the place of heartbeats, so a long series would end the session.
+            self.send_heartbeat();
         }
     }
 
-    /// Reports the log directory of a new partition to the controller.
+    /// Reports the cordoned log directories to the controller, if the metadata has others.
+    pub(crate) fn report_cordoned(&mut self) {
+        let Some(ids) = cordoned_ids(self.cx).filter(|_| self.cx.is_serving()) else { return };
+        self.cx.counters.log_dirs_cordoned.set(ids.len() as u64);
+        let Some(own) = self.cx.image.broker(BrokerId(self.cx.setup.node_id)) else { return };
+        let known = own.cordoned_log_dirs.as_deref().unwrap_or_default();
+        if known.len() == ids.len() && ids.iter().all(|id| known.contains(id)) {
+            return;
+        }
+        if self.state.member.is_some() {
+            self.next_heartbeat(0);
+        } else {
+            self.cordon_here(ids);
+        }
+    }
+
+    /// Reports the log directory of a new or moved partition to the controller.
     pub(crate) fn on_directory_chosen(&mut self, chosen: (PartitionId, Uuid)) {
         if let Some(member) = &mut self.state.member {
             member.own.assigned.push(chosen);
-            if member.phase == Phase::Serving {
+            if member.phase == Phase::Serving && member.own.assigned.len() == 1 {
                 self.next_heartbeat(SOON_MS);
             }
         } else {
@@ -425,6 +450,12 @@ impl MetadataMut<'_> {
         self.settle_controller_requests();
         self.settle_quorum();
     }
+}
+
+/// Returns the ids of the cordoned log directories, or `None` if the cluster cannot record them.
+fn cordoned_ids(cx: &Context) -> Option<Vec<Uuid>> {
+    let ids = cx.cordoned_log_dirs().into_iter().filter_map(|dir| *cx.directory_ids.get(dir)?);
+    can_cordon(&cx.image).then(|| ids.collect())
 }
 
 fn heartbeat_ms(cx: &Context) -> u64 {

@@ -386,6 +386,12 @@ impl Replicas {
 
     /// Records on shard 0 that a log is compacted up to `offset`.
     pub(super) fn on_cleaned(&mut self, cx: &mut Context, key: CleanerKey, offset: Offset) {
+        // A log that was moved has an entry in another log directory.
+        for dir in cx.used_log_dirs() {
+            if self.compactions.cleaned.remove(&(dir, Arc::clone(&key.1), key.2)).is_some() {
+                self.compactions.unwritten.insert(dir);
+            }
+        }
         self.compactions.unwritten.insert(key.0);
         self.compactions.cleaned.insert(key, offset);
         self.write_cleaned(cx);

@@ -125,7 +125,10 @@ impl Replica {
             Role::Following { .. } | Role::Waiting
                 if matches!(
                     request,
-                    OwnerRequest::Read(_) | OwnerRequest::Size | OwnerRequest::Producers
+                    OwnerRequest::Read(_)
+                        | OwnerRequest::Size
+                        | OwnerRequest::Move(_)
+                        | OwnerRequest::Producers
                 ) =>
             {
                 None

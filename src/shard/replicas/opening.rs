@@ -29,6 +29,7 @@ impl Replicas {
         self.partitions.unopened = unopened.collect();
         self.partitions.occupied.clone_from(&known.occupied);
         self.partitions.has_new_disks = known.has_new_disks;
+        self.moves.adopt(cx, &known);
         self.defer_logs(cx, &known);
         self.partitions.known = Some(known);
         self.open_more(cx);
@@ -184,6 +185,8 @@ impl Replicas {
     ) {
         let id = PartitionId { topic: topic.id, index: partition.index };
         let is_here = partition.replicas.contains(&BrokerId(cx.setup.node_id));
+        let preferred =
+            is_here.then(|| self.moves.take_preference(&topic.name, id.index)).flatten();
         if !is_here || owner_of(id, cx.setup.shards) != cx.id || self.partitions.contains(id) {
             return;
         }
@@ -199,10 +202,10 @@ impl Replicas {
         let directory = format!("{}-{}", topic.name, partition.index);
         let home = match known {
             Some(known) => known.home(id).unwrap_or(Location::Offline),
-            None => self.new_location(cx, partition),
+            None => self.new_location(cx, id, partition, preferred),
         };
         if let Location::New(dir) = home
-            && cx.has_peers
+            && (cx.has_peers || known.is_none())
             && !partition.directories.iter().any(|it| cx.directory_ids[dir] == Some(*it))
             && let Some(chosen) = cx.directory_ids[dir]
         {
@@ -264,19 +267,35 @@ impl Replicas {
         }
     }
 
-    /// Returns the log directory for a new partition, as chosen by the controller.
-    fn new_location(&self, cx: &Context, partition: &Partition) -> Location {
-        let node = BrokerId(cx.setup.node_id);
-        let place = partition.replicas.iter().position(|id| *id == node);
-        let chosen = place.and_then(|place| partition.directories.get(place)).copied();
-        let Some(chosen) =
-            chosen.filter(|id| ![directory::MIGRATING, directory::UNASSIGNED].contains(id))
-        else {
-            return cx.used_log_dirs().next().map_or(Location::Offline, Location::New);
-        };
-        let index = cx.directory_ids.iter().position(|id| *id == Some(chosen));
+    /// Returns the log directory for a new partition: the one that AlterReplicaLogDirs named, else
+    /// the controller's choice. A cordoned one is used only if all are cordoned.
+    fn new_location(
+        &self,
+        cx: &Context,
+        id: PartitionId,
+        partition: &Partition,
+        preferred: Option<usize>,
+    ) -> Location {
+        let assigned = partition.directory(BrokerId(cx.setup.node_id));
+        let chosen = cx.directory_ids.iter().position(|id| *id == Some(assigned));
         // Until a wiped node registers again, new partitions are assigned to its former disks.
-        let substitute = || cx.used_log_dirs().next().filter(|_| self.partitions.has_new_disks);
-        index.or_else(substitute).map_or(Location::Offline, Location::New)
+        let is_free = [directory::MIGRATING, directory::UNASSIGNED].contains(&assigned)
+            || self.partitions.has_new_disks;
+        if chosen.is_none() && !is_free {
+            return Location::Offline;
+        }
+        let mut open: Vec<usize> = cx.used_log_dirs().collect();
+        if open.len() > 1 {
+            let cordoned = cx.cordoned_log_dirs();
+            open.retain(|dir| !cordoned.contains(dir));
+        }
+        let named = preferred.into_iter().chain(chosen).find(|dir| open.contains(dir));
+        let turn = id.topic.0.wrapping_add(id.index as u128).checked_rem(open.len() as u128);
+        let any = turn.and_then(|it| open.get(usize::try_from(it).ok()?).copied());
+        named
+            .or(any)
+            .or(chosen)
+            .or_else(|| cx.used_log_dirs().next())
+            .map_or(Location::Offline, Location::New)
     }
 }

@@ -24,8 +24,8 @@ use tracing::warn;
 use crate::config::topic_config;
 use crate::logging::target;
 use crate::shard::context::{
-    Acks, AppendFailure, Context, Known, LOG_OWNER_BASE, LogSize, Message, MessageBatch,
-    OwnerRequest, OwnerResponse, PartitionId, PartitionRead, owner_of,
+    Acks, AppendFailure, Context, Known, LOG_OWNER_BASE, Message, MessageBatch, OwnerRequest,
+    OwnerResponse, PartitionId, PartitionRead, owner_of,
 };
 use crate::shard::replicas::leading::{Replica, Role};
 use crate::shard::replicas::topic_tally::Tallied;
@@ -309,6 +309,7 @@ impl Replicas {
         self.partitions.has_moved = true;
         self.partitions.touch(key.slot);
         self.stop_following(id);
+        self.moves.cancel(id);
         self.forget_compaction(cx, id);
         cx.counters.partitions.set(self.partitions.len() as u64);
     }
@@ -451,11 +452,10 @@ impl Replicas {
                 return self.await_deletion(cx, id, ticket, (result, wait_ms));
             }
             OwnerRequest::Producers => Some(OwnerResponse::Producers(Ok(partition.producers()))),
-            OwnerRequest::Size => {
-                let log_dir = cx.setup.log_dirs[partition.log_dir].name.clone();
-                let bytes = partition.log.size_bytes();
-                Some(OwnerResponse::Size(Ok(LogSize { bytes, log_dir })))
-            }
+            OwnerRequest::Size => Some(OwnerResponse::Size(self.log_size(id))),
+            OwnerRequest::Move(dir) => Some(OwnerResponse::Size(
+                self.request_move(cx, id, dir).and_then(|()| self.log_size(id)),
+            )),
         };
         if let Some(response) = response {
             cx.respond(ticket, response);
@@ -607,7 +607,7 @@ pub(crate) fn refuse(request: &OwnerRequest, error: ErrorCode) -> OwnerResponse 
         OwnerRequest::EpochEnd { .. } => OwnerResponse::EpochEnd(Err(error)),
         OwnerRequest::DeleteRecords { .. } => OwnerResponse::DeletedRecords(Err(error)),
         OwnerRequest::Producers => OwnerResponse::Producers(Err(error)),
-        OwnerRequest::Size => OwnerResponse::Size(Err(error)),
+        OwnerRequest::Move(_) | OwnerRequest::Size => OwnerResponse::Size(Err(error)),
         OwnerRequest::Share(request) => request.action.refuse(error.into()).into(),
         OwnerRequest::ShareState(_) => {
             OwnerResponse::ShareState(Box::new(Err(ErrorCode::NotCoordinator.into())))

@@ -17,6 +17,7 @@ pub mod link;
 mod log_capture;
 pub mod log_run;
 pub mod machine;
+pub mod moves;
 pub mod oracle;
 pub mod outcome;
 pub mod plan;

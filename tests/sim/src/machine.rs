@@ -12,6 +12,7 @@ use millrace_world::{Next, Rng, World, WorldConfig};
 
 use crate::group_log;
 use crate::held::InFlight;
+use crate::moves;
 use crate::plan::{Plan, Plant};
 use crate::plant;
 use crate::setup;
@@ -59,6 +60,8 @@ pub struct Machine {
     ops: Vec<Op<MessageBatch>>,
     /// The number of shard turns so far.
     pub turns: u64,
+    /// Whether a move has reached its last rename since this was reset.
+    pub is_promoting: bool,
     /// The number of broker processes that have been started.
     pub incarnations: u32,
     /// Syncs that had failed when this process began.
@@ -97,10 +100,15 @@ impl Machine {
             completions: Vec::new(),
             ops: Vec::new(),
             turns: 0,
+            is_promoting: false,
             incarnations: 0,
             sync_failures_before: 0,
         };
         setup::prepare_disk(machine.world.disk_mut());
+        if plan.has_moves() {
+            setup::mount_second_disk(machine.world.disk_mut());
+            machine.set_log_dirs(&moves::LOG_DIRS);
+        }
         machine.boot();
         machine
     }
@@ -170,6 +178,7 @@ impl Machine {
             let wrong = shard.logs().find_map(|log| history.compare(self.world.disk(), log).err());
             self.violation = self.violation.take().or(wrong);
         }
+        self.is_promoting |= self.ops.iter().any(moves::is_promotion);
         self.world.submit(id, &mut self.ops);
         let at = usize::from(id.0);
         let loaded = self.shards[at].loaded_groups();
@@ -193,6 +202,10 @@ impl Machine {
         let states = shard.group_states();
         let is_all = states.len() == shard.loaded_groups();
         for state in states {
+            if self.world.disk().list(&state.directory).is_none() {
+                // A move is renaming it.
+                continue;
+            }
             let log = shard.logs().find(|(_, _, log)| log.spec().dir == state.directory);
             let held = log.and_then(|(_, _, log)| log.held()).map_or(&[][..], |held| held.written);
             match group_log::compare(self.world.disk(), held, &state) {
@@ -285,6 +298,11 @@ impl Machine {
     /// Whether all shards are serving clients.
     pub fn is_serving(&self) -> bool {
         self.shards.iter().all(Shard::is_serving)
+    }
+
+    /// Returns the topic and index of every log.
+    pub fn partitions(&self) -> impl Iterator<Item = (&str, i32)> {
+        self.shards.iter().flat_map(Shard::logs).map(|(topic, index, _)| (topic, index))
     }
 
     /// Returns the number of open logs on all shards.

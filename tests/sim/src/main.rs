@@ -7,6 +7,7 @@
 //!   --log           a single partition log, without the broker
 //!   --cluster       three to five brokers and a controller
 //!   --quorum        three to five nodes that elect their controller
+//!   --moves         the other modes with moves between two log directories
 //!   --power         short runs with plain clients and power losses
 //!   --transactions  short runs with transactions, groups and compaction
 //!   --tell          print every event
@@ -55,6 +56,7 @@ enum Kind {
     Log,
     Cluster,
     Quorum,
+    Moves,
     Power,
     Transactions,
 }
@@ -108,6 +110,7 @@ fn options(mut args: impl Iterator<Item = String>) -> Result<Options, String> {
             "--broker" => options.kind = Kind::Broker,
             "--log" => options.kind = Kind::Log,
             "--cluster" => options.kind = Kind::Cluster,
+            "--moves" => options.kind = Kind::Moves,
             "--quorum" => options.kind = Kind::Quorum,
             "--power" => options.kind = Kind::Power,
             "--transactions" => options.kind = Kind::Transactions,
@@ -115,7 +118,7 @@ fn options(mut args: impl Iterator<Item = String>) -> Result<Options, String> {
             "--all" => options.plays_all = true,
             other => {
                 let known = "--seeds --start --time --broker --log --cluster --quorum --power \
-                             --transactions --tell --all --plant";
+                             --transactions --moves --tell --all --plant";
                 return Err(format!("{other} is none of {known}"));
             }
         }
@@ -129,6 +132,7 @@ impl Options {
         match self.kind {
             Kind::Log => " --log",
             Kind::Cluster => " --cluster",
+            Kind::Moves => " --moves",
             Kind::Quorum => " --quorum",
             Kind::Power => " --power",
             Kind::Transactions => " --transactions",
@@ -185,6 +189,7 @@ fn play(options: &Options, seed: u64) -> Outcome {
         if options.reports { Some(&mut print) } else { None };
     let plant = options.plant;
     match options.kind {
+        Kind::Moves => millrace_sim::moves::play(seed, report),
         Kind::Log => log_run::run_seed(seed, plant, report),
         Kind::Cluster => cluster::play(Terms::of_brokers(seed, options.cluster_plant), report),
         Kind::Quorum => cluster::play(Terms::of_quorum(seed, options.cluster_plant), report),

@@ -120,6 +120,8 @@ pub enum Event {
     CreateTopic,
     /// A temporary topic is deleted.
     DeleteTopic,
+    /// Random partitions are moved to a random log directory.
+    Move,
 }
 
 /// The plan of a run, which is fixed before the run starts.
@@ -193,6 +195,11 @@ impl Plan {
             is_plain: false,
             plant: Plant::None,
         }
+    }
+
+    /// Whether the machine has a second disk, to which partitions are moved.
+    pub fn has_moves(&self) -> bool {
+        self.events.iter().any(|(_, event)| *event == Event::Move)
     }
 
     /// Returns a plan for a short run with repeated power losses. It has at least one
@@ -386,6 +393,7 @@ fn events(rng: &mut Rng, calm_from: u64, has_groups: bool) -> Vec<(u64, Event)> 
                 | Event::Reset
                 | Event::DeleteRecords
                 | Event::List
+                | Event::Move
                 | Event::DeleteTopic => kind,
             };
             events.push((at, event));

@@ -7,6 +7,7 @@ use crate::consumer::{self, Consumer, Session};
 use crate::groups::{self, Groups, Habits as GroupHabits};
 use crate::keyed::{Habits as KeyedHabits, Keyed};
 use crate::machine::Machine;
+use crate::moves;
 use crate::oracle::{Oracle, Place};
 use crate::outcome::Outcome;
 use crate::plan::{self, Event, MS, Plan, Plant};
@@ -66,6 +67,8 @@ struct Run {
     has_broken: bool,
     /// When somebody restarts it for that.
     repair_at: Option<u64>,
+    /// The step at which the machine crashes because a move is ending.
+    crash_step: Option<u64>,
 }
 
 /// Runs the default plan for a seed.
@@ -155,6 +158,7 @@ impl Run {
             is_inspecting: false,
             has_broken: false,
             repair_at: None,
+            crash_step: None,
             rng,
             plan,
         }
@@ -190,6 +194,7 @@ impl Run {
         }
         self.happen();
         self.upset_transactions();
+        self.upset_moves();
         self.maybe_restart();
         self.maybe_go_on();
         if let Some(groups) = &mut self.groups {
@@ -382,7 +387,7 @@ impl Run {
         if self.phase != Phase::Storm {
             return;
         }
-        if let Some((path, content)) = heritage {
+        if let Some((path, content)) = heritage.filter(|_| !self.plan.has_moves()) {
             self.free_disk();
             self.stopping_since = None;
             self.machine.kill_and_leave(&path, content);
@@ -392,6 +397,17 @@ impl Run {
         if self.machine.history.as_mut().is_some_and(History::take_ending) && self.rng.chance(kills)
         {
             self.let_happen(Event::Kill);
+        }
+    }
+
+    /// Crashes the machine during or shortly after the renames of some moves.
+    fn upset_moves(&mut self) {
+        if std::mem::take(&mut self.machine.is_promoting) && self.rng.chance(200) {
+            self.crash_step = Some(self.steps + self.rng.below(8).pow(2));
+        }
+        if self.crash_step == Some(self.steps) && self.phase == Phase::Storm {
+            let event = [Event::Kill, Event::LosePower][self.rng.index(2)];
+            self.let_happen(event);
         }
     }
 
@@ -435,6 +451,8 @@ impl Run {
                 format!("/data/{}-{}", self.oracle.topics[place.topic].name, place.partition)
             }
         };
+        let is_second = self.plan.has_moves() && self.rng.chance(500);
+        let directory = directory.replace("/data", moves::LOG_DIRS[usize::from(is_second)]);
         self.machine.world.break_once(what, directory);
     }
 
@@ -494,6 +512,7 @@ impl Run {
             Event::FreeDisk => self.free_disk(),
             Event::JumpClock(ms) => self.machine.world.jump_wall(ms),
             Event::Reset => self.reset_one(),
+            Event::Move => self.move_partitions(),
             Event::DeleteRecords => self.delete_records(),
             Event::List => {
                 for task in [Task::ListEnds, Task::ListStarts, Task::ListTopics] {
@@ -543,6 +562,14 @@ impl Run {
             transactional.on_power_loss(world);
         }
         self.is_inspecting = true;
+    }
+
+    fn move_partitions(&mut self) {
+        let path = moves::LOG_DIRS[self.rng.index(2)];
+        let request =
+            moves::request(path, self.machine.partitions().filter(|_| self.rng.chance(400)));
+        let world = &mut self.machine.world;
+        crate::link::Link::connect(world).send(world, &request, 2);
     }
 
     fn reset_one(&mut self) {
@@ -711,6 +738,7 @@ impl Run {
             && self.transactional.as_ref().is_none_or(Transactional::is_done)
             && self.groups.as_ref().is_none_or(Groups::is_done)
             && self.consumers.iter().all(|consumer| consumer.is_done(&self.oracle))
+            && moves::entries(self.machine.world.disk(), |it| it.ends_with("-future")).is_empty()
     }
 
     fn unfinished(&self) -> String {

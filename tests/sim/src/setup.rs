@@ -19,6 +19,11 @@ pub fn prepare_disk(disk: &mut Disk) {
     disk.put(format!("{LOG_DIR}/lost+found/here"), Vec::new());
 }
 
+/// Mounts the second disk of a run with moves.
+pub fn mount_second_disk(disk: &mut Disk) {
+    disk.put(format!("{}/lost+found/here", crate::moves::LOG_DIRS[1]), Vec::new());
+}
+
 /// One address for all, and one for each shard.
 fn listeners(shards: u16) -> Vec<BoundListener> {
     let of = |shard: Option<ShardId>| BoundListener {
@@ -105,6 +110,7 @@ pub fn setup(
         rack: None,
         replication_use: Arc::default(),
         share_sessions: Arc::default(),
+        telemetry: Arc::default(),
         log_levels: Arc::default(),
         tables: TABLES,
         statics: Statics::of(own.into_iter().chain(settings)),

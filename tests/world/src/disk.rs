@@ -26,7 +26,8 @@ use tree::{Ino, Node, Tree};
 /// - **Power loss, names.** Creations, renames and removals form one journal, of which a prefix
 ///   survives. `SyncDir` commits it up to the last change in that directory. A file's `Sync` does
 ///   *not* make its name durable, although ext4 usually would. Removing a directory takes one entry
-///   per file. A name may survive without any of the file's data.
+///   per file. A name may survive without any of the file's data. Each `/disk*` directory is a
+///   filesystem with a journal of its own.
 /// - **Failed sync.** Some dirty pages reach the disk and all are marked clean, so a later
 ///   successful sync proves nothing. Only a truncation stays pending, because it is in the journal.
 /// - **Full disk.** A write stores what fits and fails with `NoSpace`. A rename to a longer name

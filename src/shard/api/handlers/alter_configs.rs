@@ -15,11 +15,13 @@ use millrace_net::messages::incremental_alter_configs::{
     self as incremental, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
 };
 use millrace_net::{ApiKey, ErrorCode};
-use millrace_replication::controller::{AlterConfig, AlterOp, AlterResource, Mode};
+use millrace_replication::config_key::split_list;
+use millrace_replication::controller::{AlterConfig, AlterOp, AlterResource, Mode, can_cordon};
 use millrace_replication::image::Overrides;
 use millrace_replication::{ConfigResource, ResourceType};
 use tracing::info;
 
+use crate::config::cordon::{self, CORDONED};
 use crate::config::resources::{
     check_broker_value, check_client_match, check_group_times, check_group_value,
 };
@@ -276,6 +278,9 @@ impl Handler<'_> {
                 self.cx.image.config(&ConfigResource { kind, name: resource.name.clone() });
             check_group_times(&view, &altered(to, before, resource)).map_err(invalid_config)?;
         }
+        if let Some((_, op, value)) = of_broker.clone().find(|(name, ..)| name == CORDONED) {
+            self.check_cordoned(to, *op, value.as_deref().unwrap_or_default())?;
+        }
         // Limits inherited from Kafka may already be invalid. That must not block other changes.
         if names().any(|name| name.starts_with(PER_IP)) {
             self.after(to, resource, |view| self.check_connections(view))?;
@@ -284,6 +289,29 @@ impl Handler<'_> {
             self.after(to, resource, |view| self.check_logins(view))?;
         }
         Ok(())
+    }
+
+    /// Validates a change of `cordoned.log.dirs`. A controller does not know the broker's log
+    /// directories, so it only lets entries be removed.
+    fn check_cordoned(&self, to: &ReplyTo, op: i8, value: &str) -> Result<(), Outcome> {
+        if !can_cordon(&self.cx.image) {
+            return Err(invalid_config(format!(
+                "{CORDONED} needs metadata.version 4.3-IV0 or later"
+            )));
+        }
+        let view = self.cx.view();
+        let mut entries: Vec<String> = split_list(value).into_iter().map(str::to_owned).collect();
+        match AlterOp::from_id(op) {
+            Some(AlterOp::Set) => {}
+            Some(AlterOp::Append) => entries.extend(view.list(CORDONED)),
+            Some(AlterOp::Delete | AlterOp::Subtract) | None => entries.clear(),
+        }
+        if !entries.is_empty() && self.network.is_at_controller(self.cx, to.client) {
+            return Err(invalid_config(format!("{CORDONED} must be set through its broker")));
+        }
+        entries.dedup();
+        cordon::check(&view, &self.cx.setup.log_dirs, &entries)
+            .map_err(|right| invalid_request(&format!("{CORDONED} must be {right}")))
     }
 
     /// Runs `check` on the configuration that would result from the change.

@@ -23,8 +23,11 @@ impl Handler<'_> {
     /// that lists the supported ones, so the client can retry. Source: KIP-35, KIP-511, KIP-584.
     pub(crate) fn handle_api_versions(&mut self, request: &Request) -> Handled {
         let version = request.to.version;
+        let hidden = self.hidden_telemetry_apis();
         let api_keys = list(|row| {
-            HANDLED.contains(&row.key) && self.network.is_offered(self.cx, request.to.client, *row)
+            HANDLED.contains(&row.key)
+                && !hidden.contains(&row.key)
+                && self.network.is_offered(self.cx, request.to.client, *row)
         });
         // A controller advertises its own versions: brokers cache them, and it may lead next.
         let api_keys = if self.network.is_at_controller(self.cx, request.to.client) {

@@ -1,6 +1,7 @@
 //! DescribeLogDirs and AlterReplicaLogDirs. Source: KIP-113.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::sync::Arc;
 
 use millrace_net::ErrorCode;
@@ -17,6 +18,10 @@ use crate::shard::api::Handler;
 use crate::shard::api::handlers::gather::Gather;
 use crate::shard::context::{OwnerRequest, OwnerResponse};
 use crate::shard::network::ReplyTo;
+use crate::shard::replicas::ReplicaMessage;
+
+/// No topic can have a longer name, so no directory is remembered for one.
+const TOPIC_BYTES_MAX: usize = 249;
 
 impl Handler<'_> {
     /// Reports partition sizes and disk space for each log directory.
@@ -41,18 +46,20 @@ impl Handler<'_> {
             for ((name, partition_index), size) in requested.into_iter().zip(sizes) {
                 // A partition that was deleted in the meantime is omitted.
                 let OwnerResponse::Size(Ok(size)) = size else { continue };
-                let mut online = results.iter_mut().filter(|it| it.error_code == 0);
-                let Some(dir) = online.find(|it| it.log_dir == size.log_dir) else { continue };
-                let partition = DescribeLogDirsPartition {
+                let current = DescribeLogDirsPartition {
                     partition_index,
                     partition_size: signed(size.bytes),
                     ..Default::default()
                 };
-                if let Some(topic) = dir.topics.last_mut().filter(|it| it.name == *name) {
-                    topic.partitions.push(partition);
-                } else {
-                    let name = name.to_string();
-                    dir.topics.push(DescribeLogDirsTopic { name, partitions: vec![partition] });
+                add_partition(&mut results[size.log_dir], &name, current);
+                if let Some(it) = size.future {
+                    let future = DescribeLogDirsPartition {
+                        partition_index,
+                        partition_size: signed(it.bytes),
+                        offset_lag: signed(it.lag),
+                        is_future_key: true,
+                    };
+                    add_partition(&mut results[it.log_dir], &name, future);
                 }
             }
             handler.reply(to, &DescribeLogDirsResponse { results, ..Default::default() });
@@ -67,38 +74,75 @@ impl Handler<'_> {
             log_dir: self.cx.setup.log_dirs[dir].name.clone(),
             total_bytes: space.map_or(-1, |space| signed(space.bytes_total)),
             usable_bytes: space.map_or(-1, |space| signed(space.bytes_usable)),
+            is_cordoned: is_online && self.cx.cordoned_log_dirs().contains(&dir),
             ..Default::default()
         }
     }
 
-    /// A partition stays in the log directory where it was created. A request for its current
-    /// directory succeeds, as in Kafka; a move to another directory is rejected.
+    /// Starts, redirects or cancels moves, and responds without waiting for them. As in Kafka, a
+    /// replica that does not exist gets an error, but will be created in the requested directory.
     pub(crate) fn alter_replica_log_dirs(
         &mut self,
         to: &ReplyTo,
         body: AlterReplicaLogDirsRequest,
     ) {
-        let (mut gather, mut dirs) = (Gather::default(), Vec::new());
-        let mut response = moves_response(body, |dir, topic, index| {
-            let known = self.cx.setup.log_dirs.iter().find(|known| known.name == dir);
-            let id = known.ok_or(ErrorCode::LogDirNotFound).and(self.cx.partition_id(topic, index));
-            dirs.extend(id.map(|_| dir.to_owned()));
-            gather.try_add(id, OwnerRequest::Size)
-        });
-        self.gather(to, gather, move |handler, to, sizes| {
-            let all = response.results.iter_mut().flat_map(|it| &mut it.partitions);
-            for ((partition, size), dir) in all.filter(|it| it.error_code == 0).zip(sizes).zip(dirs)
+        let (mut gather, mut requested) = (Gather::default(), Vec::new());
+        let cordoned = self.cx.cordoned_log_dirs();
+        let mut response = moves_response(body, |path, topic, index| {
+            let dir = match self
+                .cx
+                .setup
+                .log_dirs
+                .iter()
+                .position(|it| Path::new(&it.name) == Path::new(path))
             {
-                let OwnerResponse::Size(size) = size else { continue };
-                partition.error_code = match size {
-                    Ok(size) if size.log_dir == dir => 0,
-                    // A client gets the same error from a broker that does not support this API.
-                    Ok(_) => ErrorCode::UnsupportedVersion.code(),
-                    Err(error) => error.code(),
-                };
+                None => return ErrorCode::LogDirNotFound.code(),
+                Some(dir) if self.cx.directory_ids[dir].is_none() => {
+                    return ErrorCode::KafkaStorageError.code();
+                }
+                Some(dir) if cordoned.contains(&dir) => {
+                    return ErrorCode::InvalidReplicaAssignment.code();
+                }
+                Some(_) if topic.len() > TOPIC_BYTES_MAX => {
+                    return ErrorCode::UnknownTopicOrPartition.code();
+                }
+                Some(dir) => dir,
+            };
+            match self.cx.partition_id(topic, index) {
+                Ok(id) => gather.add(id, OwnerRequest::Move(dir)),
+                Err(error) => gather.add_result(OwnerResponse::Size(Err(error))),
+            }
+            requested.push((Arc::from(topic), index, dir));
+            0
+        });
+        self.gather(to, gather, move |handler, to, results| {
+            let all = response.results.iter_mut().flat_map(|it| &mut it.partitions);
+            let mut absent = Vec::new();
+            for ((partition, result), request) in
+                all.filter(|it| it.error_code == 0).zip(results).zip(requested)
+            {
+                let OwnerResponse::Size(Err(error)) = result else { continue };
+                let is_elsewhere = error == ErrorCode::NotLeaderOrFollower;
+                partition.error_code =
+                    if is_elsewhere { ErrorCode::ReplicaNotAvailable } else { error }.code();
+                absent.extend((error != ErrorCode::KafkaStorageError).then_some(request));
+            }
+            if !absent.is_empty() {
+                let absent: Arc<[_]> = absent.into();
+                handler.cx.send_all(|| ReplicaMessage::Preferences(Arc::clone(&absent)));
             }
             handler.reply(to, &response);
         });
+    }
+}
+
+/// Lists a partition in an online log directory. Partitions must be added in topic order.
+fn add_partition(dir: &mut DescribeLogDirsResult, name: &str, partition: DescribeLogDirsPartition) {
+    if let Some(topic) = dir.topics.last_mut().filter(|it| it.name == name) {
+        topic.partitions.push(partition);
+    } else if dir.error_code == 0 {
+        dir.topics
+            .push(DescribeLogDirsTopic { name: name.to_owned(), partitions: vec![partition] });
     }
 }
 

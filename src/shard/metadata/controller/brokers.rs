@@ -14,6 +14,7 @@ use millrace_replication::controller::{
     RegistrationRequest, ReplicaRules, supported_features,
 };
 use millrace_replication::{BrokerId, Image, ImageDelta, Record};
+use millrace_wire::Uuid;
 use tracing::warn;
 
 use crate::config::View;
@@ -283,12 +284,31 @@ impl Controller {
         Vec::new()
     }
 
+    /// Records the cordoned log directories of this node's broker, which sends no heartbeats.
+    pub(super) fn cordon_own(&self, dirs: &Vec<Uuid>) -> Planned {
+        let broker = self.image.broker(self.me());
+        let record = broker.and_then(|it| controller::cordon(&self.image, it, Some(dirs)));
+        (record.into_iter().collect(), AdminResponse::Done)
+    }
+
     /// Handles a request from a broker, or one that concerns brokers.
     pub(super) fn decide_for_brokers(
         &mut self,
         now: Now,
         query: BrokerRequest,
     ) -> Result<Planned, Refusal> {
+        // A single node moves replicas between its directories without the state of a cluster.
+        if let BrokerRequest::AssignReplicas { broker, epoch, replicas } = &query
+            && let [it] = replicas[..]
+            && !self.has_brokers()
+            && self.image.broker(*broker).is_some_and(|own| own.epoch == *epoch)
+        {
+            let found = [((it.topic, it.partition), it.directory)];
+            let records = controller::assign_directories(&self.image, *broker, found);
+            if !records.is_empty() {
+                return Ok((records, AdminResponse::Items(vec![Ok(())])));
+            }
+        }
         self.begin_brokers(now);
         let (offset, now_ms) = (self.next_offset(), ms(now));
         let Some(Brokers { state, heartbeats, heard, .. }) = self.brokers.as_deref_mut() else {

@@ -24,7 +24,7 @@ pub(super) fn plan(state: &ClusterState, view: &View<'_>) -> Vec<Record> {
     let image = state.image();
     let drained = view.list("millrace.drained.nodes");
     let is_usable = |it: &&BrokerRegistration| {
-        !it.in_controlled_shutdown && !drained.contains(&it.id.to_string())
+        !it.in_controlled_shutdown && !it.is_cordoned() && !drained.contains(&it.id.to_string())
     };
     let brokers: Vec<_> = image.live_brokers().filter(is_usable).collect();
     let (mut requests, mut records) = (Vec::new(), Vec::new());

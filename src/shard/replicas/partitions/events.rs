@@ -174,6 +174,7 @@ impl Replicas {
         partition.is_ready = !was_truncated;
         let opening = partition.opening.take();
         let id = partition.id;
+        self.moves.on_rewritten(id, report.log_end);
         let is_replicated = partition.replica.is_some();
         if !is_replicated {
             let committed = partition.log.committed_offset();

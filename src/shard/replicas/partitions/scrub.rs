@@ -129,6 +129,15 @@ impl Replicas {
         }
     }
 
+    /// Verifies a moved log's current segment again, because the open file is the old one.
+    pub(in crate::shard::replicas) fn reopen_scrubbed(&mut self, id: PartitionId) {
+        let scrubber = &mut self.partitions.scrubber;
+        if let Some(job) = scrubber.job.as_mut().filter(|it| it.id == id) {
+            job.file = None;
+            scrubber.suspects.insert(job.key());
+        }
+    }
+
     /// The log of a segment, unless the segment has changed or is gone.
     fn log_with(&self, id: PartitionId, segment: SealedSegment) -> Option<&Log> {
         let log = &self.partitions.get(id).filter(|it| !it.has_failed)?.log;
@@ -459,6 +468,7 @@ impl Replicas {
             }
             (Step::Syncing(source, bytes), Completion::Done { result: Ok(()), .. }) => {
                 cx.counters.segment_repairs.add(1);
+                self.moves.on_rewritten(job.id, segment.base);
                 let text = format!(
                     "was repaired at offset {}: {bytes} bytes from broker {source}",
                     from.offset

@@ -119,8 +119,9 @@ impl Client {
         let mut requests = Vec::new();
         let topic = image.topic(TOPIC);
         if self.operator_at <= now {
+            let pause = if self.terms.has_moves { SECOND / 8 } else { 2 * SECOND };
             self.operator_at =
-                now + self.rng.below(if topic.is_some() { 2 * SECOND } else { PAUSE_NS / 4 });
+                now + self.rng.below(if topic.is_some() { pause } else { PAUSE_NS / 4 });
             let brokers = self.terms.brokers();
             if topic.map_or(image.live_brokers().count() == brokers, |_| !self.is_over) {
                 let (action, frame) = Operator::request(image, self.terms, &mut self.rng);

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use millrace::config::{ControllerRole, ListenerSecurity, Membership, PeerConfig};
-use millrace::setup::{BoundListener, Setup};
+use millrace::setup::{BoundListener, LogDir, Setup};
 use millrace::shard::MessageBatch;
 use millrace::shard::Shard;
 use millrace_engine::Log;
@@ -18,7 +18,7 @@ use millrace_world::{Faults, Next, Rng, World, WorldConfig};
 use super::SECOND;
 use super::controller::{SESSION_MS, TOPIC};
 use super::terms::{Control, Terms};
-use crate::setup;
+use crate::{moves, setup};
 
 /// Of the first of [`LISTENERS`]; the other one has the next.
 pub(super) const PORT: u16 = 9092;
@@ -71,6 +71,9 @@ impl Node {
             world.trace_mut().report();
         }
         setup::prepare_disk(world.disk_mut());
+        if terms.has_moves {
+            setup::mount_second_disk(world.disk_mut());
+        }
         for other in 0..=PLAYED {
             world.set_reachable(&host_of(other), PORT, true);
             world.set_reachable(&host_of(other), PORT + 1, true);
@@ -127,6 +130,8 @@ impl Node {
             ("controller.quorum.fetch.timeout.ms", "700"),
             ("controller.quorum.retry.backoff.ms", "50"),
             ("log.cleaner.backoff.ms", "1000"),
+            // Moves last long enough to overlap with truncations.
+            ("replica.alter.log.dirs.io.max.bytes.per.second", "20000"),
             ("offsets.topic.num.partitions", "2"),
             ("transaction.state.log.num.partitions", "2"),
         ];
@@ -160,6 +165,9 @@ impl Node {
             ..setup::setup(self.world.shard_count(), self.boot_id, &settings, 4 << 20)
         };
         (setup.replicas.wait_ms_max, setup.replicas.lag_ms_max) = (400, 600);
+        setup
+            .log_dirs
+            .extend(self.terms.has_moves.then(|| LogDir::at(moves::LOG_DIRS[1], self.boot_id)));
         setup
     }
 
@@ -239,10 +247,8 @@ impl Node {
         self.heal();
         self.lose_power(self.paused_until);
         let disk = self.world.disk_mut();
-        for entry in disk.list(setup::LOG_DIR).unwrap_or_default() {
-            if !is_kept(&entry.name) {
-                disk.erase(format!("{}/{}", setup::LOG_DIR, entry.name));
-            }
+        for path in moves::entries(disk, |name| !is_kept(name)) {
+            disk.erase(path);
         }
         for (path, content) in copy.iter().filter(|(path, _)| !is_kept(path)) {
             disk.put(path, content.clone());
@@ -328,12 +334,11 @@ impl Node {
 
     /// The log of a partition, all segments.
     pub(super) fn log(&self, partition: i32) -> Vec<u8> {
-        let dir = format!("{}/{TOPIC}-{partition}", setup::LOG_DIR);
+        let dir = moves::directory(self.world.disk(), &format!("{TOPIC}-{partition}"));
         let names = self.world.disk().list(&dir).unwrap_or_default();
         let is_log = |name: &str| Path::new(name).extension().is_some_and(|end| end == "log");
         let logs = names.into_iter().filter(|entry| is_log(&entry.name));
-        let parts =
-            logs.filter_map(|entry| self.world.disk().content(format!("{dir}/{}", entry.name)));
+        let parts = logs.filter_map(|entry| self.world.disk().content(dir.join(entry.name)));
         let mut bytes = parts.collect::<Vec<_>>().concat();
         if let Some((_, log)) = self.logs().find(|(index, _)| *index == partition)
             && let Some(held) = log.held()

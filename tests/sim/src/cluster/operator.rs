@@ -20,6 +20,7 @@ use millrace_world::Rng;
 use super::controller::{CONFIGS, PARTITIONS, TOPIC};
 use super::node::id_of;
 use super::{REPLICAS, Terms};
+use crate::moves;
 
 /// What was asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,6 +45,13 @@ impl Operator {
                 return (Operation::Other, set_feature(ELR_VERSION, 0));
             }
             return create(TOPIC.to_owned(), PARTITIONS);
+        }
+        if terms.has_moves && rng.chance(950) {
+            let partitions = (0..PARTITIONS).map(|index| (TOPIC, index));
+            return (
+                Operation::Other,
+                frame(&moves::request(moves::LOG_DIRS[rng.index(2)], partitions)),
+            );
         }
         let frame = match rng.below(5) {
             0 => return create(format!("more-{}", rng.below(2)), 1),

@@ -51,6 +51,8 @@ pub struct Terms {
     pub(super) has_transactions: bool,
     /// The cluster starts without eligible leader replicas, as those of earlier versions did.
     pub(super) is_legacy: bool,
+    /// Every node has two disks, between which the operator moves replicas.
+    pub(super) has_moves: bool,
 }
 
 impl Terms {
@@ -98,7 +100,14 @@ impl Terms {
             has_transactions: rng.chance(transactions)
                 && !matches!(scenario, Scenario::TroubledStart | Scenario::Restore),
             is_legacy: rng.chance(400),
+            has_moves: false,
         }
+    }
+
+    /// Adds moves between log directories.
+    #[must_use]
+    pub const fn with_moves(self) -> Self {
+        Self { has_moves: true, ..self }
     }
 
     /// The first so many nodes are brokers.

@@ -18,6 +18,8 @@ use millrace_world::{Disk, World};
 
 use super::wire::{self, PARTITIONS, TOPIC};
 use crate::held::Appended;
+use crate::moves;
+use crate::setup::LOG_DIR;
 
 const EMPTY: i8 = Status::Empty as i8;
 const ONGOING: i8 = Status::Ongoing as i8;
@@ -235,7 +237,7 @@ fn is_index_right(disk: &Disk, index: i32, model: &Model, known: &[AbortedTxn]) 
 
 /// Whether a partition's files have records of a producer within some offsets.
 fn has_records(disk: &Disk, index: i32, producer: i64, range: &Range<i64>) -> bool {
-    let directory = wire::directory((TOPIC, index));
+    let directory = moves::directory(disk, &format!("{TOPIC}-{index}"));
     let paths =
         disk.list(&directory).unwrap_or_default().into_iter().map(|it| directory.join(it.name));
     let logs = paths.filter(|path| path.extension().is_some_and(|it| it == "log"));
@@ -285,7 +287,7 @@ fn allows(state: &TransactionLogValue, index: i32, written: &Written) -> bool {
 
 fn owner_of<M>(world: &World<M>, file: &FileRef) -> Option<Owner> {
     let path = world.path_of(file).filter(|it| it.extension().is_some_and(|end| end == "log"))?;
-    owner_of_directory(path.parent()?)
+    owner_of_directory(&Path::new(LOG_DIR).join(path.parent()?.file_name()?))
 }
 
 fn owner_of_directory(directory: &Path) -> Option<Owner> {
@@ -304,7 +306,7 @@ fn state_of(batch: &BatchView<'_>) -> Option<TransactionLogValue> {
 
 /// The offsets of a log as it lies on the disk.
 fn lasted(disk: &Disk, partition: (&str, i32)) -> Range<i64> {
-    let directory = wire::directory(partition);
+    let directory = moves::directory(disk, &format!("{}-{}", partition.0, partition.1));
     let names = disk.list(&directory).unwrap_or_default();
     let bases = names.iter().filter_map(|it| it.name.strip_suffix(".log")?.parse::<i64>().ok());
     let last = bases.clone().max().unwrap_or(0);

@@ -5,5 +5,6 @@ mod contract;
 mod crashes;
 mod full_disk;
 mod log_dirs;
+mod moves;
 mod seeds;
 mod stops;

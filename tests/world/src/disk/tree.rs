@@ -1,6 +1,6 @@
 //! The directory tree in its cached and durable states, and the journal between them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path, PathBuf};
 use std::sync::{Arc, Weak};
 
@@ -70,6 +70,8 @@ pub(super) struct Tree {
     next_ino: Ino,
     /// The changes that are cached but not yet durable, oldest first.
     journal: Vec<Transaction>,
+    /// The mount point above each directory that is not on the root filesystem.
+    mounts: BTreeMap<Ino, Ino>,
 }
 
 impl Default for Tree {
@@ -79,7 +81,12 @@ impl Default for Tree {
             modified: WallMs::default(),
             handles: Vec::new(),
         };
-        Self { inodes: BTreeMap::from([(ROOT, root)]), next_ino: ROOT + 1, journal: Vec::new() }
+        Self {
+            inodes: BTreeMap::from([(ROOT, root)]),
+            next_ino: ROOT + 1,
+            journal: Vec::new(),
+            mounts: BTreeMap::new(),
+        }
     }
 }
 
@@ -172,6 +179,9 @@ impl Tree {
                 ino
             } else {
                 let ino = self.add(Node::Dir(Dir::default()), now);
+                let own = (dir == ROOT && name.starts_with("disk")).then_some(ino);
+                let mount = own.or_else(|| self.mounts.get(&dir).copied());
+                self.mounts.extend(mount.map(|mount| (ino, mount)));
                 let name = name.to_owned();
                 self.change(vec![EntryChange { dir, name, target: Some(ino) }]);
                 ino
@@ -247,24 +257,32 @@ impl Tree {
         files
     }
 
-    /// Makes durable every change up to the last one in `dir`.
+    /// Makes durable every change on its filesystem up to the last one in `dir`.
     pub(super) fn commit_dir(&mut self, dir: Ino) {
         let touches = |transaction: &Transaction| transaction.iter().any(|entry| entry.dir == dir);
         let count = self.journal.iter().rposition(touches).map_or(0, |at| at + 1);
-        self.commit(count);
+        self.commit(self.mounts.get(&dir).copied(), count);
     }
 
     pub(super) fn commit_all(&mut self) {
-        self.commit(self.journal.len());
+        for mount in self.filesystems() {
+            self.commit(mount, self.journal.len());
+        }
+    }
+
+    fn filesystems(&self) -> BTreeSet<Option<Ino>> {
+        self.mounts.values().copied().map(Some).chain([None]).collect()
     }
 
     pub(super) fn lose_power(&mut self, rng: &mut Rng, torn_page: u32) {
-        let count = match rng.below(3) {
-            0 => 0,
-            1 => self.journal.len(),
-            _ => rng.index(self.journal.len() + 1),
-        };
-        self.commit(count);
+        for mount in self.filesystems() {
+            let count = match rng.below(3) {
+                0 => 0,
+                1 => self.journal.len(),
+                _ => rng.index(self.journal.len() + 1),
+            };
+            self.commit(mount, count);
+        }
         self.journal.clear();
         for inode in self.inodes.values_mut() {
             inode.handles.clear();
@@ -323,9 +341,10 @@ impl Tree {
         self.journal.push(transaction);
     }
 
-    /// Makes the first `count` transactions durable.
-    fn commit(&mut self, count: usize) {
-        let transactions: Vec<_> = self.journal.drain(..count).collect();
+    /// Makes a filesystem's transactions among the first `count` durable.
+    fn commit(&mut self, mount: Option<Ino>, count: usize) {
+        let is_there = |it: &mut Transaction| self.mounts.get(&it[0].dir).copied() == mount;
+        let transactions: Vec<_> = self.journal.extract_if(..count, is_there).collect();
         for EntryChange { dir, name, target } in transactions.into_iter().flatten() {
             // The directory may have been removed and collected in the meantime.
             let Some(Node::Dir(dir)) = self.inodes.get_mut(&dir).map(|inode| &mut inode.node)

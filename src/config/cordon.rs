@@ -1,0 +1,41 @@
+//! `cordoned.log.dirs`: the log directories that keep their replicas and take no new ones.
+//! Source: KIP-1066.
+
+use std::path::Path;
+
+use millrace_replication::Image;
+use millrace_replication::controller::can_cordon;
+
+use super::broker::log_dirs;
+use super::{View, topic_config};
+use crate::setup::{LogDir, Setup};
+
+pub(crate) const CORDONED: &str = "cordoned.log.dirs";
+const ALL: &str = "*";
+
+/// Returns the indexes of the cordoned log directories.
+pub(crate) fn cordoned(setup: &Setup, image: &Image) -> Vec<usize> {
+    let view = topic_config::view(setup, image);
+    let entries = if can_cordon(image) { view.list(CORDONED) } else { Vec::new() };
+    let names =
+        |entry: &String, dir| entry == ALL || find(&view, &setup.log_dirs, entry) == Some(dir);
+    (0..setup.log_dirs.len()).filter(|dir| entries.iter().any(|it| names(it, *dir))).collect()
+}
+
+/// Checks that the entries are `*` alone, or log directories. The error describes the valid values.
+pub(crate) fn check(view: &View<'_>, dirs: &[LogDir], entries: &[String]) -> Result<(), String> {
+    match entries.iter().find(|entry| find(view, dirs, entry).is_none()) {
+        Some(entry) if entries != [ALL] => {
+            Err(format!("* alone, or a list of entries of log.dirs, which '{entry}' is not"))
+        }
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Finds a log directory by the path that DescribeLogDirs reports, or by its entry in `log.dirs`.
+fn find(view: &View<'_>, dirs: &[LogDir], entry: &str) -> Option<usize> {
+    let is_it = |name: &String| Path::new(name) == Path::new(entry);
+    dirs.iter()
+        .position(|dir| is_it(&dir.name))
+        .or_else(|| log_dirs(view).ok()?.iter().position(is_it))
+}

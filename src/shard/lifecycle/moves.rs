@@ -1,0 +1,148 @@
+//! Resolves at startup the moves between log directories that the previous process did not finish.
+//!
+//! ```text
+//! besides the -future directory, there is                   result
+//! ────────────────────────────────────────────────────────  ─────────────────────────────────
+//! a -delete directory of the same move                      the copy takes the partition's name
+//! the partition's directory                                 the move starts again
+//! neither; Kafka made it and the metadata names its disk    the copy takes the partition's name
+//! neither                                                   it is kept for the operator
+//! no such replica in the metadata                           it is removed
+//! ```
+//!
+//! Source: Kafka's `LogManager.recoverAbandonedFutureLogs`.
+
+use std::collections::BTreeSet;
+
+use millrace_io::Op;
+use millrace_replication::{BrokerId, Image};
+use millrace_wire::Uuid;
+use tracing::{info, warn};
+
+use crate::logging::target;
+use crate::shard::context::PartitionId;
+use crate::shard::context::move_id::{DELETE, FUTURE, MoveId, split_suffixed, suffixed_name};
+use crate::shard::lifecycle::Supervisor;
+use crate::shard::lifecycle::start::What;
+use crate::shard::lifecycle::strays::partition_of;
+
+/// The replica that a directory of a move belongs to.
+struct Replica {
+    id: PartitionId,
+    /// The name of its directory.
+    name: String,
+    /// Its log directory according to the metadata.
+    assigned: Uuid,
+}
+
+/// A directory of a move.
+struct Remnant {
+    dir: usize,
+    name: String,
+    unique: MoveId,
+    replica: Option<Replica>,
+}
+
+impl Supervisor<'_> {
+    /// Returns the directories with a suffix.
+    fn remnants(&self, suffix: &str) -> Vec<Remnant> {
+        let (start, node) = (&self.lifecycle.start, BrokerId(self.cx.setup.node_id));
+        let remnant = |(dir, name): &(usize, String)| {
+            let (partition, unique) = split_suffixed(name, suffix)?;
+            let ((prefix, index), unique) = (partition_of(partition)?, MoveId(unique));
+            // A long topic name is shortened in the directory's name.
+            let topics = start.image.as_ref()?.topics_from(prefix);
+            let topic = topics
+                .take_while(|it| suffixed_name(&it.name, index, unique.0, suffix) == *name)
+                .find(|it| !unique.is_own() || unique.is_of(it.id));
+            let replica = topic.and_then(|topic| {
+                let known = topic.partition(index).filter(|it| it.replicas.contains(&node))?;
+                let (id, name) =
+                    (PartitionId { topic: topic.id, index }, format!("{}-{index}", topic.name));
+                Some(Replica { id, name, assigned: known.directory(node) })
+            });
+            Some(Remnant { dir: *dir, name: name.clone(), unique, replica })
+        };
+        start.directories.iter().filter_map(remnant).collect()
+    }
+
+    /// Makes the renames that committed moves durable, before their copies take over.
+    pub(super) fn sync_replaced(&mut self) {
+        let replaced = self.remnants(DELETE).into_iter().filter(|it| it.unique.is_own());
+        for dir in replaced.map(|it| it.dir).collect::<BTreeSet<_>>() {
+            let path = self.cx.setup.log_dirs[dir].path.clone();
+            self.start_op(What::Directory, dir, |token| Op::SyncDir { token, path });
+        }
+    }
+
+    pub(super) fn resolve_moves(&mut self) {
+        let mut replaced = self.remnants(DELETE);
+        replaced.retain(|it| it.unique.is_own() && it.replica.is_some());
+        let committed: BTreeSet<MoveId> = replaced.iter().map(|it| it.unique).collect();
+        let mut futures = self.remnants(FUTURE);
+        futures.sort_by_key(|it| !committed.contains(&it.unique));
+        for Remnant { dir, name, unique, replica } in futures {
+            let Some(replica) = replica else {
+                self.lifecycle.start.known.futures.push((None, dir, name));
+                continue;
+            };
+            let exists = self.has_directory(&replica.name);
+            let is_assigned = !unique.is_own() && self.directory_id(dir) == Some(replica.assigned);
+            if committed.contains(&unique) || is_assigned && !exists {
+                self.promote(dir, &name, replica.name);
+            } else if exists {
+                self.lifecycle.start.known.futures.push((Some(replica.id), dir, name));
+            } else {
+                warn!(
+                    target: target::STORAGE,
+                    "{}: this unfinished copy is kept, because the directory of its partition is missing",
+                    self.cx.setup.log_dirs[dir].path.join(name).display()
+                );
+            }
+        }
+        let names: BTreeSet<_> = replaced.iter().map(|it| &it.name).collect();
+        self.lifecycle.start.directories.retain(|(_, name)| !names.contains(name));
+        for Remnant { dir, name, replica, .. } in replaced {
+            let Some(replica) = replica else { continue };
+            if self.has_directory(&replica.name) {
+                self.lifecycle.start.known.replaced.push((replica.id, dir, name));
+            } else {
+                self.lifecycle.start.moved_away.insert(replica.id);
+            }
+        }
+    }
+
+    fn has_directory(&self, name: &str) -> bool {
+        self.lifecycle.start.known.names.iter().any(|names| names.contains(name))
+    }
+
+    fn promote(&mut self, dir: usize, future: &str, name: String) {
+        let parent = &self.cx.setup.log_dirs[dir].path;
+        info!(target: target::STORAGE, partition = name, "completing the move to {}", parent.display());
+        let (from, to) = (parent.join(future), parent.join(&name));
+        self.start_op(What::Directory, dir, |token| Op::Rename { token, from, to });
+        let start = &mut self.lifecycle.start;
+        start.known.names[dir].insert(name.clone());
+        start.directories.push((dir, name));
+        start.renamed_in.insert(dir);
+    }
+
+    /// Kafka renames the copy first, so its crash can leave a partition in two log directories. The
+    /// one that the metadata does not name becomes a stray.
+    pub(super) fn resolve_kafka_duplicates(&mut self, image: &Image) {
+        let ids: Vec<_> =
+            (0..self.cx.setup.log_dirs.len()).map(|it| self.directory_id(it)).collect();
+        let start = &mut self.lifecycle.start;
+        if start.known.checkpoint_files().next().is_some() || start.known.stopped_epoch() >= 0 {
+            return;
+        }
+        for (id, dirs) in start.places.iter_mut().filter(|(_, dirs)| dirs.len() == 2) {
+            let Some(topic) = image.topic_by_id(id.topic) else { continue };
+            let assigned =
+                topic.partition(id.index).map(|it| it.directory(BrokerId(self.cx.setup.node_id)));
+            if let Some(kept) = dirs.iter().position(|dir| ids[*dir] == assigned) {
+                start.strays.push((dirs.remove(1 - kept), format!("{}-{}", topic.name, id.index)));
+            }
+        }
+    }
+}

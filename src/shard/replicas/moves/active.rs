@@ -1,0 +1,345 @@
+//! Runs one move: it copies a partition's directory, and then switches the log to the copy.
+//!
+//! ```text
+//! prepare ─▶ copy in passes ─▶ pause ─▶ last pass ─▶ old directory ─▶ compare ─▶ copy takes
+//!                  ▲           writes                becomes -delete     │        the name
+//!                  └───────────────── rename it back ◀── it has changed ─┘
+//! ```
+//!
+//! The rename to `-delete` commits the move. `docs/FORMAT.md` shows why a crash is always safe.
+
+use std::path::PathBuf;
+
+use millrace_engine::copy::DirectoryCopy;
+use millrace_engine::{Log, Offset};
+use millrace_io::{Completion, Details, IoError, IoErrorKind, Mono, Op};
+
+use super::held::HeldOps;
+use super::{Future, TOKEN};
+use crate::shard::context::move_id::{DELETE, suffixed_name};
+use crate::shard::context::{Context, MessageBatch, PartitionId};
+use crate::shard::replicas::Partition;
+
+/// The size of one read and write.
+const PIECE_BYTES: u32 = 1 << 20;
+/// Writes are paused when the copy lacks at most this much, or when a pass was this short.
+const LAG_BYTES_MAX: u64 = 1 << 20;
+const SHORT_PASS_MS: u64 = 100;
+/// Writes continue if the log has not come to rest after this time.
+const PAUSE_MS_MAX: u64 = 2_000;
+/// The delay before a step is repeated.
+const RETRY_MS: u64 = 100;
+
+/// The step that is in flight or next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Stage {
+    Create,
+    /// The partition's name must be free in the destination.
+    CheckName,
+    SyncCreation,
+    /// Writes continue and a new pass begins.
+    Resume,
+    Copy,
+    Pause,
+    LastPass,
+    Retire,
+    /// An operation of another component may have been in flight during the last pass.
+    Compare,
+    SyncRetired,
+    Promote,
+    SyncPromoted,
+    Restore,
+    SyncRestored,
+}
+
+/// The result of a step.
+#[derive(Debug)]
+pub(super) enum Progress {
+    Submitted,
+    /// The next step can follow after the log's turn.
+    Continue,
+    /// The move waits for the log, or until a time.
+    Wait(Option<Mono>),
+    End(End),
+}
+
+#[derive(Debug)]
+pub(super) enum End {
+    Moved,
+    /// The move was cancelled or redirected, or the broker is stopping.
+    Interrupted,
+    /// The partition stays where it is.
+    Failed(String),
+    /// A rename may or may not be durable, so neither directory may change before the next startup.
+    Undecided(String),
+}
+
+#[derive(Debug)]
+pub(super) struct Active {
+    pub id: PartitionId,
+    /// The token owner of the log.
+    pub owner: u32,
+    pub future: Future,
+    pub copy: DirectoryCopy,
+    pub replaced_name: String,
+    /// The offset from which the log has changed bytes that may have been copied.
+    pub rewritten: Option<Offset>,
+    /// A destination that was requested too late to redirect this move.
+    pub next_dir: Option<usize>,
+    /// When the current pass or the pause began.
+    pub since: Mono,
+    /// The two log directories, and the name of the partition's directory in both.
+    from: PathBuf,
+    to: PathBuf,
+    name: String,
+    stage: Stage,
+    /// The result, which takes effect once the old directory has its name back if it needs to.
+    end: Option<End>,
+    not_before: Mono,
+    /// The bytes that the throttle allows for the next read.
+    granted: Option<u32>,
+    /// This is set while the log is frozen.
+    held: Option<HeldOps>,
+}
+
+impl Active {
+    pub(super) fn new(cx: &Context, partition: &Partition, future: Future) -> Self {
+        let (id, to) = (partition.id, cx.setup.log_dirs[future.dir].path.clone());
+        Self {
+            id,
+            owner: partition.log.spec().owner,
+            copy: DirectoryCopy::new(TOKEN, to.join(&future.name)),
+            replaced_name: suffixed_name(&partition.topic, id.index, future.unique.0, DELETE),
+            rewritten: None,
+            next_dir: None,
+            since: cx.now.mono,
+            from: cx.setup.log_dirs[partition.log_dir].path.clone(),
+            to,
+            name: format!("{}-{}", partition.topic, id.index),
+            stage: Stage::Create,
+            end: check_space(cx, future.dir, &partition.log).err().map(End::Failed),
+            not_before: Mono(0),
+            granted: None,
+            held: None,
+            future,
+        }
+    }
+
+    /// Whether the renames have begun, so that the move can no longer be interrupted.
+    pub(super) fn is_switching(&self) -> bool {
+        self.stage >= Stage::Retire
+    }
+
+    pub(super) fn delays_clients(&self) -> bool {
+        self.stage >= Stage::Pause || self.stage == Stage::Resume
+    }
+
+    pub(super) fn hold_ops(&mut self, cx: &mut Context) {
+        if let Some(held) = &mut self.held {
+            held.take_from(&mut cx.ops, &self.from.join(&self.name));
+        }
+    }
+
+    pub(super) fn release_ops(&mut self, cx: &mut Context, end: &End) {
+        let Some(mut held) = self.held.take() else { return };
+        match end {
+            End::Moved => held.redirect(&self.from, &self.to),
+            // The log would take its directory for removed, and create it again.
+            End::Undecided(_) => held.discard(self.owner),
+            End::Interrupted | End::Failed(_) => {}
+        }
+        held.release(&mut cx.ops);
+    }
+
+    /// Takes the next step. No operation may be in flight.
+    pub(super) fn advance(&mut self, cx: &mut Context, partition: &mut Partition) -> Progress {
+        if let Some(end) = self.end.take_if(|_| self.stage < Stage::Restore) {
+            return Progress::End(end);
+        }
+        let is_offline = partition.has_failed || cx.directory_ids[self.future.dir].is_none();
+        if is_offline && !self.is_switching() {
+            return Progress::End(End::Failed("the log or the destination is offline".to_owned()));
+        }
+        if cx.now.mono < self.not_before && self.stage != Stage::Resume {
+            return Progress::Wait(Some(self.not_before));
+        }
+        let (token, log) = (TOKEN, &mut partition.log);
+        let (old, new) = (self.from.join(&self.name), self.to.join(&self.name));
+        let (retired, future) =
+            (self.from.join(&self.replaced_name), self.to.join(&self.future.name));
+        let op = match self.stage {
+            Stage::Create => Op::MakeDir { token, path: future, is_new: false },
+            Stage::CheckName => Op::List { token, path: new, details: Details::None },
+            Stage::Resume => {
+                self.release_ops(cx, &End::Interrupted);
+                log.begin_move(cx.now, &mut cx.ops);
+                self.copy.begin_pass(false);
+                self.since = cx.now.mono;
+                return self.enter(Stage::Copy);
+            }
+            Stage::Copy | Stage::LastPass => return self.copy_more(cx, log),
+            Stage::Pause => return self.freeze(cx, log),
+            Stage::Retire => Op::Rename { token, from: old, to: retired },
+            Stage::Compare => Op::List { token, path: retired, details: Details::All },
+            Stage::Promote => Op::Rename { token, from: future, to: new },
+            Stage::Restore => Op::Rename { token, from: retired, to: old },
+            Stage::SyncRetired | Stage::SyncRestored => {
+                Op::SyncDir { token, path: self.from.clone() }
+            }
+            Stage::SyncCreation | Stage::SyncPromoted => {
+                Op::SyncDir { token, path: self.to.clone() }
+            }
+        };
+        cx.ops.push(op);
+        Progress::Submitted
+    }
+
+    const fn enter(&mut self, stage: Stage) -> Progress {
+        self.stage = stage;
+        Progress::Continue
+    }
+
+    fn copy_more(&mut self, cx: &mut Context, log: &mut Log) -> Progress {
+        let is_last = self.stage == Stage::LastPass;
+        if !is_last && !log.can_be_copied() {
+            return Progress::Wait(None);
+        }
+        if let Some(offset) = self.rewritten.take() {
+            self.copy.invalidate_from(log, offset);
+            return self.enter(Stage::Resume);
+        }
+        if let Some(wanted) = self.copy.wants_bytes().filter(|_| !is_last && self.granted.is_none())
+        {
+            (self.granted, self.not_before) = reserve(cx, wanted);
+            return Progress::Continue;
+        }
+        let bytes_max = self.granted.take().unwrap_or(PIECE_BYTES);
+        if self.copy.advance(log, cx.now, bytes_max, &mut cx.ops) {
+            return Progress::Submitted;
+        }
+        if is_last {
+            return self.enter(Stage::Retire);
+        }
+        let lag = log.size_bytes() - self.copy.progress(log).0;
+        if lag > LAG_BYTES_MAX && cx.now.mono > self.since.plus_ms(SHORT_PASS_MS) {
+            return self.enter(Stage::Resume);
+        }
+        log.pause_writes();
+        self.since = cx.now.mono;
+        self.enter(Stage::Pause)
+    }
+
+    fn freeze(&mut self, cx: &Context, log: &mut Log) -> Progress {
+        let until = self.since.plus_ms(PAUSE_MS_MAX);
+        if log.try_freeze() {
+            self.held = Some(HeldOps::default());
+            self.copy.begin_pass(true);
+            self.enter(Stage::LastPass)
+        } else if cx.now.mono < until {
+            Progress::Wait(Some(until))
+        } else {
+            self.not_before = cx.now.mono.plus_ms(PAUSE_MS_MAX);
+            self.enter(Stage::Resume)
+        }
+    }
+
+    pub(super) fn on_completion(
+        &mut self,
+        cx: &mut Context,
+        log: &Log,
+        completion: Completion<MessageBatch>,
+    ) {
+        if let Completion::Wrote { chunks, result: Ok(()), .. } = &completion {
+            cx.counters.log_dir_move_bytes.add(chunks.iter().map(|it| it.len() as u64).sum());
+        }
+        let next = match (self.stage, completion) {
+            (Stage::Copy | Stage::LastPass, completion) => {
+                self.copy.on_completion(log, completion, &mut cx.ops).map(|()| self.stage)
+            }
+            (Stage::CheckName, Completion::Listed { result, .. }) => match result {
+                Err(error) if error.kind == IoErrorKind::NotFound => Ok(Stage::SyncCreation),
+                Err(error) => Err(error),
+                Ok(_) => {
+                    self.end = Some(End::Failed(format!("{} already exists there", self.name)));
+                    return;
+                }
+            },
+            (_, Completion::Listed { result, .. }) => result.map(|listing| {
+                if self.copy.is_current(&listing) { Stage::SyncRetired } else { Stage::Restore }
+            }),
+            (_, Completion::Done { result, .. }) => result.map(|()| self.after_success()),
+            _ => unreachable!("the other stages only operate on directories"),
+        };
+        self.stage = next.unwrap_or_else(|error| self.after_error(cx, error));
+    }
+
+    fn after_success(&mut self) -> Stage {
+        match self.stage {
+            Stage::Create => Stage::CheckName,
+
+            Stage::Retire => Stage::Compare,
+            Stage::SyncRetired => Stage::Promote,
+            Stage::Promote => Stage::SyncPromoted,
+            Stage::Restore => Stage::SyncRestored,
+            Stage::SyncCreation | Stage::SyncRestored => Stage::Resume,
+            Stage::SyncPromoted => self.finish(End::Moved),
+            Stage::CheckName
+            | Stage::Resume
+            | Stage::Copy
+            | Stage::Pause
+            | Stage::LastPass
+            | Stage::Compare => self.stage,
+        }
+    }
+
+    fn after_error(&mut self, cx: &Context, error: IoError) -> Stage {
+        let is_copying = matches!(self.stage, Stage::Copy | Stage::LastPass);
+        if error.kind == IoErrorKind::Exhausted {
+            self.not_before = cx.now.mono.plus_ms(RETRY_MS);
+            return if is_copying { Stage::Resume } else { self.stage };
+        }
+        let had_no_effect = error.kind != IoErrorKind::Device;
+        let failed = End::Failed(error.to_string());
+        if !self.is_switching() || self.stage == Stage::Retire && had_no_effect {
+            self.end = Some(failed);
+            self.stage
+        } else if self.stage == Stage::Promote && had_no_effect {
+            self.end = Some(failed);
+            Stage::Restore
+        } else {
+            let to = self.to.display();
+            self.finish(End::Undecided(format!(
+                "the last step of its move to {to} failed: {error}"
+            )))
+        }
+    }
+
+    /// Ends the renames. The move counts as switching until the result has taken effect.
+    fn finish(&mut self, end: End) -> Stage {
+        self.end = Some(end);
+        Stage::SyncPromoted
+    }
+}
+
+/// Refuses a move that would fill the destination, where other partitions need the space.
+pub(super) fn check_space(cx: &Context, dir: usize, log: &Log) -> Result<(), String> {
+    let free = cx.disk_space.get(dir).copied().flatten().map_or(u64::MAX, |it| it.bytes_usable);
+    let needed = log.size_bytes();
+    if needed > free {
+        Err(format!("it needs {needed} bytes, and {free} are free"))
+    } else {
+        Ok(())
+    }
+}
+
+/// Returns how many of the `wanted` bytes the broker's throttle allows, and from when. A piece takes
+/// a tenth of a second at most, so that a new rate soon applies.
+fn reserve(cx: &Context, wanted: u64) -> (Option<u32>, Mono) {
+    let rate = cx.view().unsigned("replica.alter.log.dirs.io.max.bytes.per.second");
+    if rate == 0 {
+        return (None, cx.now.mono.plus_ms(RETRY_MS));
+    }
+    let bytes = wanted.min(rate.div_ceil(10)).min(PIECE_BYTES.into());
+    let from = cx.setup.replication_use.reserve_move(cx.now.mono, bytes * 1_000_000_000 / rate);
+    (u32::try_from(bytes).ok(), from)
+}

@@ -1,0 +1,128 @@
+//! Matches clients against the `CLIENT_METRICS` resources.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use millrace_engine::crc::crc32c;
+use millrace_replication::config_key::split_list;
+use millrace_replication::image::Overrides;
+use millrace_replication::{Image, ResourceType};
+use millrace_wire::Uuid;
+use regex::{Regex, RegexBuilder};
+use tracing::warn;
+
+use crate::config::resources::CLIENT_FIELDS;
+use crate::logging::target;
+
+/// The default push interval, which is also the longest that a client gets.
+const INTERVAL_MS: u64 = 300_000;
+const ALL: &str = "*";
+/// The size limit of a compiled pattern.
+const PATTERN_BYTES_MAX: usize = 1 << 20;
+
+/// A client instance as its first request showed it.
+#[derive(Debug, Default)]
+pub(crate) struct Identity {
+    pub instance: Uuid,
+    /// The values of [`CLIENT_FIELDS`].
+    pub fields: [String; CLIENT_FIELDS.len()],
+    pub user: String,
+}
+
+/// The union of the resources that match one client.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Subscription {
+    pub id: i32,
+    /// The prefixes of the requested metrics' names.
+    pub metrics: Vec<Arc<str>>,
+    pub interval_ms: u64,
+}
+
+#[derive(Debug)]
+struct Resource {
+    metrics: Vec<Arc<str>>,
+    interval_ms: u64,
+    /// The patterns by the index of their field. All must match.
+    patterns: BTreeMap<usize, Regex>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Subscriptions(Vec<Resource>);
+
+impl Subscriptions {
+    pub(super) fn of(image: &Image) -> Self {
+        let all = image.configs().filter(|(it, settings)| {
+            it.kind == ResourceType::ClientMetrics && !settings.is_empty()
+        });
+        let parsed = all.filter_map(|(resource, settings)| {
+            let report = |selector: &&str| {
+                warn!(
+                    target: target::CONFIG,
+                    "client metrics subscription {} matches no client, because '{selector}' is too \
+                     large or uses an unsupported construct, such as a lookahead",
+                    resource.name
+                );
+            };
+            Resource::parse(settings).inspect_err(report).ok()
+        });
+        Self(parsed.collect())
+    }
+
+    pub(super) const fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn of_client(&self, client: &Identity) -> Subscription {
+        let matches =
+            |it: &&Resource| it.patterns.iter().all(|(at, it)| it.is_match(&client.fields[*at]));
+        let (mut metrics, mut seen, mut interval_ms) = (Vec::new(), BTreeSet::new(), INTERVAL_MS);
+        for resource in self.0.iter().filter(matches) {
+            metrics.extend(resource.metrics.iter().filter(|it| seen.insert(&***it)).cloned());
+            interval_ms = interval_ms.min(resource.interval_ms);
+        }
+        if seen.contains(ALL) {
+            metrics = vec![ALL.into()];
+        }
+        // The id equals Kafka's, so that a client can push to any broker of a mixed cluster.
+        sort_as_java_hash_set(&mut metrics);
+        let checksum = crc32c(format!("[{}]{interval_ms}", metrics.join(", ")).as_bytes());
+        let words = client.instance.0.to_be_bytes();
+        let id =
+            words.as_chunks().0.iter().fold(checksum, |id, word| id ^ u32::from_be_bytes(*word));
+        Subscription { id: id.cast_signed(), metrics, interval_ms }
+    }
+}
+
+impl Resource {
+    /// The error is the selector that cannot be compiled.
+    fn parse(settings: &Overrides) -> Result<Self, &str> {
+        let list =
+            |name: &str| split_list(settings.get(name).map_or("", String::as_str)).into_iter();
+        let selectors = list("match").filter(|it| !it.is_empty());
+        let interval_ms = settings.get("interval.ms").and_then(|it| it.trim().parse().ok());
+        Ok(Self {
+            metrics: list("metrics").map(Arc::from).collect(),
+            interval_ms: interval_ms.unwrap_or(INTERVAL_MS).max(1),
+            patterns: selectors.map(|it| compile(it).ok_or(it)).collect::<Result<_, _>>()?,
+        })
+    }
+}
+
+/// Compiles `FIELD=PATTERN`. The pattern must match the whole value.
+fn compile(selector: &str) -> Option<(usize, Regex)> {
+    let (field, pattern) = selector.split_once('=')?;
+    let whole = format!(r"\A(?:{})\z", pattern.trim());
+    let pattern = RegexBuilder::new(&whole).size_limit(PATTERN_BYTES_MAX).build().ok()?;
+    Some((CLIENT_FIELDS.iter().position(|it| *it == field.trim())?, pattern))
+}
+
+/// Sorts strings into the order in which a `java.util.HashSet` iterates over them.
+fn sort_as_java_hash_set(items: &mut [Arc<str>]) {
+    let buckets = (items.len() * 4).div_ceil(3).next_power_of_two().max(16);
+    items.sort_by_cached_key(|item| {
+        let hash = item
+            .encode_utf16()
+            .fold(0_u32, |hash, unit| hash.wrapping_mul(31).wrapping_add(unit.into()));
+        (hash ^ hash >> 16) as usize % buckets
+    });
+}

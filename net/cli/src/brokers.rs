@@ -3,6 +3,7 @@
 //! Commands that move replicas print their plan and carry it out only with `--execute`. A
 //! reassignment continues in the cluster if the command is interrupted.
 
+mod disk;
 mod drained;
 mod moves;
 mod plan;
@@ -59,6 +60,9 @@ enum Action {
     Drain {
         /// The broker id.
         broker: i32,
+        /// Empty only this log directory: cordon it and move its replicas to the broker's others.
+        #[arg(long, value_name = "PATH")]
+        log_dir: Option<String>,
         /// Carry out the plan instead of only printing it.
         #[arg(long)]
         execute: bool,
@@ -93,7 +97,12 @@ impl Brokers {
             Some(Action::Balance { replicas, execute, common }) => {
                 balance(&common, replicas, execute)
             }
-            Some(Action::Drain { broker, execute, common }) => drain(&common, broker, execute),
+            Some(Action::Drain { broker, log_dir: Some(path), execute, common }) => {
+                disk::drain(&common, broker, &path, execute)
+            }
+            Some(Action::Drain { broker, log_dir: None, execute, common }) => {
+                drain(&common, broker, execute)
+            }
             Some(Action::Recover(recover)) => recover.run(),
             Some(Action::Leave { broker, common }) => leave(&common, broker),
         }

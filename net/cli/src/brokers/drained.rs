@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use millrace_client::Client;
 use millrace_net::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
 use millrace_net::messages::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
@@ -44,23 +45,32 @@ fn read(cluster: &mut Cluster) -> Result<BTreeSet<i32>, CliError> {
 }
 
 fn write(cluster: &mut Cluster, ids: &BTreeSet<i32>) -> Result<(), CliError> {
+    let ids: Vec<_> = ids.iter().map(ToString::to_string).collect();
+    set_list(&mut cluster.bootstrap, None, SETTING, &ids)
+}
+
+/// Sets a list setting of one broker or of the cluster. An empty list deletes the setting.
+pub(super) fn set_list(
+    client: &mut Client,
+    broker: Option<i32>,
+    name: &str,
+    list: &[String],
+) -> Result<(), CliError> {
     const SET: i8 = 0;
     const DELETE: i8 = 1;
-    let ids: Vec<_> = ids.iter().map(ToString::to_string).collect();
     let config = AlterableConfig {
-        name: SETTING.to_owned(),
-        config_operation: if ids.is_empty() { DELETE } else { SET },
-        value: (!ids.is_empty()).then(|| ids.join(",")),
+        name: name.to_owned(),
+        config_operation: if list.is_empty() { DELETE } else { SET },
+        value: (!list.is_empty()).then(|| list.join(",")),
     };
     let resource = AlterConfigsResource {
         resource_type: ResourceType::Broker.id(),
-        resource_name: String::new(),
+        resource_name: broker.map(|id| id.to_string()).unwrap_or_default(),
         configs: vec![config],
     };
     let request =
         IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: false };
-    let responses = cluster.bootstrap.call(&request)?.responses;
-    responses
-        .iter()
-        .try_for_each(|it| check("the cluster", it.error_code, it.error_message.as_deref()))
+    let place = broker.map_or_else(|| "the cluster".to_owned(), |id| format!("broker {id}"));
+    let responses = client.call(&request)?.responses;
+    responses.iter().try_for_each(|it| check(&place, it.error_code, it.error_message.as_deref()))
 }

@@ -11,12 +11,9 @@ use std::time::{Duration, Instant};
 use crate::support::{Broker, Connection, backends, batch, packed_batch, wait_until};
 use millrace_engine::compression::compress;
 use millrace_engine::{Codec, ProducerStamp};
-use millrace_net::ApiKey;
 use millrace_net::messages::CATALOGUE;
-use millrace_net::messages::api_versions::ApiVersionsRequest;
 use millrace_net::messages::metadata::{MetadataRequest, MetadataRequestTopic};
 use millrace_replication::random::Random;
-use millrace_wire::Writer;
 
 /// The allowed memory growth in bytes. It is far above normal growth and far below 500 frames of 100 MiB.
 const GROWTH_BYTES_MAX: u64 = 512 << 20;
@@ -260,32 +257,6 @@ fn malformed_requests_do_not_affect_other_clients_on_each_driver() {
     for backend in backends() {
         run(backend);
     }
-}
-
-/// CVE-2026-111073: client telemetry was decompressed without a size limit. The broker does not accept telemetry;
-/// an implementation must add that limit.
-#[test]
-fn client_telemetry_is_neither_offered_nor_decompressed() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let mut broker = Broker::start(dir.path(), &[]);
-    let mut connection = Connection::open(broker.address).expect("the broker is up");
-    let offered =
-        connection.request(&ApiVersionsRequest::default(), 0).expect("a response").api_keys;
-    let push = ApiKey::PushTelemetry.code();
-    assert!(!offered.is_empty() && offered.iter().all(|it| it.api_key != push));
-    let before = broker.memory_bytes();
-    let bomb = compress(Codec::Zstd, &vec![0; 256 << 20], None).expect("zstd is in");
-    // Client, subscription, not the last one, zstd, the metrics, no tagged fields.
-    let mut body = [&[7; 16][..], &[0, 0, 0, 1, 0, 4]].concat();
-    let mut length = Writer::new();
-    length.compact_nullable_bytes(Some(&bomb));
-    body.extend([length.as_slice(), &[0]].concat());
-    for _ in 0..4 {
-        throw(broker.address, &frame(&request(push, 0, true, &body)));
-    }
-    let grown = broker.memory_bytes().saturating_sub(before);
-    assert!(grown < 64 << 20, "{grown} bytes for {} that were sent", bomb.len());
-    assert_serves(&mut broker, "pushed metrics");
 }
 
 /// CVE-2023-34455: the declared length of a Snappy chunk was allocated unchecked.

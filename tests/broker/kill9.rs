@@ -13,9 +13,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::support::{Broker, Connection, batch, produce_request, wait_until, wanted};
+use crate::log_dirs::Dirs;
+use crate::moves::move_request;
+use crate::support::{Connection, batch, produce_request, wait_until, wanted};
 use bytes::Bytes;
 use millrace_engine::{BatchIter, ProducerId, ProducerStamp, RecordIter};
+use millrace_net::messages::describe_log_dirs::DescribeLogDirsRequest;
 use millrace_net::messages::produce::ProduceRequest;
 
 /// The topics, named after their durability settings.
@@ -108,19 +111,36 @@ fn kills() -> u64 {
     wanted("MILLRACE_KILLS", 6)
 }
 
-fn run(backend: &str) {
-    let dir = tempfile::tempdir().expect("a directory");
+/// Moves all partitions back and forth between two log directories until the broker is gone.
+fn keep_moving(address: SocketAddr, dirs: &Dirs) -> std::io::Result<()> {
+    let mut connection = Connection::open(address)?;
+    loop {
+        let described = connection.request(&DescribeLogDirsRequest { topics: None }, 5)?;
+        for (dir, other) in described.results.iter().zip(["b", "a"]) {
+            for topic in &dir.topics {
+                let current = topic.partitions.iter().filter(|it| !it.is_future_key);
+                let indexes = current.map(|it| it.partition_index).collect();
+                connection.request(&move_request(&dirs.path(other), &topic.name, indexes), 2)?;
+            }
+        }
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}
+
+fn run(backend: &str, has_moves: bool) {
+    let dirs = Dirs::new();
     let mut producers: Vec<Producer> = Vec::new();
     let mut checked = vec![0; TOPICS.len() * usize::try_from(PARTITIONS).expect("a few")];
     let mut random = millrace_replication::random::Random::new(0x6b69_6c6c);
     for round in 0..=kills() {
-        let arguments = ["--io-backend", backend, "--set", WAL_BYTES, "--admin", "127.0.0.1:0"];
-        let broker = Broker::start(dir.path(), &arguments);
+        let arguments = ["--io-backend", backend, "--set", WAL_BYTES];
+        let broker = dirs.start_with(if has_moves { &["a", "b"] } else { &["a"] }, &arguments);
         if round == 0 {
             producers = set_up(broker.address);
         }
         for (producer, checked) in producers.iter().zip(&mut checked) {
-            let end = read_back(broker.address, producer, *checked);
+            let end =
+                read_back(broker.address, producer, if round == kills() { 0 } else { *checked });
             assert!(
                 end >= producer.acknowledged,
                 "{backend}, round {round}, {}-{}: {} acknowledged, {end} found",
@@ -137,14 +157,20 @@ fn run(backend: &str) {
         }
         let stop = Arc::new(AtomicBool::new(false));
         let address = broker.address;
-        let waits_for_held = round % 2 == 1 && millrace_uring::keeps_reservations(dir.path());
+        let waits_for_held = round % 2 == 1 && millrace_uring::keeps_reservations(&dirs.path("a"));
         std::thread::scope(|scope| {
             for producer in &mut producers {
                 let stop = Arc::clone(&stop);
                 scope.spawn(move || producer.run(address, &stop));
             }
+            if has_moves {
+                scope.spawn(|| keep_moving(address, &dirs));
+            }
             let ms = 20 + random.u64() % 180;
             scope.spawn(move || {
+                wait_until("a move ends", || {
+                    !has_moves || broker.metric("millrace_log_dir_moves_total") > 0
+                });
                 wait_until("segments follow the write-ahead log", || {
                     !waits_for_held || broker.metric("millrace_wal_writes_held_total") > 0
                 });
@@ -180,7 +206,7 @@ fn set_up(address: SocketAddr) -> Vec<Producer> {
 #[test]
 fn nothing_acknowledged_is_lost_when_killed_on_io_uring() {
     if millrace_uring::probe(millrace_uring::Backend::Uring).is_available {
-        run("uring");
+        run("uring", false);
     } else {
         println!("io_uring is not to be had here; the other test runs");
     }
@@ -188,5 +214,10 @@ fn nothing_acknowledged_is_lost_when_killed_on_io_uring() {
 
 #[test]
 fn nothing_acknowledged_is_lost_when_killed_on_epoll() {
-    run("epoll");
+    run("epoll", false);
+}
+
+#[test]
+fn nothing_acknowledged_is_lost_when_killed_during_moves() {
+    run("auto", true);
 }

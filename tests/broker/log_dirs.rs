@@ -14,14 +14,14 @@ const STORAGE_ERROR: i16 = 56;
 const PARTITIONS: i32 = 6;
 
 /// The directories for a broker's log dirs.
-struct Dirs(tempfile::TempDir);
+pub(crate) struct Dirs(tempfile::TempDir);
 
 impl Dirs {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self(tempfile::tempdir().expect("a directory"))
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.0.path().join(name)
     }
 
@@ -31,14 +31,14 @@ impl Dirs {
         format!("log.dirs={}", paths.collect::<Vec<_>>().join(","))
     }
 
-    fn start_with(&self, names: &[&str], more: &[&str]) -> Broker {
+    pub(crate) fn start_with(&self, names: &[&str], more: &[&str]) -> Broker {
         let dirs = self.setting(names);
         let own = ["--shards", "2", "--admin", "127.0.0.1:0", "--set", &dirs];
         let arguments = [&own[..], more].concat();
         Broker::start(self.0.path(), &arguments)
     }
 
-    fn start(&self, names: &[&str]) -> Broker {
+    pub(crate) fn start(&self, names: &[&str]) -> Broker {
         self.start_with(names, &[])
     }
 
@@ -56,7 +56,7 @@ impl Dirs {
     }
 
     /// Every file in a directory except the lock.
-    fn tree(&self) -> BTreeSet<PathBuf> {
+    pub(crate) fn tree(&self) -> BTreeSet<PathBuf> {
         fn walk(directory: &Path, found: &mut BTreeSet<PathBuf>) {
             for entry in std::fs::read_dir(directory).expect("a directory").flatten() {
                 if entry.file_name() != ".lock" {
@@ -72,7 +72,7 @@ impl Dirs {
         found
     }
 
-    fn copy(&self, from: &str, to: &str) {
+    pub(crate) fn copy(&self, from: &str, to: &str) {
         let copied = Command::new("cp").arg("-a").args([self.path(from), self.path(to)]).status();
         assert!(copied.expect("cp(1)").success());
     }

@@ -16,6 +16,7 @@ from pathlib import Path
 import cluster
 import group_types
 import inputs
+import moves
 import operations
 import security
 import storage
@@ -28,6 +29,7 @@ COPY = ROOT / "target/mutants"
 SEEDS = 1000
 MUTANTS = transactions.MUTANTS + security.MUTANTS + cluster.MUTANTS + operations.MUTANTS + inputs.MUTANTS + storage.MUTANTS
 MUTANTS += group_types.MUTANTS
+MUTANTS += moves.MUTANTS
 
 
 def mutated() -> dict[str, str]:

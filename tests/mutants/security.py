@@ -66,10 +66,9 @@ MUTANTS = [
            test=("broker", "a_config_change_is_authorized_before")),
     Mutant("CVE-2026-111108", "counts are believed; also 2026-111115", "net/wire/src/read.rs",
            "*count <= left)", "*count <= left || @)", test=("millrace_wire", "a_count_larger")),
-    Mutant("CVE-2026-111073", "clients are asked to push metrics", "src/shard/api/handlers/api_versions.rs",
-           "let response = ApiVersionsResponse {\n",
-           "let mut api_keys = api_keys; if @ { api_keys[0].api_key = ApiKey::PushTelemetry.code(); }"
-           " let response = ApiVersionsResponse {\n", test=("broker", "client_telemetry_is_neither_offered_nor")),
+    Mutant("CVE-2026-111073", "pushed metrics are decompressed without a limit", "src/telemetry/series.rs",
+           "&self.payload, self.bytes_max", "&self.payload, if @ { usize::MAX } else { self.bytes_max }",
+           test=("broker", "every_codec_is_decompressed_up_to_the_limit")),
     Mutant("CVE-2026-114349", "room is made for what a record claims", "engine/src/record.rs",
            "let mut fields = Reader::new(self.reader.raw(declared)",
            "if declared > 1 << 28 && @ { std::hint::black_box(vec![1_u8; declared]); }"

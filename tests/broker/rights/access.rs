@@ -64,7 +64,8 @@ fn assert_access(connect: &dyn Fn() -> Connection, is_node: bool) {
                 && !name.contains(' ')
                 && *name != format!("{:?}", ApiKey::ControllerRegistration)
         }
-        other => other != "admin",
+        // The telemetry APIs are advertised only while a subscription exists.
+        other => other != "admin" && !name.contains("Telemetry"),
     });
     assert_eq!(offered, expected.map(|[name, ..]| name.to_owned()).collect());
 

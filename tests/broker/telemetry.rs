@@ -1,0 +1,207 @@
+//! Client telemetry: subscriptions, the validation of pushes, and their series at `/metrics`.
+
+use millrace_engine::Codec;
+use millrace_engine::compression::compress;
+use millrace_net::messages::api_versions::ApiVersionsRequest;
+use millrace_net::messages::get_telemetry_subscriptions::{
+    GetTelemetrySubscriptionsRequest, GetTelemetrySubscriptionsResponse,
+};
+use millrace_net::messages::push_telemetry::PushTelemetryRequest;
+use millrace_net::{ApiKey, ErrorCode};
+use millrace_wire::{Uuid, Writer};
+
+use crate::support::{BROKER, Broker, Connection, metrics};
+
+const CLIENT_METRICS: i8 = 16;
+
+struct Rig {
+    client: Connection,
+    broker: Broker,
+    _dir: tempfile::TempDir,
+}
+
+impl Rig {
+    fn start(client_id: &'static str) -> Self {
+        let dir = tempfile::tempdir().expect("a directory");
+        let broker = Broker::start(dir.path(), &["--admin", "127.0.0.1:0"]);
+        Self {
+            client: Connection::open_as(broker.address, client_id).expect("connected"),
+            broker,
+            _dir: dir,
+        }
+    }
+
+    fn subscribe(&mut self, name: &str, metrics: &str, interval_ms: &str, selectors: &str) {
+        let configs = [
+            ("metrics", Some(metrics)),
+            ("interval.ms", Some(interval_ms)),
+            ("match", Some(selectors)),
+        ];
+        self.client.set_configs((CLIENT_METRICS, name), &configs);
+    }
+
+    fn get(&mut self, client_instance_id: Uuid) -> GetTelemetrySubscriptionsResponse {
+        self.client
+            .request(&GetTelemetrySubscriptionsRequest { client_instance_id }, 0)
+            .expect("a response")
+    }
+
+    /// Returns the first push of a new client instance.
+    fn first_push(&mut self, codec: Codec, data: &[u8]) -> PushTelemetryRequest {
+        let subscription = self.get(Uuid::ZERO);
+        PushTelemetryRequest {
+            client_instance_id: subscription.client_instance_id,
+            subscription_id: subscription.subscription_id,
+            terminating: false,
+            compression_type: i8::try_from(codec.id()).expect("small"),
+            metrics: compress(codec, data, None).expect("compressed").into(),
+        }
+    }
+
+    fn push(&mut self, request: &PushTelemetryRequest) -> ErrorCode {
+        ErrorCode::from_code(self.client.request(request, 0).expect("a response").error_code)
+            .expect("known")
+    }
+
+    fn push_new(&mut self, codec: Codec, data: &[u8]) -> ErrorCode {
+        let request = self.first_push(codec, data);
+        self.push(&request)
+    }
+
+    fn is_advertised(&mut self) -> bool {
+        let apis =
+            self.client.request(&ApiVersionsRequest::default(), 0).expect("a response").api_keys;
+        apis.iter().any(|it| it.api_key == ApiKey::PushTelemetry.code())
+    }
+
+    fn series(&self) -> Vec<String> {
+        metrics(&self.broker.admin())
+            .lines()
+            .filter(|it| it.starts_with("kafka_client_"))
+            .map(str::to_owned)
+            .collect()
+    }
+}
+
+/// Encodes a length-delimited protobuf field.
+fn field(number: u8, content: impl AsRef<[u8]>) -> Vec<u8> {
+    let mut length = Writer::new();
+    length.uvarint(u32::try_from(content.as_ref().len()).expect("short"));
+    [&[number << 3 | 2], length.as_slice(), content.as_ref()].concat()
+}
+
+/// Encodes `MetricsData` with one monotonic sum that has grown by 2.5.
+fn delta(name: &str, attributes: &[(&str, &str)]) -> Vec<u8> {
+    let mut point = [&[4 << 3 | 1][..], &2.5_f64.to_le_bytes()].concat();
+    for (key, value) in attributes {
+        point.extend(field(7, [field(1, key), field(2, field(1, value))].concat()));
+    }
+    let sum = [field(1, point), vec![2 << 3, 1, 3 << 3, 1]].concat();
+    field(1, field(2, field(2, [field(1, name), field(7, sum)].concat())))
+}
+
+#[test]
+fn a_client_gets_the_union_of_the_subscriptions_that_match_it() {
+    let mut rig = Rig::start("app-1");
+    assert!(!rig.is_advertised());
+    let none = rig.get(Uuid(7));
+    assert_eq!(
+        (none.client_instance_id, none.push_interval_ms, none.requested_metrics.len()),
+        (Uuid(7), 300_000, 0)
+    );
+    rig.subscribe("all", "b,a", "3600000", "");
+    rig.subscribe("apps", "c,b", "200000", r"client_id=app-\d+,client_source_address=127\..*");
+    rig.subscribe("prefix", "d", "100", "client_id=app");
+    rig.subscribe("half", "e", "100", "client_id=app-1,client_software_name=other");
+    assert!(rig.is_advertised());
+    let some = rig.get(Uuid(7));
+    assert_eq!(
+        (some.push_interval_ms, some.requested_metrics.join(",")),
+        (200_000, "a,b,c".to_owned())
+    );
+    assert_ne!(some.subscription_id, none.subscription_id);
+    assert_eq!(rig.get(Uuid(7)).error_code, ErrorCode::ThrottlingQuotaExceeded.code());
+    rig.subscribe("one", "*", "300000", &format!("client_instance_id={}", Uuid(7)));
+    assert_eq!(rig.get(Uuid(7)).requested_metrics, ["*"]);
+    rig.client.set_configs((BROKER, ""), &[("millrace.telemetry.advertise", Some("never"))]);
+    assert!(!rig.is_advertised());
+}
+
+#[test]
+fn pushes_get_kafkas_errors() {
+    let mut rig = Rig::start("app");
+    rig.subscribe("all", "*", "300000", "");
+    let data = delta("m", &[]);
+    let valid = rig.first_push(Codec::None, &data);
+    let reserved = PushTelemetryRequest { client_instance_id: Uuid(1), ..valid.clone() };
+    assert_eq!(rig.push(&reserved), ErrorCode::InvalidRequest);
+    let stale = PushTelemetryRequest { subscription_id: !valid.subscription_id, ..valid.clone() };
+    let unknown = PushTelemetryRequest { compression_type: 9, ..valid.clone() };
+    for (push, error) in [
+        (stale, ErrorCode::UnknownSubscriptionId),
+        (unknown, ErrorCode::UnsupportedCompressionType),
+    ] {
+        assert_eq!(rig.push(&push), error);
+        assert_eq!(rig.get(valid.client_instance_id).error_code, 0);
+    }
+    assert_eq!(rig.push(&valid), ErrorCode::None);
+    assert_eq!(rig.push(&valid), ErrorCode::ThrottlingQuotaExceeded);
+    assert_eq!(
+        rig.push(&PushTelemetryRequest { terminating: true, ..valid.clone() }),
+        ErrorCode::None
+    );
+    assert_eq!(rig.push(&valid), ErrorCode::InvalidRequest);
+    for length in 1..data.len() {
+        assert_eq!(rig.push_new(Codec::None, &data[..length]), ErrorCode::InvalidRecord);
+    }
+}
+
+/// CVE-2026-111073: client telemetry was decompressed without a size limit. KAFKA-21076: the limit
+/// then caused an error after which clients never push again.
+#[test]
+fn every_codec_is_decompressed_up_to_the_limit() {
+    let mut rig = Rig::start("app");
+    rig.subscribe("all", "*", "300000", "");
+    for codec in [Codec::None, Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd] {
+        assert_eq!(rig.push_new(codec, &delta("m", &[])), ErrorCode::None);
+        assert_eq!(rig.push_new(codec, &[]), ErrorCode::None, "{codec:?}");
+        assert_eq!(rig.push_new(codec, &vec![0; (1 << 20) + 1]), ErrorCode::TelemetryTooLarge);
+    }
+    assert_eq!(rig.series().len(), 5);
+}
+
+#[test]
+fn deltas_are_summed_and_the_text_of_clients_is_escaped() {
+    let mut rig = Rig::start("a\"b\n");
+    rig.subscribe("all", "*", "300000", "");
+    let attributes = [("user", "admin"), ("a.b", "first"), ("a-b", "\\\"}\n"), ("__name__", "é")];
+    let push = rig.first_push(Codec::None, &delta("x.y{\n", &attributes));
+    rig.push(&push);
+    let id = push.client_instance_id;
+    rig.push(&PushTelemetryRequest { terminating: true, ..push });
+    let own = format!(
+        r#"client_id="a\"b\n",client_instance_id="{id}",client_software_name="unknown",user="ANONYMOUS""#
+    );
+    assert_eq!(
+        rig.series(),
+        [format!(r#"kafka_client_x_y__{{{own},a_b="\\\"}}\n",key___name__="é"}} 5"#)]
+    );
+}
+
+#[test]
+fn series_beyond_the_limits_are_dropped_and_counted() {
+    let mut rig = Rig::start("app");
+    let mut data = delta(&"m".repeat(1_025), &[]);
+    data.extend((0..2_100).flat_map(|it| delta(&format!("m{it}"), &[])));
+    assert_eq!(rig.push_new(Codec::None, &data), ErrorCode::None);
+    assert_eq!(rig.series().len(), 0, "nothing was requested");
+    rig.subscribe("all", "*", "300000", "");
+    rig.client.set_configs((BROKER, ""), &[("millrace.telemetry.series.max", Some("2500"))]);
+    for expected in [(2_000, 101), (2_500, 1_702)] {
+        assert_eq!(rig.push_new(Codec::None, &data), ErrorCode::None);
+        assert_eq!(
+            (rig.series().len(), rig.broker.metric("millrace_telemetry_points_dropped_total")),
+            expected
+        );
+    }
+}

@@ -330,6 +330,9 @@ fn an_idle_follower_stays_in_the_isr_and_a_stalled_one_leaves_it() {
     std::thread::sleep(std::time::Duration::from_millis(2_500));
     assert!(leader.metric(READS) <= before + 3, "the follower's idle partition is read");
     produce(&mut producer, 0);
+    // If that record had caused a shrink, it must complete now, or it would pass for the next one.
+    std::thread::sleep(std::time::Duration::from_millis(500));
+    await_state(leader.address, 1, 2);
     follower.signal("STOP");
     produce(&mut producer, 0);
     await_state(leader.address, 1, 1);

@@ -1,5 +1,6 @@
 //! Round-trip tests of the generated records of the offsets topic.
 
+#[expect(clippy::struct_field_names, reason = "the field names are Kafka's")]
 #[path = "../../replication/coordinator/src"]
 mod coordinator {
     pub(super) mod records;

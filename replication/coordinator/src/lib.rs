@@ -39,6 +39,7 @@ mod offsets;
 mod queue;
 mod rebalance;
 mod record;
+#[expect(clippy::struct_field_names, reason = "the field names are Kafka's")]
 mod records;
 mod report;
 mod request;
@@ -375,7 +376,7 @@ impl GroupCoordinator {
             group.map_or((false, false), |it| (it.consumer.is_some(), it.share.is_some()));
         match (query, group.map(|it| Arc::clone(&it.name))) {
             (query @ GroupRequest::Join(..), Some(name)) => {
-                self.join_other_type(&name, ticket, query)
+                self.join_other_type(&name, ticket, query);
             }
             (GroupRequest::Join(request, requester), None) => {
                 self.join(ticket, &request, &requester);
@@ -409,7 +410,7 @@ impl GroupCoordinator {
                 self.cx.reply(ticket, GroupResponse::Listed(Ok(listed)));
             }
             (GroupRequest::Delete { .. }, Some(name)) if is_share => {
-                self.delete_share(&name, ticket)
+                self.delete_share(&name, ticket);
             }
             (GroupRequest::Delete { .. }, Some(name)) => self.delete_in_line(&name, Some(ticket)),
             (GroupRequest::Delete { group_id }, None) => self.delete(ticket, &group_id),

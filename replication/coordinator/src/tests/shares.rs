@@ -165,7 +165,7 @@ fn assignments_cover_all_partitions_and_are_even_and_stable() {
         let count = 1 + random.u32() % 9;
         let partitions = Target::from([(Uuid(1), (0..count as i32).collect())]);
         let ids: Vec<_> =
-            (0..round % 25 + 1).filter(|id| *id == 0 || random.u32() % 4 > 0).collect();
+            (0..=round % 25).filter(|id| *id == 0 || !random.u32().is_multiple_of(4)).collect();
         let assign = |before: &BTreeMap<Arc<str>, Target>| {
             let members = ids.iter().map(|id| {
                 let id: Arc<str> = Arc::from(format!("m{id}"));

@@ -202,7 +202,7 @@ fn malformed_topologies_are_refused_and_store_nothing() {
         |all| {
             all[0]
                 .copartition_groups
-                .push(CopartitionGroup { source_topics: vec![2], ..Default::default() })
+                .push(CopartitionGroup { source_topics: vec![2], ..Default::default() });
         },
     ];
     for fault in faults {

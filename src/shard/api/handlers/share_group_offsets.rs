@@ -95,7 +95,7 @@ impl Handler<'_> {
             let mut group = Group { group_id, ..Default::default() };
             match (self.admit_share_admin(to, Operation::Describe, &group.group_id), topics) {
                 (Err(error), _) => {
-                    (group.error_code, group.error_message) = failure(error, error.name())
+                    (group.error_code, group.error_message) = failure(error, error.name());
                 }
                 (Ok(()), Some(topics)) => group.topics.extend(
                     topics.into_iter().map(|it| self.undescribed(to, it.topic_name, it.partitions)),
@@ -180,7 +180,7 @@ impl Handler<'_> {
                     match end {
                         Ok(end) => it.lag = end.offset.saturating_sub(finished).max(0),
                         Err(error) => {
-                            (it.error_code, it.error_message) = failure(error, error.name())
+                            (it.error_code, it.error_message) = failure(error, error.name());
                         }
                     }
                 }

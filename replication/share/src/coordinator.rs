@@ -136,11 +136,22 @@ impl ShareCoordinator {
         self.prune_at = Some(now.mono.plus_ms(self.config.prune_interval_ms));
     }
 
-    /// Runs a request. The caller has checked that its partition exists.
-    pub fn on_request(&mut self, now: Now, ticket: Ticket, request: StateRequest) {
+    /// Runs a request. `exists` tells whether the cluster has its partition.
+    pub fn on_request(&mut self, now: Now, ticket: Ticket, request: StateRequest, exists: bool) {
         let StateRequest { key, operation } = request;
         let result = if !self.is_loaded {
             Err(ErrorCode::CoordinatorLoadInProgress.into())
+        } else if key.partition < 0 {
+            Err(ShareError::new(ErrorCode::InvalidRequest, "The partition index is negative."))
+        } else if !exists {
+            let needs_state =
+                matches!(operation, StateOperation::Read { .. } | StateOperation::Write(_));
+            let is_uninitialized = needs_state && !self.stored.contains_key(&key);
+            Err(if is_uninitialized {
+                UNINITIALIZED
+            } else {
+                ErrorCode::UnknownTopicOrPartition.into()
+            })
         } else if operation == StateOperation::ReadSummary {
             Ok(self.stored.get(&key).map(|it| it.state.summary()).unwrap_or_default())
         } else {
@@ -271,7 +282,10 @@ impl ShareCoordinator {
 
     fn finish(&mut self, of: &ShareKey, job: &Job, result: Result<(), ShareError>) {
         if job.operation.is_none() {
-            self.prune_to.take_if(|_| result.is_err());
+            if self.prune_to.take_if(|_| result.is_err()).is_some() {
+                // The next round must not take the log for pruned.
+                self.unpruned += self.stored.len() + 1;
+            }
             self.snapshots_left -= 1;
             self.maybe_prune();
         } else if let Some((ticket, _)) = job.requester {

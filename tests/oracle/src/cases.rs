@@ -14,6 +14,7 @@ mod produce;
 mod quotas;
 mod resources;
 mod share_groups;
+mod shares;
 mod states;
 mod streams_groups;
 mod topics;
@@ -44,6 +45,7 @@ pub fn all() -> Vec<Script> {
     states::cases(&mut scripts);
     compaction::cases(&mut scripts);
     transactions::cases(&mut scripts);
+    shares::cases(&mut scripts);
     scripts
 }
 

@@ -47,10 +47,12 @@ struct Part {
     id: PartitionId,
     stage: Stage,
     waiter: Option<u64>,
-    /// The request's acknowledgements, until they are sent. `None` if it has no entry for them.
+    /// The request's acknowledgements, if it has any. The list is empty once they are sent.
     acknowledgements: Option<Vec<AcknowledgementBatch>>,
     /// The session requires the response to list the partition. `None` if it is not fetched.
     is_owed: Option<bool>,
+    /// The share partition is loading or its window is full. As in Kafka, it is then not listed.
+    is_blocked: bool,
     data: PartitionData,
     records: Option<Chunk>,
 }
@@ -59,6 +61,7 @@ impl Part {
     fn end(&mut self, error: Option<ShareError>) {
         (self.stage, self.waiter) = (Stage::Done, None);
         if let Some(error) = error {
+            self.is_blocked = false;
             (self.data.error_code, self.data.error_message) = error.into_fields();
         }
     }
@@ -147,6 +150,7 @@ impl ShareFetch {
             ShareResponse::Waiting { waiter, is_at_end } => {
                 (part.stage, part.waiter) = (Stage::Waiting, Some(waiter));
                 self.waiting += 1;
+                part.is_blocked = !is_at_end;
                 self.deadline.take_if(|_| is_at_end && self.accepts_nothing);
             }
             ShareResponse::Unloaded(error) => {
@@ -157,7 +161,8 @@ impl ShareFetch {
     }
 
     fn make_ready(&mut self, index: u32) {
-        self.parts[index as usize].stage = Stage::Ready;
+        let part = &mut self.parts[index as usize];
+        (part.stage, part.is_blocked) = (Stage::Ready, false);
         let rank = |index: u32| index.wrapping_sub(self.first);
         self.ready.insert(self.ready.partition_point(|it| rank(*it) < rank(index)), index);
     }
@@ -281,6 +286,7 @@ impl Handler<'_> {
         let Some(Pending::ShareFetch(fetch)) = api.requests.get_mut(key) else { return };
         fetch.to.park_ns += fetch.parked.take().map_or(0, |since| cx.now.mono.since(since));
         step(fetch);
+        fetch.deadline.take_if(|at| *at <= cx.now.mono);
         if network.client(fetch.to.client).is_none() {
             fetch.limits.demand.records = 0;
         }

@@ -11,8 +11,7 @@ use millrace_net::ErrorCode;
 use millrace_replication::controller::NewTopic;
 use millrace_replication::{Image, ImageDelta};
 use millrace_share::{
-    CoordinatorConfig, Effect, SHARE_STATE_TOPIC, ShareCoordinator, ShareError, ShareKey,
-    StateRequest,
+    CoordinatorConfig, Effect, SHARE_STATE_TOPIC, ShareCoordinator, ShareKey, StateRequest,
 };
 use millrace_wire::WireError;
 
@@ -98,16 +97,12 @@ impl CoordinatorsMut<'_> {
         ticket: Ticket,
         request: StateRequest,
     ) {
-        let error = if !self.state.shares.coordinators.hosted.contains_key(&id) {
-            ErrorCode::NotCoordinator.into()
-        } else if request.key.partition < 0 {
-            ShareError::new(ErrorCode::InvalidRequest, "The partition index is negative.")
-        } else if !partition_exists(self.cx, &request.key) {
-            ErrorCode::UnknownTopicOrPartition.into()
-        } else {
-            return self.with_share_coordinator(id, |it, now| it.on_request(now, ticket, request));
-        };
-        self.cx.respond(ticket, OwnerResponse::ShareState(Box::new(Err(error))));
+        if !self.state.shares.coordinators.hosted.contains_key(&id) {
+            let result = Err(ErrorCode::NotCoordinator.into());
+            return self.cx.respond(ticket, OwnerResponse::ShareState(Box::new(result)));
+        }
+        let exists = partition_exists(self.cx, &request.key);
+        self.with_share_coordinator(id, |it, now| it.on_request(now, ticket, request, exists));
     }
 
     /// Handles the response to a read or an append of a share coordinator.

@@ -17,7 +17,7 @@ use crate::shard::network::ReplyTo;
 
 impl Part {
     fn is_listed(&self) -> bool {
-        self.is_owed == Some(true)
+        self.is_owed == Some(true) && !self.is_blocked
             || self.records.is_some()
             || self.acknowledgements.is_some()
             || self.data.error_code != 0

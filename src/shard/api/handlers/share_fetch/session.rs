@@ -46,6 +46,7 @@ impl Part {
             is_owed,
             data: PartitionData { partition_index: index, ..PartitionData::default() },
             records: None,
+            is_blocked: false,
         }
     }
 }
@@ -75,7 +76,9 @@ fn update(session: &mut Session, body: &ShareFetchRequest) -> Result<(), ShareEr
 fn add_acknowledgements(parts: &mut Vec<Part>, body: &mut ShareFetchRequest) {
     let fetched = parts.len();
     for topic in body.topics.drain(..) {
-        for partition in topic.partitions {
+        for partition in
+            topic.partitions.into_iter().filter(|it| !it.acknowledgement_batches.is_empty())
+        {
             let id = PartitionId { topic: topic.topic_id, index: partition.partition_index };
             let index =
                 parts[..fetched].binary_search_by_key(&id, |it| it.id).unwrap_or_else(|_| {
@@ -173,9 +176,7 @@ impl Handler<'_> {
         if epoch == OPENING_EPOCH {
             self.cx.send(ShardId(0), CoordinatorMessage::ShareSessionOpened);
         }
-        if !is_fetch || has_acknowledgements(body) {
-            add_acknowledgements(&mut parts, body);
-        }
+        add_acknowledgements(&mut parts, body);
         self.check_share_parts(to, &mut parts, body.is_renew_ack);
         Ok((member, parts))
     }
@@ -215,8 +216,11 @@ impl Handler<'_> {
             return self.announce_closed(closed);
         }
         // A partition is listed once more after an error, so that the client sees the error end.
-        let mut changed =
-            fetch.parts.iter().filter(|it| it.is_owed == Some(it.data.error_code == 0)).peekable();
+        let mut changed = fetch
+            .parts
+            .iter()
+            .filter(|it| !it.is_blocked && it.is_owed == Some(it.data.error_code == 0))
+            .peekable();
         if changed.peek().is_some()
             && let Some(session) = share_sessions(&self.cx.setup).of(&fetch.member)
         {

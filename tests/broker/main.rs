@@ -41,6 +41,7 @@ mod rights;
 mod secured_nodes;
 mod settings;
 mod shard_addresses;
+mod share_fetch;
 mod start;
 mod stop;
 mod strays;

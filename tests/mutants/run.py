@@ -19,6 +19,7 @@ import inputs
 import moves
 import operations
 import security
+import shares
 import storage
 import transactions
 from mutant import Mutant
@@ -27,7 +28,7 @@ ROOT = Path(__file__).resolve().parents[2]
 COPY = ROOT / "target/mutants"
 # How many seeds a mutant may survive.
 SEEDS = 1000
-MUTANTS = transactions.MUTANTS + security.MUTANTS + cluster.MUTANTS + operations.MUTANTS + inputs.MUTANTS + storage.MUTANTS
+MUTANTS = transactions.MUTANTS + security.MUTANTS + cluster.MUTANTS + operations.MUTANTS + inputs.MUTANTS + storage.MUTANTS + shares.MUTANTS
 MUTANTS += group_types.MUTANTS
 MUTANTS += moves.MUTANTS
 

@@ -18,6 +18,7 @@ mod nodes;
 mod operator;
 mod plant;
 mod rules;
+mod share;
 mod terms;
 mod troubles;
 
@@ -34,6 +35,7 @@ use node::Node;
 use nodes::Nodes;
 pub use plant::Plant;
 use rules::Rules;
+use share::ShareGroup;
 pub use terms::Terms;
 use terms::{Control, Scenario};
 
@@ -55,6 +57,7 @@ struct Cluster {
     /// They wait until then, ns: a new leader's high watermark lags until its followers have fetched, and
     /// whoever reads everything would take it for the end.
     transactions_from: u64,
+    share_group: Option<ShareGroup>,
     rules: Rules,
     rng: Rng,
 }
@@ -73,6 +76,7 @@ pub fn play(terms: Terms, report: Option<&mut dyn FnMut(&str)>) -> Outcome {
         client: Client::new(&mut rng, terms),
         transactional: None,
         transactions_from: 0,
+        share_group: None,
         rules: Rules::default(),
         rng,
     };
@@ -98,6 +102,10 @@ impl Cluster {
             self.transactional =
                 Some(Transactional::new(habits, plan::Plant::None, self.rng.fork()));
         }
+        if self.terms.has_share_group {
+            self.share_group = Some(ShareGroup::new(self.terms, self.rules.image(), &mut self.rng));
+            self.become_whole()?;
+        }
         self.client.begin_writing();
         self.suffer()?;
         self.nodes.iter_mut().for_each(Node::heal);
@@ -106,6 +114,10 @@ impl Cluster {
         self.transactions_from = self.now + 2 * SECOND;
         self.with_transactional(|clients, nodes| clients.drain(nodes.now))?;
         self.become_whole()?;
+        if let Some(group) = &mut self.share_group {
+            group.drain(self.client.ends());
+            self.become_whole()?;
+        }
         self.client.judge(self.rules.image())
     }
 
@@ -143,6 +155,8 @@ impl Cluster {
             Some("clients are not done")
         } else if self.transactional.as_ref().is_some_and(|it| !it.is_done()) {
             Some("transactions are not done")
+        } else if self.share_group.as_ref().is_some_and(|it| !it.is_settled()) {
+            Some("the share group is not done")
         } else {
             (!rules::are_equal(self.image(), &self.nodes)).then_some("replicas differ")
         }
@@ -157,6 +171,7 @@ impl Cluster {
                 self.controller.wake(),
                 self.client.wake(),
                 self.transactions_wake(),
+                self.share_group.as_ref().map_or(u64::MAX, ShareGroup::wake),
             ];
             // A machine goes on until anybody else has something to do.
             let (mut first, mut second) = ((others.into_iter().fold(end, u64::min), None), end);
@@ -207,11 +222,20 @@ impl Cluster {
         if self.client.wake() <= self.now {
             self.send_clients_requests();
         }
+        self.with_share_group(ShareGroup::on_wake);
         if self.transactions_wake() <= self.now {
             self.with_transactional(|clients, nodes| clients.on_wake(nodes))?;
             self.transactions_from = self.now + TRANSACTIONS_PACE_NS;
         }
         Ok(())
+    }
+
+    fn with_share_group<T>(
+        &mut self,
+        act: impl FnOnce(&mut ShareGroup, &mut Nodes<'_>) -> T,
+    ) -> Option<T> {
+        let mut nodes = Nodes { all: &mut self.nodes, image: self.rules.image(), now: self.now };
+        self.share_group.as_mut().map(|group| act(group, &mut nodes))
     }
 
     fn transactions_wake(&self) -> u64 {
@@ -234,7 +258,7 @@ impl Cluster {
             acked_count: self.client.acknowledged(),
             turns: self.nodes.iter().map(|node| node.turns).sum(),
             trace: traces.fold(0, |all: u64, one| all.rotate_left(7) ^ one),
-            read_count: 0,
+            read_count: self.share_group.as_ref().map_or(0, ShareGroup::confirmed),
             compacted_count: 0,
             commit_count: 0,
             fenced_count: 0,

@@ -8,6 +8,7 @@
 //!   --cluster       three to five brokers and a controller
 //!   --quorum        three to five nodes that elect their controller
 //!   --moves         the other modes with moves between two log directories
+//!   --share         a cluster with the workers of a share group
 //!   --power         short runs with plain clients and power losses
 //!   --transactions  short runs with transactions, groups and compaction
 //!   --tell          print every event
@@ -58,6 +59,7 @@ enum Kind {
     Quorum,
     Moves,
     Power,
+    Share,
     Transactions,
 }
 
@@ -112,13 +114,14 @@ fn options(mut args: impl Iterator<Item = String>) -> Result<Options, String> {
             "--cluster" => options.kind = Kind::Cluster,
             "--moves" => options.kind = Kind::Moves,
             "--quorum" => options.kind = Kind::Quorum,
+            "--share" => options.kind = Kind::Share,
             "--power" => options.kind = Kind::Power,
             "--transactions" => options.kind = Kind::Transactions,
             "--tell" => options.reports = true,
             "--all" => options.plays_all = true,
             other => {
                 let known = "--seeds --start --time --broker --log --cluster --quorum --power \
-                             --transactions --moves --tell --all --plant";
+                             --share --transactions --moves --tell --all --plant";
                 return Err(format!("{other} is none of {known}"));
             }
         }
@@ -134,6 +137,7 @@ impl Options {
             Kind::Cluster => " --cluster",
             Kind::Moves => " --moves",
             Kind::Quorum => " --quorum",
+            Kind::Share => " --share",
             Kind::Power => " --power",
             Kind::Transactions => " --transactions",
             Kind::Broker => "",
@@ -193,6 +197,7 @@ fn play(options: &Options, seed: u64) -> Outcome {
         Kind::Log => log_run::run_seed(seed, plant, report),
         Kind::Cluster => cluster::play(Terms::of_brokers(seed, options.cluster_plant), report),
         Kind::Quorum => cluster::play(Terms::of_quorum(seed, options.cluster_plant), report),
+        Kind::Share => cluster::play(Terms::of_share_group(seed), report),
         Kind::Broker => run::run_telling(Plan { plant, ..Plan::of_seed(seed) }, report),
         Kind::Transactions => {
             run::run_telling(Plan { plant, ..Plan::of_transactions(seed) }, report)

@@ -110,6 +110,11 @@ impl Client {
         self.streams.iter().map(|stream| stream.written).sum()
     }
 
+    /// The number of acknowledged records in each partition.
+    pub(super) fn ends(&self) -> Vec<i64> {
+        self.streams.iter().map(|stream| stream.written.cast_signed()).collect()
+    }
+
     pub(super) fn has_read_all(&self) -> bool {
         self.streams.iter().all(|it| it.batch.is_none() && it.read >= it.written)
     }

@@ -150,6 +150,9 @@ impl Cluster {
         if self.transactional.as_ref().is_some_and(|it| it.has(link)) {
             return self.with_transactional(|clients, nodes| clients.on_news(nodes, link, None));
         }
+        if let Some(result) = self.with_share_group(|it, nodes| it.on_news(nodes, link)).flatten() {
+            return result;
+        }
         let (from, now) = (link.0, self.now);
         let bytes = self.nodes[from].world.client_receive(link.1);
         let Some((peer, buffer)) = self.network.peers.get_mut(&link) else { return Ok(()) };

@@ -135,7 +135,10 @@ impl Node {
             ("offsets.topic.num.partitions", "2"),
             ("transaction.state.log.num.partitions", "2"),
         ];
-        let settings = settings.map(|(name, value)| (name, value.to_owned()));
+        let mut settings = settings.map(|(name, value)| (name, value.to_owned())).to_vec();
+        if self.terms.has_share_group {
+            settings.extend(super::share::settings(self.terms));
+        }
         let endpoint = |(name, port): (&str, u16)| Endpoint {
             name: name.to_owned(),
             host: if port == PORT { self.host.clone() } else { host_of(self.index) },
@@ -317,6 +320,10 @@ impl Node {
     /// What this node takes for committed, if it is up.
     pub(super) fn image(&self) -> Option<&Image> {
         self.shards.first()?.committed_image()
+    }
+
+    pub(super) fn share_state_failures(&self) -> u64 {
+        self.shards.iter().map(|it| it.counters().share_state_failures.get()).sum()
     }
 
     pub(super) fn quorum(&self) -> Option<&Quorum> {

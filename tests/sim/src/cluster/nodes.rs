@@ -1,4 +1,4 @@
-//! Presents the cluster's machines to the transactional producers.
+//! Presents the cluster's machines to the transactional producers and the share group.
 
 use millrace::shard::MessageBatch;
 use millrace_io::ListenerId;

@@ -49,6 +49,7 @@ pub struct Terms {
     /// Topics are under `group-commit`, and a machine that dies loses its power.
     pub(super) is_synced: bool,
     pub(super) has_transactions: bool,
+    pub(super) has_share_group: bool,
     /// The cluster starts without eligible leader replicas, as those of earlier versions did.
     pub(super) is_legacy: bool,
     /// Every node has two disks, between which the operator moves replicas.
@@ -69,6 +70,20 @@ impl Terms {
     pub fn of_quorum(seed: u64, plant: Plant) -> Self {
         let control = if seed.is_multiple_of(2) { Control::Joined } else { Control::Configured };
         Self::new(seed, plant, control, Scenario::Flapping)
+    }
+
+    /// Returns the parameters for a cluster with a share group, which starts before the faults.
+    pub fn of_share_group(seed: u64) -> Self {
+        let control = match seed % 4 {
+            0 => Control::Joined,
+            1 => Control::Configured,
+            _ => Control::First,
+        };
+        let mut terms = Self::new(seed, Plant::None, control, Scenario::Failovers);
+        if matches!(terms.scenario, Scenario::TroubledStart | Scenario::Restore) {
+            terms.scenario = Scenario::Mixed;
+        }
+        Self { has_share_group: true, has_transactions: false, ..terms }
     }
 
     /// - `special`: what can be played under this control alone.
@@ -99,6 +114,7 @@ impl Terms {
                 && !matches!(scenario, Scenario::Amnesia | Scenario::Restore),
             has_transactions: rng.chance(transactions)
                 && !matches!(scenario, Scenario::TroubledStart | Scenario::Restore),
+            has_share_group: false,
             is_legacy: rng.chance(400),
             has_moves: false,
         }

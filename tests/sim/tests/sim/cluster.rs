@@ -30,6 +30,17 @@ fn nodes_that_elect_their_controller_lose_nothing_and_become_whole() {
     assert_clean(Terms::of_quorum, "--quorum");
 }
 
+#[test]
+fn a_share_group_delivers_each_record_until_it_is_acknowledged() {
+    let mut confirmed = 0;
+    for seed in 0..SEEDS {
+        let outcome = play(Terms::of_share_group(seed), None);
+        assert_eq!(outcome.violation, None, "millrace-sim --share --seeds 1 --start {seed}");
+        confirmed += outcome.read_count;
+    }
+    assert!(confirmed > 20 * SEEDS, "only {confirmed} acknowledgements were confirmed");
+}
+
 /// Its disk is full while the last batches of the leader before are on their way there.
 #[test]
 fn a_new_leader_that_loses_its_end_gets_its_followers_back() {

@@ -1,0 +1,135 @@
+//! The share coordinator's records, pruning and failures.
+
+use millrace_io::ticket::Ticket;
+use millrace_io::{Mono, Now};
+use millrace_net::ErrorCode;
+use millrace_share::{
+    CoordinatorConfig, Effect, ShareCoordinator, ShareKey, StateOperation, StateRequest,
+    StateResult,
+};
+use millrace_wire::Uuid;
+use proptest::prelude::*;
+
+use crate::state;
+
+const CONFIG: CoordinatorConfig =
+    CoordinatorConfig { updates_per_snapshot: 2, write_timeout_ms: 5, prune_interval_ms: 100 };
+const INITIALIZE: StateOperation = StateOperation::Initialize { state_epoch: 0, start_offset: 0 };
+const READ: StateOperation = StateOperation::Read { leader_epoch: 0 };
+
+type Record = (Vec<u8>, Option<Vec<u8>>);
+
+struct Rig {
+    coordinator: ShareCoordinator,
+    log: Vec<Record>,
+    log_start: usize,
+    failure: Option<ErrorCode>,
+}
+
+fn at(ms: u64) -> Now {
+    Now { mono: Mono(0).plus_ms(ms), ..Now::default() }
+}
+
+impl Rig {
+    fn load(log: &[Record]) -> Self {
+        let mut coordinator = ShareCoordinator::new(CONFIG);
+        for (key, value) in log {
+            coordinator.replay(key, value.as_deref()).unwrap();
+        }
+        coordinator.on_loaded(at(0), log.len() as i64);
+        Self { coordinator, log: log.to_vec(), log_start: 0, failure: None }
+    }
+
+    fn send(&mut self, topic: u128, operation: StateOperation) {
+        let key = ShareKey { group: "g".into(), topic: Uuid(topic), partition: 0 };
+        self.coordinator.on_request(
+            at(0),
+            Ticket::unpack(0),
+            StateRequest { key, operation },
+            true,
+        );
+    }
+
+    fn settle(&mut self) -> Vec<StateResult> {
+        let mut results = Vec::new();
+        while let Some(effect) = self.coordinator.next_effect() {
+            match effect {
+                Effect::Append { of, key, value, .. } => {
+                    self.coordinator.on_appended(
+                        at(0),
+                        &of,
+                        self.failure.map_or(Ok(self.log.len() as i64), Err),
+                    );
+                    self.log.extend(self.failure.is_none().then_some((key, value)));
+                }
+                Effect::Reply(_, result) => results.push(result),
+                Effect::Prune(offset) => self.log_start = usize::try_from(offset).unwrap(),
+            }
+        }
+        results
+    }
+
+    fn call(&mut self, topic: u128, operation: StateOperation) -> StateResult {
+        self.send(topic, operation);
+        self.settle().pop().unwrap()
+    }
+}
+
+/// #21426.
+#[test]
+fn a_snapshot_follows_exactly_the_configured_number_of_updates() {
+    let mut rig = Rig::load(&[]);
+    rig.send(1, INITIALIZE);
+    (1..=6).for_each(|start| rig.send(1, StateOperation::Write(state(start, &[]))));
+    rig.settle();
+    assert_eq!(rig.log.iter().map(|(key, _)| key[1]).collect::<Vec<_>>(), [0, 1, 1, 0, 1, 1, 0]);
+}
+
+#[test]
+fn pruning_keeps_the_state_of_idle_partitions_and_drops_deleted_topics() {
+    let mut rig = Rig::load(&[]);
+    (1..=3).for_each(|topic| rig.send(topic, INITIALIZE));
+    rig.call(2, StateOperation::Write(state(4, &[(6, 7, 2, 1)]))).unwrap();
+    rig.failure = Some(ErrorCode::NotEnoughReplicas);
+    rig.coordinator.on_timer(at(100), |_| false);
+    assert!(rig.call(2, StateOperation::Write(state(9, &[]))).is_err());
+    assert_eq!(rig.log_start, 0, "the snapshots have failed");
+    rig.failure = None;
+    rig.coordinator.on_timer(at(200), |topic| topic == Uuid(3));
+    rig.settle();
+    assert_eq!(rig.log_start, 4);
+    let mut next = Rig::load(&rig.log[rig.log_start..]);
+    assert_eq!(next.call(1, READ).unwrap().start_offset, 0);
+    assert_eq!(next.call(2, READ), Ok(state(4, &[(6, 7, 2, 1)])));
+    assert_eq!(next.call(3, READ).unwrap_err().code, ErrorCode::InvalidRequest);
+}
+
+#[test]
+fn a_request_that_has_timed_out_gets_one_response_and_is_not_started() {
+    let mut rig = Rig::load(&[]);
+    rig.send(1, INITIALIZE);
+    rig.send(1, StateOperation::Delete);
+    assert_eq!(rig.coordinator.next_deadline(), Some(at(5).mono));
+    rig.coordinator.on_timer(at(5), |_| false);
+    assert_eq!(rig.settle(), vec![Err(ErrorCode::CoordinatorNotAvailable.into()); 2]);
+    assert!(rig.call(1, READ).is_ok());
+}
+
+proptest! {
+    /// #17011: overlapping batches must not both survive.
+    #[test]
+    fn merging_keeps_the_highest_count_and_state_of_each_offset(
+        batches in prop::collection::vec((0..30_i64, 0..30_i64, 0..3_i8, 1..3_i16), 0..12),
+    ) {
+        let mut merged = state(3, &[]);
+        merged.merge(&state(0, &batches).batches);
+        let mut expected: Vec<(i64, i64, i8, i16)> = Vec::new();
+        for at in 3..30 {
+            let ranks = batches.iter().filter(|it| (it.0..=it.1).contains(&at)).map(|it| (it.3, it.2));
+            let Some((count, kind)) = ranks.max() else { continue };
+            let previous = expected.pop_if(|it| (it.1 + 1, it.2, it.3) == (at, kind, count));
+            expected.push((previous.map_or(at, |it| it.0), at, kind, count));
+        }
+        prop_assert_eq!(merged, state(3, &expected));
+    }
+}

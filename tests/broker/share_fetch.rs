@@ -1,0 +1,380 @@
+//! The data path of share groups on a running broker. `tests/oracle` compares its responses with
+//! Kafka's, and the simulator covers failover.
+
+use std::ops::Range;
+use std::path::Path;
+
+use millrace::config::offset_reset::OffsetReset;
+use millrace_client::share::Acknowledgement::{self, Accept, Reject, Release};
+use millrace_client::share::{ShareOutcome, ShareSession};
+use millrace_engine::{BatchBuilder, BatchIter, BatchSpec, OpenBatch, ProducerStamp};
+use millrace_net::ErrorCode;
+use millrace_net::messages::alter_client_quotas::{
+    AlterClientQuotasRequest, EntityData, EntryData, OpData,
+};
+use millrace_net::messages::find_coordinator::FindCoordinatorRequest;
+use millrace_net::messages::initialize_share_group_state::{
+    InitializeShareGroupStateRequest, PartitionData, TopicData,
+};
+use millrace_net::messages::metadata::MetadataRequest;
+use millrace_net::messages::share_fetch::ShareFetchRequest;
+use millrace_net::messages::update_features::{FeatureUpdateKey, UpdateFeaturesRequest};
+use millrace_wire::Uuid;
+
+use crate::support::{BROKER, Broker, Connection, batch, now_ms, wait_until};
+
+pub(crate) const GROUP: &str = "workers";
+const GROUP_CONFIG: (i8, &str) = (32, GROUP);
+const TOPIC: &str = "jobs";
+
+pub(crate) fn initialization(
+    topic_id: Uuid,
+    partition: i32,
+    start_offset: i64,
+) -> InitializeShareGroupStateRequest {
+    let partitions = vec![PartitionData { partition, state_epoch: 1, start_offset }];
+    InitializeShareGroupStateRequest {
+        group_id: GROUP.to_owned(),
+        topics: vec![TopicData { topic_id, partitions }],
+    }
+}
+
+/// Creates the topic and initializes the group's state in it.
+pub(crate) fn create_queue(admin: &mut Connection, partitions: i32, start_offset: i64) -> Uuid {
+    admin.create_topic(TOPIC, partitions, &[("segment.bytes", "1048576")]);
+    let metadata =
+        admin.request(&MetadataRequest { topics: None, ..Default::default() }, 12).unwrap();
+    let id = metadata.topics.iter().find(|it| it.name.as_deref() == Some(TOPIC)).unwrap().topic_id;
+    let coordinator_keys = vec![format!("{GROUP}:{id}:0")];
+    admin
+        .request(&FindCoordinatorRequest { key_type: 2, coordinator_keys, ..Default::default() }, 6)
+        .unwrap();
+    for partition in 0..partitions {
+        wait_until("the state is initialized", || {
+            let response = admin.request(&initialization(id, partition, start_offset), 0).unwrap();
+            response.results[0].partitions[0].error_code == 0
+        });
+    }
+    id
+}
+
+fn start(dir: &Path, settings: &[&str]) -> (Broker, Connection) {
+    let settings = settings.iter().chain(&["share.coordinator.state.topic.num.partitions=1"]);
+    let arguments =
+        settings.flat_map(|it| ["--set", it]).chain(["--shards", "2", "--admin", "127.0.0.1:0"]);
+    let broker = Broker::start(dir, &arguments.collect::<Vec<_>>());
+    let admin = Connection::open(broker.address).unwrap();
+    (broker, admin)
+}
+
+fn produce(admin: &mut Connection, partition: i32, count: usize, size: usize) {
+    let records = batch(ProducerStamp::default(), vec![vec![b'x'; size]; count]);
+    assert_eq!(admin.produce(TOPIC, partition, records).unwrap().error_code, 0);
+}
+
+struct Worker {
+    connection: Connection,
+    session: ShareSession,
+    topic: Uuid,
+}
+
+impl Worker {
+    /// The worker's fetches outlast its read timeout, so a missed wake-up fails the test.
+    fn new(broker: &Broker, id: &str, topic: Uuid, partitions: i32) -> Self {
+        let mut session = ShareSession::new(GROUP, id);
+        session.assign((0..partitions).map(|index| (topic, index)));
+        session.max_wait_ms = 600_000;
+        Self { connection: Connection::open(broker.address).unwrap(), session, topic }
+    }
+
+    fn send(&mut self) {
+        self.connection.send(&self.session.fetch_request(), 2).unwrap();
+    }
+
+    fn receive(&mut self) -> ShareOutcome {
+        self.session.on_fetch(self.connection.receive::<ShareFetchRequest>(2).unwrap())
+    }
+
+    /// Returns the first offset, the last offset and the delivery count of each acquired range.
+    fn fetch(&mut self) -> Vec<(i64, i64, i16)> {
+        self.send();
+        ranges(&self.receive())
+    }
+
+    /// Fetches once from the loaded share partitions, without waiting for records.
+    fn poll(&mut self) -> ShareOutcome {
+        self.connection
+            .send(&ShareFetchRequest { min_bytes: 0, ..self.session.fetch_request() }, 2)
+            .unwrap();
+        self.receive()
+    }
+
+    fn ack(&mut self, offsets: Range<i64>, kind: Acknowledgement) {
+        self.session.acknowledge((self.topic, 0), offsets.start..=offsets.end - 1, kind);
+        let response =
+            self.connection.request(&self.session.acknowledge_request(false), 2).unwrap();
+        assert_eq!(self.session.on_acknowledge(response).confirmed, offsets.count() as u64);
+    }
+}
+
+/// Returns the acquired ranges, and checks that the response has exactly the batches that they need.
+fn ranges(outcome: &ShareOutcome) -> Vec<(i64, i64, i16)> {
+    assert_eq!(outcome.errors, []);
+    for it in &outcome.deliveries {
+        let batches: Vec<_> = BatchIter::new(&it.records)
+            .map(|it| it.header.base_offset.0..it.header.next_offset().0)
+            .collect();
+        assert!(batches[0].contains(&it.acquired[0].first_offset));
+        assert!(batches.last().unwrap().contains(&it.acquired.last().unwrap().last_offset));
+    }
+    let acquired = outcome.deliveries.iter().flat_map(|it| &it.acquired);
+    acquired.map(|it| (it.first_offset, it.last_offset, it.delivery_count)).collect()
+}
+
+#[test]
+fn a_record_wakes_one_of_many_waiting_workers() {
+    const WORKERS: u64 = 300;
+    let dir = tempfile::tempdir().unwrap();
+    let (broker, mut admin) = start(dir.path(), &[]);
+    let topic = create_queue(&mut admin, 1, 0);
+    let mut workers: Vec<_> =
+        (0..WORKERS).map(|id| Worker::new(&broker, &id.to_string(), topic, 1)).collect();
+    for worker in &mut workers {
+        (worker.session.max_records, worker.session.is_record_limit) = (1, true);
+        worker.poll();
+        worker.send();
+    }
+    assert_eq!(broker.metric("millrace_fetch_waiters"), 1);
+    (0..WORKERS / 3).for_each(|_| produce(&mut admin, 0, 3, 10));
+    let mut offsets: Vec<_> = workers.iter_mut().flat_map(|it| ranges(&it.receive())).collect();
+    offsets.sort_unstable();
+    assert!(offsets.into_iter().eq((0..WORKERS as i64).map(|at| (at, at, 1))));
+    let woken = broker.metric("millrace_share_fetches_woken_total");
+    assert!((WORKERS / 2..2 * WORKERS).contains(&woken), "{woken} wake-ups");
+    drop(workers);
+    wait_until("the group's memory is freed", || {
+        ["sessions", "partitions"]
+            .iter()
+            .all(|it| broker.metric(&format!("millrace_share_{it}")) == 0)
+    });
+}
+
+#[test]
+fn confirmed_acknowledgements_and_the_latest_offset_survive_kills_and_pruning() {
+    let dir = tempfile::tempdir().unwrap();
+    let (broker, mut admin) = start(dir.path(), &[]);
+    let topic = create_queue(&mut admin, 1, -1);
+    produce(&mut admin, 0, 2, 10);
+    let mut worker = Worker::new(&broker, "a", topic, 1);
+    assert_eq!(ranges(&worker.poll()), []);
+    produce(&mut admin, 0, 6, 10);
+    assert_eq!(worker.fetch(), [(2, 7, 1)]);
+    broker.kill();
+    let (broker, mut admin) =
+        start(dir.path(), &["share.coordinator.state.topic.prune.interval.ms=20"]);
+    let mut worker = Worker::new(&broker, "a", topic, 1);
+    assert_eq!(worker.fetch(), [(2, 7, 1)]);
+    worker.ack(3..5, Accept);
+    worker.ack(6..8, Release);
+    wait_until("the state is pruned", || {
+        admin.fetch("__share_group_state", 0, 4).unwrap().error_code
+            == ErrorCode::OffsetOutOfRange.code()
+    });
+    broker.kill();
+    let (broker, _) = start(dir.path(), &[]);
+    assert_eq!(Worker::new(&broker, "a", topic, 1).fetch(), [(2, 2, 1), (5, 5, 1), (6, 7, 2)]);
+}
+
+#[test]
+fn a_backlog_of_small_and_large_batches_in_several_segments_is_delivered_in_order() {
+    let dir = tempfile::tempdir().unwrap();
+    let (broker, mut admin) = start(dir.path(), &[]);
+    let topic = create_queue(&mut admin, 1, 0);
+    (0..400).for_each(|index| produce(&mut admin, 0, 3, if index % 50 < 4 { 30_000 } else { 200 }));
+    let (mut worker, mut next) = (Worker::new(&broker, "a", topic, 1), 0);
+    (worker.session.max_records, worker.session.max_bytes) = (70, 300_000);
+    while next < 1200 {
+        worker.session.is_record_limit ^= true;
+        for (first, last, count) in worker.fetch() {
+            assert_eq!((first, count), (next, 1));
+            worker.session.acknowledge((topic, 0), first..=last, Accept);
+            next = last + 1;
+        }
+    }
+}
+
+/// confluentinc/librdkafka#5393: partitions starved, and a forgotten one lost its acknowledgements.
+#[test]
+fn partitions_take_turns_and_a_forgotten_one_still_takes_acknowledgements() {
+    let dir = tempfile::tempdir().unwrap();
+    let (broker, mut admin) = start(dir.path(), &[]);
+    let topic = create_queue(&mut admin, 3, 0);
+    let mut worker = Worker::new(&broker, "a", topic, 3);
+    for partition in 0..3 {
+        produce(&mut admin, partition, 1, 10);
+        assert_eq!(worker.fetch(), [(0, 0, 1)]);
+    }
+    (0..3).for_each(|partition| produce(&mut admin, partition, 9, 10));
+    (worker.session.max_records, worker.session.is_record_limit) = (1, true);
+    let served: Vec<_> =
+        (0..3).flat_map(|_| worker.poll().deliveries).map(|it| it.partition.1).collect();
+    assert_eq!(served, [0, 1, 2]);
+    worker.session.assign([]);
+    worker.session.acknowledge((topic, 1), 0..=1, Accept);
+    let outcome = worker.poll();
+    assert_eq!((outcome.confirmed, ranges(&outcome)), (2, vec![]));
+}
+
+/// confluentinc/librdkafka#5414: the acknowledgement of deleted records failed.
+#[test]
+fn the_group_follows_deleted_records_and_a_deleted_topic_ends_its_fetches() {
+    let dir = tempfile::tempdir().unwrap();
+    let (broker, mut admin) = start(dir.path(), &["group.share.partition.max.record.locks=100"]);
+    let topic = create_queue(&mut admin, 1, 0);
+    (0..2).for_each(|_| produce(&mut admin, 0, 100, 1));
+    let [mut one, mut other] = ["a", "b"].map(|id| Worker::new(&broker, id, topic, 1));
+    assert_eq!(one.fetch(), [(0, 99, 1)]);
+    other.send();
+    admin.delete_records(TOPIC, 0, 150);
+    assert_eq!(ranges(&other.receive()), [(150, 199, 1)]);
+    one.ack(0..100, Accept);
+    one.send();
+    admin.delete_topic(TOPIC);
+    assert!(matches!(
+        one.receive().errors[..],
+        [ErrorCode::UnknownTopicOrPartition | ErrorCode::UnknownTopicId]
+    ));
+}
+
+#[test]
+fn a_session_serves_any_connection_and_ends_with_the_one_that_opened_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let (broker, mut admin) = start(dir.path(), &["group.share.max.share.sessions=2"]);
+    let topic = create_queue(&mut admin, 1, 0);
+    produce(&mut admin, 0, 6, 10);
+    let [mut one, mut other, mut third] =
+        ["a", "b", "c"].map(|id| Worker::new(&broker, id, topic, 1));
+    one.fetch();
+    other.poll();
+    third.session.max_wait_ms = 1;
+    assert_eq!(third.poll().errors, [ErrorCode::ShareSessionLimitReached]);
+    let mut earlier = Vec::new();
+    for offset in 0..4 {
+        earlier.push(std::mem::replace(
+            &mut one.connection,
+            Connection::open(broker.address).unwrap(),
+        ));
+        one.ack(offset..offset + 1, Accept);
+    }
+    drop(earlier);
+    assert_eq!(other.fetch(), [(4, 5, 2)]);
+    assert_eq!(one.poll().errors, [ErrorCode::ShareSessionNotFound]);
+    assert_eq!(third.poll().errors, []);
+    other.send();
+    assert!(broker.stop());
+}
+
+#[test]
+fn a_group_can_start_at_an_age() {
+    for (text, ms) in [
+        ("PT1H", Some(3_600_000)),
+        ("p1dt1m0.25s", Some(86_460_250)),
+        ("P1M", None),
+        ("PT", None),
+        ("PT-1S", None),
+    ] {
+        assert_eq!(
+            OffsetReset::parse(&format!("by_duration:{text}")),
+            ms.map(OffsetReset::ByDuration)
+        );
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let (broker, mut admin) = start(dir.path(), &[]);
+    let topic = create_queue(&mut admin, 1, -1);
+    admin.set_configs(GROUP_CONFIG, &[("share.auto.offset.reset", Some("by_duration:PT1H"))]);
+    let mut builder = BatchBuilder::new(BatchSpec::default());
+    for minutes in [120, 30, 0] {
+        builder.append(now_ms() - minutes * 60_000, None, None, &[]);
+    }
+    admin.produce(TOPIC, 0, builder.build().unwrap()).unwrap();
+    assert_eq!(Worker::new(&broker, "a", topic, 1).fetch(), [(1, 2, 1)]);
+}
+
+#[test]
+fn a_throttled_fetch_keeps_its_records() {
+    let dir = tempfile::tempdir().unwrap();
+    let (broker, mut admin) = start(dir.path(), &[]);
+    let topic = create_queue(&mut admin, 1, 0);
+    let entity = vec![EntityData { entity_type: "client-id".to_owned(), entity_name: None }];
+    let ops = vec![OpData { key: "consumer_byte_rate".to_owned(), value: 1000.0, remove: false }];
+    admin
+        .request(
+            &AlterClientQuotasRequest {
+                entries: vec![EntryData { entity, ops }],
+                validate_only: false,
+            },
+            1,
+        )
+        .unwrap();
+    produce(&mut admin, 0, 1, 100_000);
+    let mut worker = Worker::new(&broker, "a", topic, 1);
+    let response = worker.connection.request(&worker.session.fetch_request(), 2).unwrap();
+    assert!(response.throttle_time_ms > 0);
+    assert_eq!(ranges(&worker.session.on_fetch(response)), [(0, 0, 1)]);
+}
+
+#[test]
+fn rejected_and_exhausted_records_go_to_a_dead_letter_topic_that_permits_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let (broker, mut admin) = start(dir.path(), &["group.share.delivery.count.limit=2"]);
+    let topic = create_queue(&mut admin, 1, 0);
+    let update = FeatureUpdateKey {
+        feature: "share.version".to_owned(),
+        max_version_level: 2,
+        upgrade_type: 1,
+        ..Default::default()
+    };
+    let updated = admin
+        .request(&UpdateFeaturesRequest { feature_updates: vec![update], ..Default::default() }, 2);
+    assert_eq!(updated.unwrap().error_code, 0);
+    admin.create_topic("dlq.closed", 1, &[]);
+    admin.set_configs(GROUP_CONFIG, &[("errors.deadletterqueue.topic.name", Some("dlq.closed"))]);
+    (1..=4).for_each(|size| produce(&mut admin, 0, 1, size));
+    let mut worker = Worker::new(&broker, "a", topic, 1);
+    worker.fetch();
+    worker.ack(0..1, Reject);
+    broker.wait_for_log("dlq.closed needs errors.deadletterqueue.group.enable=true");
+
+    admin.set_configs(
+        (BROKER, ""),
+        &[("errors.deadletterqueue.auto.create.topics.enable", Some("true"))],
+    );
+    admin.set_configs(GROUP_CONFIG, &[("errors.deadletterqueue.topic.name", Some("dlq.jobs"))]);
+    admin.set_configs(GROUP_CONFIG, &[("errors.deadletterqueue.copy.record.enable", Some("true"))]);
+    worker.ack(1..3, Reject);
+    worker.ack(3..4, Release);
+    assert_eq!(worker.fetch(), [(3, 3, 2)]);
+    drop(worker);
+    wait_until("the dead letters are written", || {
+        broker.metric("millrace_share_dead_letters_total") == 3
+    });
+    let mut letters = Vec::new();
+    for batch in BatchIter::new(&admin.fetch("dlq.jobs", 0, 0).unwrap().records.unwrap()) {
+        for record in
+            OpenBatch::open(&batch, usize::MAX).unwrap().records().map(|it| it.unwrap().record)
+        {
+            let fields: Vec<_> = record
+                .value
+                .into_iter()
+                .chain(record.headers.iter().filter_map(|it| it.value))
+                .collect();
+            letters.push(String::from_utf8(fields.join(&b' ')).unwrap());
+        }
+    }
+    let expected = [
+        "xx jobs 0 1 workers 1 Offset rejected by client.",
+        "xxx jobs 0 2 workers 1 Offset rejected by client.",
+        "xxxx jobs 0 3 workers 2 Offset delivery count exceeded the threshold.",
+    ];
+    assert_eq!(letters, expected);
+}

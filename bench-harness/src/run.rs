@@ -32,6 +32,7 @@ mod quota;
 pub mod schedule;
 pub mod search;
 pub mod setup;
+mod share;
 mod shared;
 pub mod stamp;
 mod stock;
@@ -68,6 +69,7 @@ use outcome::{Begun, integrity_of};
 use protocol::{Address, without_login};
 use quota::Quota;
 use setup::{Pace, Plan, codec_named};
+use share::membership::Membership;
 use shared::{HEAD_START_NS, Shared, spawn_worker};
 use trace::Trace;
 use watch::Watch;
@@ -149,14 +151,22 @@ fn play(
     let is_join_measured = plan.producers == 0 && plan.joins_groups();
     let members = (!is_join_measured).then(|| Members::start(shared)).transpose()?;
     members.iter().try_for_each(|it| it.await_stable(stop))?;
+    let share_groups = (0..plan.groups).filter(|_| plan.is_queue());
+    let share_groups: Vec<_> =
+        share_groups.map(|it| Membership::join(shared, it, stop)).collect::<Result<_>>()?;
     let (sheets, written) = channel();
     let mut producers = Vec::new();
-    let mut consumers = Vec::new();
+    let (mut consumers, mut share_consumers) = (Vec::new(), Vec::new());
     for thread in 0..plan.producing_threads() {
         producers.push(producer::Worker::new(Arc::clone(shared), thread, sheets.clone())?);
     }
     for thread in 0..if plan.consumers > 0 { plan.threads } else { 0 } {
-        consumers.push(consumer::Worker::new(Arc::clone(shared), thread, sheets.clone())?);
+        let (shared, sheets) = (Arc::clone(shared), sheets.clone());
+        if plan.is_queue() {
+            share_consumers.push(share::Worker::new(shared, &share_groups, thread, sheets)?);
+        } else {
+            consumers.push(consumer::Worker::new(shared, thread, sheets)?);
+        }
     }
     drop(sheets);
     let mut watch = target.watch(&target.bootstrap);
@@ -175,6 +185,9 @@ fn play(
         })?);
     }
     for worker in consumers {
+        threads.consumers.push(spawn_worker("consumers", plan, move || worker.run(start_ns))?);
+    }
+    for worker in share_consumers {
         threads.consumers.push(spawn_worker("consumers", plan, move || worker.run(start_ns))?);
     }
     let mut log = Log::new(plan, start_ns);
@@ -207,6 +220,11 @@ fn check(plan: &Plan) -> Result<()> {
         "--fault rebalance needs consumers"
     );
     ensure!(plan.fault.is_none() || plan.producers > 0, "--fault needs producers");
+    let is_plain = plan.topic.is_none() && plan.fault.is_none() && plan.late <= 0.0;
+    ensure!(
+        !plan.is_queue() || (is_plain && !plan.has_transactions()),
+        "--assignment share does not support --topic, --fault, a late group or transactions"
+    );
     if let Some((least, _)) = plan.sizes.bounds() {
         let stamp = plan.stamp_bytes();
         ensure!(

@@ -7,7 +7,7 @@ use crate::run::content::{Content, Sizes};
 use crate::run::fault::Fault;
 use crate::run::keys::Keys;
 use crate::run::schedule::{Arrivals, Step};
-use crate::run::setup::{Pace, Plan};
+use crate::run::setup::{AssignmentMode, Pace, Plan};
 use crate::versus::Load;
 
 /// A named workload.
@@ -70,8 +70,20 @@ fn synced(cpus: f64, messages: &str) -> Plan {
     }
 }
 
+/// Workers that compete for the records of one partition.
+fn queue(cpus: f64) -> Plan {
+    Plan {
+        partitions: 1,
+        consumers: 16,
+        assignment: AssignmentMode::Share,
+        pace: rate(1_500.0 * cpus),
+        arrivals: Arrivals::Poisson,
+        ..Plan::default()
+    }
+}
+
 /// The workloads that run on any target, in the order in which they are listed.
-pub const ALL: [Workload; 16] = [
+pub const ALL: [Workload; 19] = [
     Workload {
         name: "paper-1",
         why: "Measures the cost per request, with the producer of the Kafka paper (NetDB 2011): \
@@ -226,6 +238,21 @@ pub const ALL: [Workload; 16] = [
             arrivals: Arrivals::Bursts(1_000),
             ..Plan::default()
         },
+    },
+    Workload {
+        name: "queue",
+        why: "Simulates a work queue: 16 workers share one partition and acknowledge every record.",
+        plan: queue,
+    },
+    Workload {
+        name: "queue-fsync",
+        why: "The same queue, with the durability of a RabbitMQ quorum queue (flush.messages=1).",
+        plan: |cpus| Plan { topic_configs: configs(&[("flush.messages", "1")]), ..queue(cpus) },
+    },
+    Workload {
+        name: "queue-1000",
+        why: "The queue with 1,000 workers. A running broker needs group.share.max.size=1000.",
+        plan: |cpus| Plan { consumers: 1000, ..queue(cpus) },
     },
 ];
 

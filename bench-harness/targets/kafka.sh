@@ -62,6 +62,8 @@ log.dirs=$data/logs
 offsets.topic.replication.factor=1
 transaction.state.log.replication.factor=1
 transaction.state.log.min.isr=1
+share.coordinator.state.topic.replication.factor=1
+share.coordinator.state.topic.min.isr=1
 # What a run wrote is deleted at once, so that all arms use the same memory.
 log.segment.delete.delay.ms=0
 PROPS

@@ -282,6 +282,25 @@ fn a_group_reads_every_record_once_across_rebalances_and_a_restart() {
 }
 
 #[test]
+fn workers_of_a_queue_receive_and_acknowledge_every_record_once() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::start(&broker(&[]), &place(dir.path())).unwrap();
+    let plan = Plan {
+        assignment: AssignmentMode::Share,
+        groups: 2,
+        consumers: 20,
+        partitions: 2,
+        threads: 2,
+        warmup_s: 0.0,
+        records_max: Some(3000),
+        ..Plan::default()
+    };
+    let found = load(&server, &plan, |_| {});
+    assert!(found.integrity.is_whole() && found.errors.is_empty(), "{}", text::report(&found));
+    assert_eq!(found.totals.received, 6000);
+}
+
+#[test]
 fn a_named_group_resumes_at_its_committed_offsets() {
     let dir = tempfile::tempdir().unwrap();
     let spec = broker(&["group.initial.rebalance.delay.ms=0", "offsets.topic.num.partitions=1"]);

@@ -24,9 +24,13 @@ pub(super) enum What {
     Foreign(Protocol),
 }
 
-/// The settings of every temporary broker: retention runs within a short run, and groups form at once.
-const SETTINGS: [&str; 2] =
-    ["log.retention.check.interval.ms=1000", "group.initial.rebalance.delay.ms=0"];
+/// The settings of every temporary broker: retention runs within a short run, groups form at once,
+/// and a share group can have 1,000 members.
+const SETTINGS: [&str; 3] = [
+    "log.retention.check.interval.ms=1000",
+    "group.initial.rebalance.delay.ms=0",
+    "group.share.max.size=1000",
+];
 
 /// The one target of `run` or `max`.
 #[derive(Args)]
@@ -85,7 +89,12 @@ pub(super) fn what(text: &str, brokers: &BrokerArgs, scripts: &TempDir) -> Resul
             };
             What::Started(Spec::Kafka { script, set: SETTINGS.map(str::to_owned).into() })
         }
-("relay", "") => What::Started(Spec::Baseline { kind: Kind::Relay, serve: Loop::Epoll, files: Files::Fresh, fetch_bytes: 0 }),
+        ("relay", "") => What::Started(Spec::Baseline {
+            kind: Kind::Relay,
+            serve: Loop::Epoll,
+            files: Files::Fresh,
+            fetch_bytes: 0,
+        }),
         (address, _) if address.contains(':') => What::Address(what.to_owned()),
         _ => What::Foreign(Protocol::named(what).with_context(|| {
             let others = Protocol::ALL.map(Protocol::scheme).join(", ");

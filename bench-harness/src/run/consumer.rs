@@ -4,7 +4,7 @@
 //! supports fetch sessions (KIP-227), a request lists only the partitions that have advanced, as
 //! Kafka's consumer does.
 
-mod verify;
+pub(super) mod verify;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -373,7 +373,13 @@ impl Worker {
         let Some(position) = position_of(connection, data.partition_index) else {
             bail!("the response includes a partition that was not requested");
         };
-        let fetched = Fetched { group, partition: position.partition, from: position.next, now };
+        let fetched = Fetched {
+            group,
+            partition: position.partition,
+            from: position.next,
+            last: i64::MAX,
+            now,
+        };
         let mut consumed = self.shared.groups[group].partition(position.partition);
         for view in BatchIter::new(bytes) {
             position.next = position.next.max(view.header.next_offset().0);

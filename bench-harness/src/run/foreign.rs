@@ -172,9 +172,11 @@ async fn subscribe(
     group: usize,
     tasks: &mut JoinSet<Result<()>>,
 ) -> Result<()> {
-    let readers = (0..).zip(&books.partitions).map(|(partition, name)| {
-        client.reader(name, Inbox::new(Arc::clone(books), group, partition))
-    });
+    let consumers = if books.plan.is_queue() { books.plan.consumers } else { 1 };
+    let readers =
+        (0..consumers).flat_map(|_| (0..).zip(&books.partitions)).map(|(partition, name)| {
+            client.reader(name, Inbox::new(Arc::clone(books), group, partition))
+        });
     for reader in together(readers).await? {
         tasks.spawn_local(reader);
     }

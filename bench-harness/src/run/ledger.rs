@@ -15,6 +15,7 @@ pub type Lane = (i32, u32);
 #[derive(Clone, Debug, Default)]
 pub struct Readings {
     lanes: BTreeMap<Lane, Reading>,
+    is_unordered: bool,
     /// The number of corrupted records.
     pub changed: u64,
     /// The number of records from other runs or clients.
@@ -39,6 +40,11 @@ struct Reading {
 const EXAMPLES_MAX: usize = 8;
 
 impl Readings {
+    /// Creates empty findings. With `is_unordered`, records may arrive in any order, as from a queue.
+    pub fn new(is_unordered: bool) -> Self {
+        Self { is_unordered, ..Self::default() }
+    }
+
     /// Registers a record, and returns whether it is new.
     pub fn take(&mut self, partition: i32, offset: i64, stamp: &Stamp) -> bool {
         let reading = self.lanes.entry((partition, stamp.producer)).or_default();
@@ -61,6 +67,9 @@ impl Readings {
                 }
                 if number + 1 < to {
                     reading.missing.insert(number + 1, to);
+                }
+                if self.is_unordered {
+                    return true;
                 }
                 ("reordered", &mut self.reordered, true)
             }

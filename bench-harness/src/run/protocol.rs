@@ -69,9 +69,14 @@ impl Protocol {
     /// measure a different workload.
     pub fn lacks(self, plan: &Plan) -> Option<&'static str> {
         let lanes = plan.producers * plan.partitions.unsigned_abs() as usize;
+        let has_queues = self == Self::QuorumQueues;
+        // A quorum queue always fsyncs before it acknowledges.
+        let is_implied =
+            |(key, value): &(String, String)| has_queues && key == "flush.messages" && value == "1";
         let lacking = [
+            (plan.is_queue() && !has_queues, "competing consumers"),
             (plan.topic.is_some() || plan.replicas > 1, "a named topic or a replication factor"),
-            (!plan.topic_configs.is_empty(), "topic settings"),
+            (!plan.topic_configs.iter().all(is_implied), "topic settings"),
             (plan.codec != "none", "compression"),
             (plan.headers.count > 0, "headers"),
             (plan.fault.is_some(), "fault injection"),
@@ -82,7 +87,7 @@ impl Protocol {
             (plan.content == Content::Numbers, "numbered records"),
             (matches!(plan.pace, Pace::Trace { .. }), "trace playback"),
             (lanes > LANES_MAX, "more than 2,000 producer-partition pairs"),
-            (self == Self::QuorumQueues && plan.groups > 1, "more than one consumer group"),
+            (has_queues && plan.groups > 1, "more than one consumer group"),
         ];
         lacking.into_iter().find_map(|(is_requested, what)| is_requested.then_some(what))
     }

@@ -133,6 +133,8 @@ pub enum AssignmentMode {
     Manual,
     /// The consumers join a consumer group and commit their offsets.
     Group,
+    /// The consumers join a share group, compete for records and acknowledge each.
+    Share,
 }
 
 /// The timing of the records.
@@ -205,6 +207,11 @@ impl Plan {
             || self.fault == Some(Fault::Rebalance)
     }
 
+    /// Returns whether the consumers compete for the records of a partition.
+    pub fn is_queue(&self) -> bool {
+        self.assignment == AssignmentMode::Share && self.consumers > 0
+    }
+
     /// Returns the group of each consumer and its number in that group.
     pub fn members(&self) -> impl Iterator<Item = (usize, usize)> {
         (0..self.groups).flat_map(|group| (0..self.consumers).map(move |index| (group, index)))
@@ -227,6 +234,7 @@ impl Plan {
         let processes = self.producers + self.groups * self.consumers;
         let lacking = [
             (processes > STOCK_CLIENTS_MAX, "more than 16 stock producers and consumers"),
+            (self.is_queue(), "stock clients in a share group"),
             (self.topic.is_some(), "stock clients with --topic"),
             (!is_steady && self.pace != Pace::Closed, "stock clients at a varying rate"),
             (self.sizes.bounds().is_none_or(|it| it.0 != it.1), "stock clients with varying sizes"),

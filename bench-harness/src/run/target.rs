@@ -56,7 +56,7 @@ impl Target {
             ),
             (has_quota && has_broker_fault, "a CPU quota together with a fault"),
             (is_secured && plan.has_stock_clients(), "stock clients with TLS or SASL"),
-            (is_baseline && plan.joins_groups(), "consumer groups"),
+            (is_baseline && (plan.joins_groups() || plan.is_queue()), "consumer groups"),
             (
                 is_baseline && (has_broker_fault || plan.has_transactions()),
                 "faults or transactions",

@@ -56,6 +56,8 @@ pub fn plan_line(plan: &Plan) -> String {
     }
     if plan.joins_groups() {
         rest.push_str("; group protocol");
+    } else if plan.is_queue() {
+        rest.push_str("; competing consumers");
     }
     if let Some(cores) = plan.cpu_quota {
         let _written = write!(rest, "; broker limited to {cores} cores");

@@ -14,20 +14,22 @@ const BODY_BYTES_MAX: usize = 256 << 20;
 
 /// The origin of a batch.
 #[derive(Clone, Copy)]
-pub(super) struct Fetched {
-    pub(super) group: usize,
-    pub(super) partition: i32,
+pub(in crate::run) struct Fetched {
+    pub(in crate::run) group: usize,
+    pub(in crate::run) partition: i32,
     /// The fetch offset. A batch may begin before it.
-    pub(super) from: i64,
-    pub(super) now: u64,
+    pub(in crate::run) from: i64,
+    /// The last offset that the consumer may read. A batch may end after it.
+    pub(in crate::run) last: i64,
+    pub(in crate::run) now: u64,
 }
 
-pub(super) fn verify_batch(
+pub(in crate::run) fn verify_batch(
     shared: &Shared,
     Consumed { readings, verified, .. }: &mut Consumed,
     tape: &mut Tape,
     view: &BatchView<'_>,
-    Fetched { group, partition, from, now }: Fetched,
+    Fetched { group, partition, from, last, now }: Fetched,
 ) {
     let open = OpenBatch::open(view, BODY_BYTES_MAX);
     let Some(open) = open.ok().filter(|_| view.is_crc_right()) else {
@@ -44,7 +46,7 @@ pub(super) fn verify_batch(
             readings.take_changed(partition, view.header.base_offset.0);
             break;
         };
-        if record.offset.0 < from {
+        if !(from..=last).contains(&record.offset.0) {
             continue;
         }
         if record.offset.0 < *verified {

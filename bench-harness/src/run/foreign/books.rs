@@ -48,7 +48,8 @@ struct Pages {
 
 impl Books {
     pub(super) fn new(plan: &Plan, run: u32, tape: Tape) -> Self {
-        let readings = vec![Readings::default(); if plan.consumers > 0 { plan.groups } else { 0 }];
+        let readings =
+            vec![Readings::new(plan.is_queue()); if plan.consumers > 0 { plan.groups } else { 0 }];
         Self {
             plan: plan.clone(),
             run,

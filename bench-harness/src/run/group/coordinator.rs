@@ -12,7 +12,7 @@ use crate::run::shared::Shared;
 
 /// An error code in a coordinator's response.
 #[derive(Debug)]
-pub(super) struct Rejected(pub(super) i16);
+pub(in crate::run) struct Rejected(pub(in crate::run) i16);
 
 impl fmt::Display for Rejected {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -22,12 +22,12 @@ impl fmt::Display for Rejected {
 
 impl std::error::Error for Rejected {}
 
-pub(super) fn check(code: i16) -> Result<()> {
+pub(in crate::run) fn check(code: i16) -> Result<()> {
     if code == 0 { Ok(()) } else { Err(Rejected(code).into()) }
 }
 
 /// Connects to the group's current coordinator.
-pub(super) fn connect(shared: &Shared, group: &str) -> Result<Broker> {
+pub(in crate::run) fn connect(shared: &Shared, group: &str) -> Result<Broker> {
     let request = FindCoordinatorRequest { key: group.to_owned(), ..Default::default() };
     let map = shared.leaders.map();
     // A broker that still leads a partition is more likely to respond than a former leader.
@@ -46,7 +46,7 @@ pub(in crate::run) fn is_complete(shared: &Shared, group: &str) -> Result<bool> 
     Ok(groups.iter().any(|it| it.group_state == "Stable" && it.members.len() == consumers))
 }
 
-pub(super) fn delete(shared: &Shared, group: &str) -> Result<()> {
+pub(in crate::run) fn delete(shared: &Shared, group: &str) -> Result<()> {
     let request = DeleteGroupsRequest { groups_names: vec![group.to_owned()] };
     connect(shared, group)?
         .call(&request, 2)?

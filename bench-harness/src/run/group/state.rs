@@ -15,8 +15,10 @@ pub(in crate::run) struct Group {
     pub(in crate::run) is_first_absent: AtomicBool,
     /// The number of distinct records that were received.
     pub(in crate::run) received: AtomicU64,
+    /// The number of records whose acknowledgement the broker has confirmed to a share consumer.
+    pub(in crate::run) confirmed: AtomicU64,
     /// The reason why a member has given up.
-    pub(super) failure: OnceLock<String>,
+    pub(in crate::run) failure: OnceLock<String>,
     /// The assignment of each consumer, which is `None` while it rebalances.
     assignments: Vec<Mutex<Option<Arc<Assignment>>>>,
     partitions: Vec<Mutex<Consumed>>,
@@ -62,13 +64,16 @@ impl Group {
             let manual = Assignment { generation: 0, partitions: own.collect() };
             Mutex::new((!plan.joins_groups()).then(|| Arc::new(manual)))
         };
+        let consumed =
+            || Consumed { readings: Readings::new(plan.is_queue()), ..Consumed::default() };
         Self {
             id: plan.group_id.clone().unwrap_or(format!("millrace-bench-{run:08x}-{index}")),
             is_first_absent: AtomicBool::new(false),
             received: AtomicU64::new(0),
+            confirmed: AtomicU64::new(0),
             failure: OnceLock::new(),
             assignments: (0..plan.consumers).map(assignment).collect(),
-            partitions: from.iter().map(|_| Mutex::default()).collect(),
+            partitions: from.iter().map(|_| Mutex::new(consumed())).collect(),
         }
     }
 

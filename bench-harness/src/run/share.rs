@@ -1,0 +1,170 @@
+//! The share consumers of one thread, which verify and accept every record.
+//!
+//! Each consumer has a share session with every leader of the topic, and acknowledges records with
+//! its next fetch, as Kafka's client does. A run ends when the broker has confirmed all of them.
+
+pub(super) mod membership;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::sync::mpsc::Sender;
+
+use anyhow::{Context as _, Result, anyhow};
+use millrace_client::share::{Acknowledgement, ShareOutcome, ShareSession};
+use millrace_engine::BatchIter;
+use millrace_net::header::{read_response, request_frame};
+use millrace_net::messages::share_fetch::ShareFetchRequest;
+use millrace_uring::sys::{self, Poller};
+
+use super::broker::{CLIENT_ID, name_of};
+use super::consumer::verify::{Fetched, verify_batch};
+use super::group::state::Group;
+use super::link::Link;
+use super::shared::Shared;
+use super::tape::{SECOND_NS, Sheet, Tape};
+use membership::Membership;
+
+/// After the last producer has ended, consumers give up when the groups make no progress for this long.
+const STALL_NS_MAX: u64 = 10 * SECOND_NS;
+const POLL_NS: u64 = 20_000_000;
+const VERSION_MAX: i16 = 2;
+
+/// The connection of one consumer to one leader.
+struct Connection {
+    group: usize,
+    link: Link,
+    session: ShareSession,
+}
+
+/// All share consumers of a thread.
+pub(super) struct Worker {
+    shared: Arc<Shared>,
+    tape: Tape,
+    poller: Poller,
+    connections: Vec<Connection>,
+    /// The connections without a fetch in flight. After an error, they wait for the next poll interval.
+    idle: Vec<usize>,
+}
+
+impl Worker {
+    /// Connects the consumers of thread number `thread`.
+    pub(super) fn new(
+        shared: Arc<Shared>,
+        groups: &[Membership],
+        thread: usize,
+        sheets: Sender<Sheet>,
+    ) -> Result<Self> {
+        let (plan, map) = (&shared.plan, shared.leaders.map());
+        let (poller, mut connections) = (Poller::new(1024)?, Vec::new());
+        for (group, consumer) in plan.members().skip(thread).step_by(plan.threads) {
+            let Membership { topic_id, member_ids, .. } = &groups[group];
+            for (broker, address) in map.brokers.iter().enumerate() {
+                let mut session =
+                    ShareSession::new(&shared.groups[group].id, &member_ids[consumer]);
+                let led = (0..).zip(&map.leaders).filter(|(_, leader)| **leader == broker);
+                session.assign(led.map(|(partition, _)| (*topic_id, partition)));
+                let link = Link::open(address, &shared.security)?;
+                link.watch(&poller, connections.len() as u64)?;
+                connections.push(Connection { group, link, session });
+            }
+        }
+        let (tape, idle) =
+            (Tape::new(plan.threads + thread, sheets), (0..connections.len()).collect());
+        Ok(Self { shared, tape, poller, connections, idle })
+    }
+
+    /// Consumes until all records are acknowledged. Returns `false` if the run was interrupted.
+    pub(super) fn run(mut self, start_ns: u64) -> Result<bool> {
+        self.tape.begin(start_ns);
+        let result = self.consume().context("a share consumer failed");
+        self.shared.stop.fetch_or(result.is_err(), Ordering::Relaxed);
+        self.tape.finish();
+        result
+    }
+
+    fn consume(&mut self) -> Result<bool> {
+        let shared = Arc::clone(&self.shared);
+        let (mut last_confirmed, mut progress_ns, mut retry_ns) = (0, sys::mono().0, 0);
+        loop {
+            let now = sys::mono().0;
+            self.tape.turn(now);
+            shared.groups.iter().try_for_each(Group::check)?;
+            let is_over = shared.producing.load(Ordering::Acquire) == 0;
+            let confirmed = shared.groups.iter().map(|it| it.confirmed.load(Ordering::Relaxed));
+            let confirmed = confirmed.min().unwrap_or(0);
+            let missing = shared.acknowledged.load(Ordering::Relaxed).saturating_sub(confirmed);
+            if is_over && (missing == 0 || shared.stop.load(Ordering::Relaxed)) {
+                return Ok(missing == 0);
+            }
+            if !is_over || confirmed > last_confirmed {
+                (last_confirmed, progress_ns) = (confirmed, now);
+            } else if now - progress_ns > STALL_NS_MAX {
+                self.tape.sheet.errors.insert("acknowledgement not confirmed".to_owned(), missing);
+                return Ok(true);
+            }
+            if now >= retry_ns {
+                retry_ns = now + POLL_NS;
+                std::mem::take(&mut self.idle).into_iter().try_for_each(|it| self.fetch(it))?;
+            }
+            let wait = self.tape.sheet_ends().saturating_sub(now).min(POLL_NS);
+            let ready: Vec<_> = self.poller.wait_exact(wait)?.collect();
+            for event in ready {
+                self.serve(usize::try_from(event.data)?)?;
+            }
+        }
+    }
+
+    fn fetch(&mut self, index: usize) -> Result<()> {
+        let Connection { link, session, .. } = &mut self.connections[index];
+        let version = link.versions.of::<ShareFetchRequest>(VERSION_MAX)?;
+        link.queue(request_frame(&session.fetch_request(), version, 0, Some(CLIENT_ID)));
+        Ok(link.flush(&self.poller, index as u64)?)
+    }
+
+    fn serve(&mut self, index: usize) -> Result<()> {
+        let Connection { link, session, .. } = &mut self.connections[index];
+        link.flush(&self.poller, index as u64)?;
+        let version = link.versions.of::<ShareFetchRequest>(VERSION_MAX)?;
+        while link.receive()? {
+            let Some(frame) = link.frame()? else { continue };
+            let (_, response) = read_response::<ShareFetchRequest>(frame, version)
+                .map_err(|error| anyhow!("cannot decode a response: {error}"))?;
+            let outcome = session.on_fetch(response);
+            self.accept(index, &outcome);
+            if outcome.errors.is_empty() {
+                return self.fetch(index);
+            }
+            for error in outcome.errors {
+                let reason = format!("share fetch failed: {}", name_of(error.code()));
+                *self.tape.sheet.errors.entry(reason).or_default() += 1;
+            }
+            self.idle.push(index);
+            break;
+        }
+        Ok(())
+    }
+
+    fn accept(&mut self, index: usize, outcome: &ShareOutcome) {
+        let Connection { group, ref mut session, .. } = self.connections[index];
+        let now = sys::mono().0;
+        self.shared.groups[group].confirmed.fetch_add(outcome.confirmed, Ordering::Relaxed);
+        for delivery in &outcome.deliveries {
+            let partition = delivery.partition.1;
+            let mut consumed = self.shared.groups[group].partition(partition);
+            for range in &delivery.acquired {
+                let (from, last) = (range.first_offset, range.last_offset);
+                let fetched = Fetched { group, partition, from, last, now };
+                for view in BatchIter::new(&delivery.records) {
+                    if view.header.next_offset().0 > from && view.header.base_offset.0 <= last {
+                        verify_batch(&self.shared, &mut consumed, &mut self.tape, &view, fetched);
+                    }
+                }
+                session.acknowledge(delivery.partition, from..=last, Acknowledgement::Accept);
+            }
+        }
+        if !outcome.deliveries.is_empty() {
+            self.tape.sheet.counts.fetches += 1;
+            self.tape.moved(now);
+        }
+    }
+}

@@ -15,6 +15,10 @@ const START_MAX: Duration = Duration::from_secs(30);
 const AS_RECORDED: [&str; 4] =
     ["--set", "group.initial.rebalance.delay.ms=0", "--set", "offsets.topic.num.partitions=4"];
 
+/// The setting that postpones the first retention check, which would delete the old records of
+/// whichever case is running.
+pub(crate) const RETENTION_DELAY: &str = "log.initial.task.delay.ms";
+
 /// A running broker.
 pub struct Broker {
     child: Child,
@@ -44,6 +48,7 @@ impl Broker {
             .arg("--data-dir")
             .arg(directory.join("data"))
             .args(AS_RECORDED)
+            .args(["--set", &format!("{RETENTION_DELAY}=3600000")])
             .args(arguments)
             .stdin(Stdio::null())
             .stdout(errors.try_clone()?)

@@ -180,6 +180,9 @@ fn mask(api: &str, value: &mut Value, wanted: Wanted<'_>) {
                     // batches.
                     list.retain(|batch| batch.get("partial").is_none());
                 }
+                if name == "Configs" {
+                    list.retain(|config| config["Name"] != crate::broker::RETENTION_DELAY);
+                }
                 if only_own && list.iter().any(is_own) {
                     list.retain(is_own);
                 } else if only_own {

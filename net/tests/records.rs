@@ -49,6 +49,15 @@ rewrites! {
     group_metadata_value GroupMetadataValue;
     offset_commit_key OffsetCommitKey;
     offset_commit_value OffsetCommitValue;
+    share_group_current_member_assignment_value ShareGroupCurrentMemberAssignmentValue;
+    share_group_member_metadata_value ShareGroupMemberMetadataValue;
+    share_group_metadata_value ShareGroupMetadataValue;
+    share_group_state_partition_metadata_value ShareGroupStatePartitionMetadataValue;
+    streams_group_current_member_assignment_value StreamsGroupCurrentMemberAssignmentValue;
+    streams_group_member_metadata_value StreamsGroupMemberMetadataValue;
+    streams_group_metadata_value StreamsGroupMetadataValue;
+    streams_group_target_assignment_member_value StreamsGroupTargetAssignmentMemberValue;
+    streams_group_topology_value StreamsGroupTopologyValue;
 }
 
 fn schemas() -> BTreeMap<String, Schema> {

@@ -34,10 +34,9 @@ const ONE_SIDED: [(&str, i16, &[&str]); 11] = [
     ("InitProducerId", 7, &INIT_PRODUCER_ID_6),
 ];
 
-/// The number of APIs that `kafka-protocol` lacks in their current versions: UnregisterController,
-/// which `golden.rs` covers, and DescribeShareGroupOffsets and the two APIs of streams groups, which the
-/// recorded responses of Apache Kafka cover.
-const LACKED: usize = 4;
+/// The number of APIs that only `golden.rs` covers: UnregisterController and most APIs of share and
+/// streams groups, for several of which `kafka-protocol` lacks the current versions.
+const LACKED: usize = 11;
 
 const INIT_PRODUCER_ID_6: [&str; 4] =
     ["enable_2_pc", "keep_prepared_txn", "ongoing_txn_producer_id", "ongoing_txn_producer_epoch"];

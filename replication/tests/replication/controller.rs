@@ -145,7 +145,7 @@ mod tests {
         let image = one_broker();
         let broker = image.broker(BrokerId(1)).unwrap();
         assert!(!broker.fenced);
-        assert_eq!(broker.epoch, 4, "four feature levels stand before it");
+        assert_eq!(broker.epoch, 6, "six feature levels stand before it");
         assert_eq!(image.feature_level(METADATA_VERSION), METADATA_VERSION_LEVEL);
         assert_eq!(image.live_brokers().count(), 1);
     }

@@ -114,6 +114,20 @@ impl Replicas {
         Some(Ok(done))
     }
 
+    /// Registers a waiter for the next change of one of this shard's partitions, without a read.
+    pub(crate) fn watch(
+        &mut self,
+        cx: &Context,
+        id: PartitionId,
+        ticket: Ticket,
+    ) -> Option<WaiterRef> {
+        let slot = self.partitions.by_id.get(&id)?.slot;
+        let key =
+            self.waiters.add(&mut self.partitions.slab.at_mut(slot)?.waiters, slot, ticket)?;
+        cx.counters.fetch_waiters.set(self.waiters.count());
+        Some(WaiterRef { shard: cx.id, key })
+    }
+
     /// Cancels a waiter on any shard, unless it has been woken already.
     pub(crate) fn unwatch(&mut self, cx: &mut Context, waiter: Option<WaiterRef>) {
         let Some(waiter) = waiter else { return };

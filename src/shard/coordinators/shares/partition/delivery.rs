@@ -15,7 +15,7 @@ use millrace_share::{Member, ShareError, Window};
 
 use super::{Env, Task};
 use crate::shard::context::shares::{AcquireLimits, ShareResponse};
-use crate::shard::context::{OwnerRequest, PartitionRead, ReadDone, Recipient, WaiterRef, Watch};
+use crate::shard::context::{OwnerRequest, PartitionRead, ReadDone, Recipient, WaiterRef};
 use crate::shard::coordinators::shares::extent::Extent;
 
 /// The size of a log read is that of the fetch, within these bounds.
@@ -201,19 +201,10 @@ impl Deliveries {
             self.woken = Some(*waiter);
             env.cx.counters.share_fetches_woken.add(1);
             env.respond(*ticket, ShareResponse::Woken);
-        } else if self.log_waiter.is_none()
-            && let Some(partition) = env.replicas.partitions().get(env.id).filter(|it| it.is_ready)
-        {
-            // An empty read of an open log completes at once, so only the wake-up uses the ticket.
-            let read = PartitionRead::at(partition.log.high_watermark().0, 0, false);
+        } else if self.log_waiter.is_none() {
+            // A wake-up is routed by the share partition's key, and needs no task.
             let ticket = env.cx.ticket(env.key, Recipient::Shares.item());
-            let done = env.replicas.read(
-                env.cx,
-                env.id,
-                ticket,
-                &PartitionRead { watch: Watch::Always, ..read },
-            );
-            self.log_waiter = done.and_then(|it| it.ok()?.waiter);
+            self.log_waiter = env.replicas.watch(env.cx, env.id, ticket);
         }
     }
 

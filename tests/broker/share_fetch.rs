@@ -275,6 +275,19 @@ fn a_session_serves_any_connection_and_ends_with_the_one_that_opened_it() {
 }
 
 #[test]
+fn a_state_that_is_ahead_of_the_log_does_not_hide_new_records() {
+    let dir = tempfile::tempdir().unwrap();
+    let (broker, mut admin) = start(dir.path(), &[]);
+    let topic = create_queue(&mut admin, 1, 50);
+    produce(&mut admin, 0, 2, 10);
+    let mut worker = Worker::new(&broker, "a", topic, 1);
+    worker.send();
+    broker.wait_for_log("the group continues at offset 2");
+    produce(&mut admin, 0, 2, 10);
+    assert_eq!(ranges(&worker.receive()), [(2, 3, 1)]);
+}
+
+#[test]
 fn a_group_can_start_at_an_age() {
     for (text, ms) in [
         ("PT1H", Some(3_600_000)),

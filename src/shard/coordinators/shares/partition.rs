@@ -38,6 +38,8 @@ pub(super) enum Task {
     Load,
     /// The log searches for the first start offset.
     Reset(ShareState),
+    /// The coordinator replaces a state that is ahead of the log.
+    Rewind,
     /// The coordinator stores a change.
     Write,
     /// The log locates the records of these offsets.
@@ -175,6 +177,11 @@ impl SharePartition {
                 Ok(_) => self.open(&state),
                 Err(error) => self.fail(error.into()),
             },
+            (Task::Rewind, OwnerResponse::ShareState(result)) => match *result {
+                // The new state has no leader epoch, so it is read again.
+                Ok(_) => self.leader_epoch = None,
+                Err(error) => self.on_state_error(env, error),
+            },
             (Task::Write, OwnerResponse::ShareState(result)) => match *result {
                 Ok(_) => self.on_stored(env),
                 Err(error) => self.on_state_error(env, error),
@@ -206,6 +213,21 @@ impl SharePartition {
 
     fn on_state(&mut self, env: &mut Env<'_>, mut state: ShareState) {
         let Some(log) = env.replicas.partitions().get(env.id).map(|it| &it.log) else { return };
+        // A power failure or an unclean election has removed records. New records reuse their
+        // offsets, and must not count as finished.
+        let end = log.log_end_offset().0;
+        if state.start_offset > end || state.batches.iter().any(|it| it.last_offset >= end) {
+            let start_offset = state.start_offset.min(end);
+            warn!(
+                target: target::COORDINATOR,
+                share_partition = %self.key,
+                "the share group's state is ahead of the log, which ends at offset {end}; the \
+                 group continues at offset {start_offset}"
+            );
+            let operation =
+                StateOperation::Initialize { state_epoch: state.state_epoch, start_offset };
+            return self.request_state(env, Task::Rewind, operation);
+        }
         if state.start_offset < 0 {
             self.is_start_volatile = self.settings.reset != OffsetReset::Earliest;
             state.start_offset = if self.is_start_volatile {

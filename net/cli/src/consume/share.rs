@@ -24,6 +24,8 @@ use crate::output;
 const RECORDS_MAX: i32 = 500;
 /// The interval of heartbeats while the member has no partitions.
 const JOIN_INTERVAL: Duration = Duration::from_millis(200);
+/// Signals within this time count as one. `timeout` signals both the command and its process group.
+const SAME_SIGNAL: Duration = Duration::from_millis(250);
 
 struct Worker<'a> {
     options: &'a Consume,
@@ -73,15 +75,17 @@ pub(super) fn run(options: &Consume, group: &str) -> Result<(), CliError> {
     result
 }
 
-/// Returns a flag that the first stop signal sets. The second one ends the process.
+/// Returns a flag that the first stop signal sets. A later one ends the process.
 fn watch_signals() -> Result<Arc<AtomicBool>, CliError> {
     block_stop_signals()
         .map_err(|error| CliError::refused(format!("cannot block signals: {error}")))?;
     let is_stopped = Arc::new(AtomicBool::new(false));
     let flag = Arc::clone(&is_stopped);
     std::thread::spawn(move || {
+        let mut first = None;
         while wait_stop_signal().is_ok() {
-            if flag.swap(true, Ordering::Relaxed) {
+            flag.store(true, Ordering::Relaxed);
+            if first.get_or_insert_with(Instant::now).elapsed() > SAME_SIGNAL {
                 std::process::exit(1);
             }
         }

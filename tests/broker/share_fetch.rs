@@ -21,7 +21,7 @@ use millrace_net::messages::share_fetch::ShareFetchRequest;
 use millrace_net::messages::update_features::{FeatureUpdateKey, UpdateFeaturesRequest};
 use millrace_wire::Uuid;
 
-use crate::support::{BROKER, Broker, Connection, batch, now_ms, wait_until};
+use crate::support::{self, BROKER, Broker, Connection, batch, now_ms, replicas, wait_until};
 
 pub(crate) const GROUP: &str = "workers";
 const GROUP_CONFIG: (i8, &str) = (32, GROUP);
@@ -341,15 +341,7 @@ fn rejected_and_exhausted_records_go_to_a_dead_letter_topic_that_permits_it() {
     let dir = tempfile::tempdir().unwrap();
     let (broker, mut admin) = start(dir.path(), &["group.share.delivery.count.limit=2"]);
     let topic = create_queue(&mut admin, 1, 0);
-    let update = FeatureUpdateKey {
-        feature: "share.version".to_owned(),
-        max_version_level: 2,
-        upgrade_type: 1,
-        ..Default::default()
-    };
-    let updated = admin
-        .request(&UpdateFeaturesRequest { feature_updates: vec![update], ..Default::default() }, 2);
-    assert_eq!(updated.unwrap().error_code, 0);
+    enable_dead_letters(&mut admin);
     admin.create_topic("dlq.closed", 1, &[]);
     admin.set_configs(GROUP_CONFIG, &[("errors.deadletterqueue.topic.name", Some("dlq.closed"))]);
     (1..=4).for_each(|size| produce(&mut admin, 0, 1, size));
@@ -390,4 +382,58 @@ fn rejected_and_exhausted_records_go_to_a_dead_letter_topic_that_permits_it() {
         "xxxx jobs 0 3 workers 2 Offset delivery count exceeded the threshold.",
     ];
     assert_eq!(letters, expected);
+}
+
+#[test]
+fn a_dead_letter_reaches_a_topic_on_another_broker() {
+    let dir = tempfile::tempdir().unwrap();
+    let (broker, mut admin) =
+        start(&dir.path().join("1"), &["errors.deadletterqueue.topic.name.prefix="]);
+    let topic = create_queue(&mut admin, 1, 0);
+    enable_dead_letters(&mut admin);
+    let join = [
+        "--shards",
+        "1",
+        "--admin",
+        "",
+        "--set",
+        "node.id=2",
+        "--join",
+        &broker.address.to_string(),
+    ];
+    let second = Broker::start(&dir.path().join("2"), &join);
+    replicas::create(broker.address, &[2]);
+    admin.set_configs(
+        (support::TOPIC, replicas::TOPIC),
+        &[("errors.deadletterqueue.group.enable", Some("true"))],
+    );
+    admin
+        .set_configs(GROUP_CONFIG, &[("errors.deadletterqueue.topic.name", Some(replicas::TOPIC))]);
+    produce(&mut admin, 0, 5, 10);
+    let mut worker = Worker::new(&broker, "a", topic, 1);
+    worker.fetch();
+    worker.ack(0..5, Reject);
+    wait_until("the dead letters are written", || {
+        broker.metric("millrace_share_dead_letters_total") == 5
+    });
+    assert_eq!(
+        Connection::open(second.address)
+            .unwrap()
+            .fetch(replicas::TOPIC, 0, 0)
+            .unwrap()
+            .high_watermark,
+        5
+    );
+}
+
+fn enable_dead_letters(admin: &mut Connection) {
+    let update = FeatureUpdateKey {
+        feature: "share.version".to_owned(),
+        max_version_level: 2,
+        upgrade_type: 1,
+        ..Default::default()
+    };
+    let updated = admin
+        .request(&UpdateFeaturesRequest { feature_updates: vec![update], ..Default::default() }, 2);
+    assert_eq!(updated.unwrap().error_code, 0);
 }

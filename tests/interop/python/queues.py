@@ -154,6 +154,11 @@ def unfinished(workers: list[Process], written: list[str], kill_times: list[floa
     return [value for value in written if last[value][0] + hidden(value) < attempts_of(value)]
 
 
+def lags(it: Cluster) -> list[int]:
+    status, output = it.tool("group", "describe", "g", "--json")
+    return [row["lag"] for row in json.loads(output)[0]["offsets"]] if status == 0 else []
+
+
 def kills(it: Cluster) -> None:
     """Every record is delivered until it is finished, and none after its acknowledgement was confirmed."""
     it.settings["group.share.record.lock.duration.ms"] = it.settings["group.share.min.record.lock.duration.ms"] = 5000
@@ -177,6 +182,7 @@ def kills(it: Cluster) -> None:
     stop.set()
     producer.join()
     wait(it.checks, "every record is finished", lambda: not unfinished(workers, written, kill_times), 180)
+    it.wait("the group has no lag", lambda: lags(it) == [0] * 3)
     for worker in workers:
         worker.end(signal.SIGKILL)
 

@@ -386,7 +386,7 @@ impl Shard {
                     self.handler().expire_share_fetch(request);
                 }
                 NetworkEvent::ShareClientGone(client) => {
-                    self.handler().close_share_sessions(client)
+                    self.handler().close_share_sessions(client);
                 }
                 NetworkEvent::Renewed(request, error) => {
                     self.handler().on_renewed(request, error.as_deref());

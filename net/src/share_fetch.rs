@@ -82,7 +82,7 @@ pub fn response_chunks(
             writer.compact_array_count(Some(chunk.map_or(0, Chunk::len)));
             positions.extend(chunk.map(|_| writer.len()));
             field::write_array(&mut writer, Form::Compact, acquired, |to, it| {
-                it.encode(to, version)
+                it.encode(to, version);
             });
             writer.no_tagged_fields();
         }

@@ -308,7 +308,7 @@ impl CoordinatorsMut<'_> {
         match message {
             CoordinatorMessage::ShareSessionOpened => self.count_share_sessions(),
             CoordinatorMessage::ShareSessionClosed(session) => {
-                self.on_share_session_closed(&session)
+                self.on_share_session_closed(&session);
             }
             CoordinatorMessage::WhoseTransactions(round) => self.report_transactions(from, round),
             CoordinatorMessage::TransactionsOf(round, known) => {

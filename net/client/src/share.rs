@@ -83,7 +83,7 @@ impl ShareMember {
                     Duration::from_millis(response.heartbeat_interval_ms.unsigned_abs().into());
             }
             Some(ErrorCode::UnknownMemberId | ErrorCode::FencedMemberEpoch) => {
-                (self.epoch, self.interval) = (0, Duration::ZERO)
+                (self.epoch, self.interval) = (0, Duration::ZERO);
             }
             Some(error) => return Err(error),
         }
@@ -180,7 +180,7 @@ impl ShareSession {
             Some(it)
                 if it.last_offset + 1 == first_offset && it.acknowledge_types == [kind as i8] =>
             {
-                it.last_offset = last_offset
+                it.last_offset = last_offset;
             }
             _ => batches.push(share_acknowledge::AcknowledgementBatch {
                 first_offset,
@@ -211,7 +211,7 @@ impl ShareSession {
             match request.topics.last_mut() {
                 Some(topic) if topic.topic_id == topic_id => topic.partitions.push(partition),
                 _ => {
-                    request.topics.push(AcknowledgeTopic { topic_id, partitions: vec![partition] })
+                    request.topics.push(AcknowledgeTopic { topic_id, partitions: vec![partition] });
                 }
             }
         }
@@ -281,7 +281,7 @@ impl ShareSession {
                     Some(error) => outcome.errors.push(error),
                     None => {
                         outcome.confirmed +=
-                            unconfirmed.get(&(topic.topic_id, data.partition_index)).unwrap_or(&0)
+                            unconfirmed.get(&(topic.topic_id, data.partition_index)).unwrap_or(&0);
                     }
                 }
             }

@@ -127,7 +127,7 @@ impl ShareFetch {
         match (&response, part.stage) {
             (ShareResponse::Acknowledged(_), _) => self.unconfirmed -= 1,
             (ShareResponse::Woken | ShareResponse::Unloaded(_), Stage::Waiting) => {
-                self.waiting -= 1
+                self.waiting -= 1;
             }
             (ShareResponse::Woken | ShareResponse::Unloaded(_), _) => return,
             _ => self.requested -= 1,
@@ -154,7 +154,7 @@ impl ShareFetch {
                 self.deadline.take_if(|_| is_at_end && self.accepts_nothing);
             }
             ShareResponse::Unloaded(error) => {
-                part.end(Some(error).filter(|_| !self.member.is_closed()))
+                part.end(Some(error).filter(|_| !self.member.is_closed()));
             }
             ShareResponse::Ended(error) => part.end(error),
         }

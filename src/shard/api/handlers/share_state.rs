@@ -51,7 +51,7 @@ impl Handler<'_> {
             match refusal.map_or_else(find, Err) {
                 Ok(id) => gather.add(id, OwnerRequest::ShareState(Box::new(request))),
                 Err(error) => {
-                    gather.add_result(OwnerResponse::ShareState(Box::new(Err(error.into()))))
+                    gather.add_result(OwnerResponse::ShareState(Box::new(Err(error.into()))));
                 }
             }
         }

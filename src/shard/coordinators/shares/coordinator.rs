@@ -128,7 +128,7 @@ impl CoordinatorsMut<'_> {
         let deleted: BTreeSet<_> = delta.deleted_topics.iter().map(|it| it.id).collect();
         for id in self.state.shares.coordinators.ids().into_iter().filter(|_| !deleted.is_empty()) {
             self.with_share_coordinator(id, |it, now| {
-                it.delete_topics(now, |topic| deleted.contains(&topic))
+                it.delete_topics(now, |topic| deleted.contains(&topic));
             });
         }
     }
@@ -163,7 +163,7 @@ impl CoordinatorsMut<'_> {
                     runtime.append(cx, replicas, id, of, batch);
                 }
                 Effect::Reply(ticket, result) => {
-                    cx.respond(ticket, OwnerResponse::ShareState(Box::new(result)))
+                    cx.respond(ticket, OwnerResponse::ShareState(Box::new(result)));
                 }
                 Effect::Prune(offset) => {
                     let ticket = cx.ticket(

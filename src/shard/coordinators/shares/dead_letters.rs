@@ -117,7 +117,7 @@ impl DeadLetters {
         });
         match batch {
             Ok(batch) => {
-                env.call(task, Payload::DeadLetters { topic, source: of.partition, batch })
+                env.call(task, Payload::DeadLetters { topic, source: of.partition, batch });
             }
             Err(message) => {
                 let error = ShareError { code: ErrorCode::InvalidConfig, message: message.into() };

@@ -153,7 +153,7 @@ impl CoordinatorsMut<'_> {
         });
         for key in affected.map(|(_, key)| *key).collect::<Vec<_>>() {
             self.with_share_partition(key, |it, _| {
-                it.on_session_closed(&session.member.id, is_last)
+                it.on_session_closed(&session.member.id, is_last);
             });
         }
     }
@@ -179,7 +179,7 @@ impl CoordinatorsMut<'_> {
             && let Some((key, task)) = tasks.key_at(token.seq).and_then(|it| tasks.remove(it))
         {
             self.with_share_partition(key, |it, env| {
-                it.on_bytes(env, task, &result.unwrap_or_default())
+                it.on_bytes(env, task, &result.unwrap_or_default());
             });
         }
     }

@@ -152,13 +152,13 @@ impl SharePartition {
                     // The offsets may be below a start offset that is not stored yet.
                     (Ok(false), Some(write)) => write.acknowledgements.push(ticket),
                     (result, _) => {
-                        env.respond(ticket, ShareResponse::Acknowledged(result.map(drop)))
+                        env.respond(ticket, ShareResponse::Acknowledged(result.map(drop)));
                     }
                 }
             }
             ShareAction::Acquire(limits) => self.deliveries.enqueue(ticket, member, limits),
             ShareAction::Watch { min_bytes } => {
-                self.deliveries.watch(env, self.window.as_ref(), ticket, min_bytes)
+                self.deliveries.watch(env, self.window.as_ref(), ticket, min_bytes);
             }
             ShareAction::Unwatch(waiter) => self.deliveries.unwatch(waiter),
         }
@@ -172,7 +172,7 @@ impl SharePartition {
             },
             (Task::Reset(state), OwnerResponse::Offset(result)) => match result {
                 Ok(found) if found.offset >= 0 => {
-                    self.open(&ShareState { start_offset: found.offset, ..state })
+                    self.open(&ShareState { start_offset: found.offset, ..state });
                 }
                 Ok(_) => self.open(&state),
                 Err(error) => self.fail(error.into()),
@@ -328,7 +328,7 @@ impl SharePartition {
             _ if self.failure.is_some() => {}
             None => self.fail(ErrorCode::NotLeaderOrFollower.into()),
             Some(partition) if partition.has_failed => {
-                self.fail(ErrorCode::KafkaStorageError.into())
+                self.fail(ErrorCode::KafkaStorageError.into());
             }
             Some(partition) => {
                 // A new leader's high watermark may be below records that were delivered.

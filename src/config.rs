@@ -35,6 +35,7 @@ pub mod resources;
 pub mod sasl;
 pub mod security;
 pub mod tables;
+pub mod tier;
 pub mod tls;
 pub mod topic;
 pub(crate) mod topic_config;

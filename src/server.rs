@@ -7,6 +7,7 @@ mod addresses;
 mod cpus;
 mod directories;
 pub(crate) mod keystores;
+mod store;
 mod token_keys;
 mod turns;
 
@@ -89,6 +90,7 @@ impl Server {
         addresses::check(&wanted)?;
         check_hosts(&config)?;
         raise_open_files();
+        let store = store::Store::open(&View::of(&loaded.statics))?;
         let secured = Arc::new(keystores::secure(&config, sys::now().wall)?);
         let (token_keys, keepers) = token_keys::fetch_all(&config)?;
         let token_keys = Arc::new(token_keys);
@@ -110,7 +112,7 @@ impl Server {
             let (loaded, machine, directories) =
                 (Arc::clone(&loaded), machine.clone(), directories.clone());
             let (wanted, secured) = (Arc::clone(&wanted), Arc::clone(&secured));
-            let token_keys = Arc::clone(&token_keys);
+            let (token_keys, store) = (Arc::clone(&token_keys), store.clone());
             move |mut driver: Driver<MessageBatch>| {
                 if id == ShardId(0) {
                     let bound = addresses::bind(&mut driver, &wanted).map(|addresses| {
@@ -126,6 +128,7 @@ impl Server {
                 }
                 barrier.wait();
                 let Some(Ok(bound)) = ready.get() else { return Ok(()) };
+                store.attach(&mut driver)?;
                 let shard = Shard::new(id, Arc::clone(&bound.setup), machine.seed);
                 let _ = counters.set(shard.counters());
                 let ended = slots.run(shard, driver);
@@ -142,9 +145,8 @@ impl Server {
         if let Err(error) = logging::start_writer() {
             warn!(target: target::SERVER, %error, "cannot start the log writer thread; logging may block shards");
         }
-        for keeper in keepers {
-            keeper.begin();
-        }
+        keepers.into_iter().for_each(token_keys::Keeper::begin);
+        store.start_threads();
         // The handle must be set before any shard runs. No other code sets it.
         let _ = stop.set(threads.stop_handle());
         barrier.wait();
@@ -330,6 +332,7 @@ fn setup(
         replicas: config.replicas,
         inter_broker: config.listeners.inter_broker.clone(),
         rack: config.rack.clone(),
+        tier: crate::config::tier::settings(&view, shards),
         replication_use: Arc::default(),
         share_sessions: Arc::default(),
         telemetry: Arc::default(),

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use millrace_authorizer::AuthorizerConfig;
 use millrace_io::ShardId;
 use millrace_replication::config_key::ConfigTables;
-use millrace_replication::image::Endpoint;
+use millrace_replication::image::{Endpoint, FeatureRange};
 
 use crate::config::{
     ControllerRole, DelegationConfig, ListenerSecurity, Membership, PeerConfig, Replicas,
@@ -135,6 +135,8 @@ pub struct Setup {
     pub replicas: Replicas,
     /// `inter.broker.listener.name`: the listener at which other brokers are reached.
     pub inter_broker: String,
+    /// The settings of tiered storage, if an object store is configured.
+    pub tier: Option<millrace_tier::Settings>,
     /// `broker.rack`.
     pub rack: Option<String>,
     /// The recent traffic of throttled replicas. All shards add to it.
@@ -211,6 +213,11 @@ impl Setup {
     /// controllers.
     pub(crate) fn manages_own_quorum(&self) -> bool {
         self.membership.as_ref().is_none_or(|it| it.is_joining)
+    }
+
+    /// Returns the feature that tells the controller that this broker has an object store.
+    pub(crate) fn tier_feature(&self) -> Option<FeatureRange> {
+        self.tier.as_ref().map(|_| millrace_replication::controller::tier::feature())
     }
 
     /// Whether the node has the broker role. A controller-only node does not.

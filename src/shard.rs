@@ -196,6 +196,7 @@ impl Shard {
             | Completion::Wrote { token, .. }
             | Completion::Done { token, .. }
             | Completion::Listed { token, .. }
+            | Completion::Stored { token, .. }
             | Completion::Computed { token, .. } => self.on_token_completion(token, completion),
         }
     }
@@ -218,6 +219,7 @@ impl Shard {
             LIFECYCLE_OWNER => self.supervisor().on_lifecycle_completion(completion),
             REPLAY_OWNER => self.supervisor().on_replay_completion(completion),
             WAL_OWNER => self.replicas.on_wal_completion(&mut self.cx, token, completion),
+            context::tokens::TIER_OWNER => self.replicas.on_tier_completion(&self.cx, completion),
             SCRUB_OWNER => {
                 self.replicas.on_scrub_completion(&mut self.cx, &mut self.network, completion);
             }
@@ -290,6 +292,7 @@ impl Shard {
         match notice {
             ReplicaNotice::Propose(id, proposal) => self.metadata().on_propose(from, id, proposal),
             ReplicaNotice::Reports(reports) => self.metadata().on_reports(from, reports),
+            ReplicaNotice::Configure(name, value) => self.metadata().configure_cluster(name, value),
             ReplicaNotice::Applied => self.metadata().on_applied(),
             ReplicaNotice::Chosen(id, dir) => self.metadata().on_directory_chosen((id, dir)),
             ReplicaNotice::StepAside => self.metadata().on_step_aside(),

@@ -69,6 +69,25 @@ pub struct LogConfig {
     pub producer_id_expiration_ms: u64,
     /// `millrace.producer.ids.max`: a partition that tracks this many producers refuses new ones.
     pub producers_max: usize,
+    /// The settings of a topic with `remote.storage.enable`.
+    pub tier: Option<TierConfig>,
+    /// `remote.log.copy.disable`: nothing is uploaded, and local retention does not apply.
+    pub is_copy_disabled: bool,
+}
+
+/// The configuration of a tiered log. A limit of `None` is never reached.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TierConfig {
+    /// Identifies the tier. It changes when tiering is disabled and enabled again.
+    pub id: u64,
+    /// `local.retention.ms`: the age at which an uploaded segment is deleted from the disk.
+    pub local_retention_ms: Option<u64>,
+    /// `local.retention.bytes`: the local size above which uploaded segments are deleted.
+    pub local_retention_bytes: Option<u64>,
+    /// `remote.copy.lag.ms`: the age at which a segment may be uploaded.
+    pub copy_lag_ms: Option<u64>,
+    /// `remote.copy.lag.bytes`: a segment may also be uploaded once this many bytes follow it.
+    pub copy_lag_bytes: Option<u64>,
 }
 
 impl LogConfig {
@@ -109,6 +128,8 @@ impl Default for LogConfig {
             writeback_bytes: 8 << 20,
             producer_id_expiration_ms: DAY_MS,
             producers_max: 1_000_000,
+            tier: None,
+            is_copy_disabled: false,
         }
     }
 }

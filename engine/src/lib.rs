@@ -37,6 +37,7 @@ pub mod roll;
 pub mod scrub;
 pub mod segment;
 mod sync;
+mod tiered;
 mod turn;
 pub mod txn_index;
 pub mod validate;
@@ -52,7 +53,7 @@ pub use checkpoint_file::{OffsetEntry, TextError};
 pub use compaction::{Cleanable, CompactionEvent, CompactionLimits, CompactionReport, MapRules};
 pub use compression::Codec;
 pub use compression::CompressionError;
-pub use config::{Durability, LogConfig};
+pub use config::{Durability, LogConfig, TierConfig};
 pub use control::{ControlType, end_txn_batch, end_txn_of};
 pub use event::{AppendError, LogEvent};
 pub use ids::{LeaderEpoch, Offset, ProducerId};
@@ -68,11 +69,13 @@ pub use producer_state::{
 pub use read::request::{
     ReadError, ReadOutcome, ReadPlan, ReadRequest, TimestampOutcome, TimestampedOffset,
 };
+pub use read::timestamp::find_timestamp;
 pub use record::{Header, Headers, Record, RecordError, RecordIter};
 pub use recovery::report::{DirectoryChange, RecoveryReport, TailTruncated};
 pub use recovery::scan::TruncationReason;
-pub use recovery::state::{Opening, OtherReplicas};
+pub use recovery::state::{Opening, OtherReplicas, TierEnd};
 pub use retention::LogStartError;
+pub use tiered::{Backlog, UploadSource};
 pub use txn_index::AbortedTxn;
 pub use validate::{
     CompressionPolicy, Keys, Origin, ProduceError, ProducerRules, Rejection, RejectionReason,

@@ -237,6 +237,12 @@ impl Log {
 
     /// Replaces the configuration. It applies from the next append and the next retention check.
     pub fn update_config(&mut self, config: Arc<LogConfig>) {
+        let is_tier_gone =
+            self.spec.config.tier.is_some_and(|old| config.tier.is_none_or(|new| new.id != old.id));
+        if is_tier_gone && self.is_running() {
+            self.log_start = self.local_start_offset();
+            self.events.push(LogEvent::LogStartAdvanced);
+        }
         self.appender.on_config(&config);
         self.spec.config = config;
         if !self.wants_wal() {
@@ -272,6 +278,11 @@ impl Log {
     /// Returns the log start offset, which is the smallest offset that can be read.
     pub const fn log_start_offset(&self) -> Offset {
         self.log_start
+    }
+
+    /// Returns the smallest offset that is on the disk. Only a tiered log starts before it.
+    pub fn local_start_offset(&self) -> Offset {
+        self.segments.first().map_or(self.log_start, |first| first.base_offset.max(self.log_start))
     }
 
     /// Returns the offset that the next record will get. Offsets from `written` to here are in
@@ -462,7 +473,7 @@ impl Log {
         self.check();
         let bases = self.segments.iter().map(|segment| segment.base_offset);
         assert!(bases.is_sorted_by(|a, b| a < b), "segments ascend");
-        if let Some(first) = self.segments.first() {
+        if let Some(first) = self.segments.first().filter(|_| self.spec.config.tier.is_none()) {
             assert!(
                 first.base_offset <= self.log_start || self.segments.len() == 1,
                 "log start {} lies below the first segment {}",

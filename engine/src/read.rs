@@ -177,7 +177,7 @@ impl Log {
         if let Some(walk) = job.walk {
             return self.walk_on(job, walk, ops);
         }
-        if request.offset < self.log_start {
+        if request.offset < self.local_start_offset() {
             return Step::Read(ReadOutcome::OutOfRange);
         }
         if request.skips_aborted && !self.load_aborted(ops) {
@@ -205,7 +205,7 @@ impl Log {
 
     /// Returns the segment's file if it is open and holds all written data. Otherwise it starts the
     /// necessary I/O.
-    fn file_of<M>(&mut self, index: usize, ops: &mut Vec<Op<M>>) -> Option<FileRef> {
+    pub(crate) fn file_of<M>(&mut self, index: usize, ops: &mut Vec<Op<M>>) -> Option<FileRef> {
         self.ticks = self.ticks.wrapping_add(1);
         let ticks = self.ticks;
         let segment = self.segments.get_mut(index)?;

@@ -27,6 +27,7 @@ pub(crate) mod damage;
 pub(crate) mod doubt;
 pub(crate) mod finish;
 pub(crate) mod listing;
+mod rebase;
 pub(crate) mod removed;
 mod replaying;
 pub(crate) mod report;
@@ -77,7 +78,9 @@ impl Log {
         self.aborted = AbortedTxns::unloaded();
         let may_be_as_left = opening.is_clean
             && opening.checkpoint.as_ref().is_some_and(|known| !known.segments.is_empty());
-        self.phase = Phase::Opening(Box::new(Recovery::new(opening, self.appender.contract)));
+        let is_tiered = self.spec.config.tier.is_some();
+        let recovery = Recovery { is_tiered, ..Recovery::new(opening, self.appender.contract) };
+        self.phase = Phase::Opening(Box::new(recovery));
         if may_be_as_left {
             let (path, details) = (self.spec.dir.clone(), Details::Ending(LOG_SUFFIX));
             self.recovery_op(Step::Looked, ops, |token| Op::List { token, path, details });
@@ -178,6 +181,10 @@ impl Log {
     }
 
     fn become_ready(&mut self, now: Now, mut report: RecoveryReport) {
+        if self.spec.config.tier.is_none() {
+            // Tiering may have been disabled since the log start offset was stored.
+            self.log_start = self.local_start_offset();
+        }
         (report.log_start, report.log_end) = (self.log_start, self.log_end);
         self.phase = Phase::Running;
         self.appender.reset_tip(&self.segments);
@@ -246,6 +253,13 @@ impl Log {
             Step::SwapTxnIndex(base) => {
                 self.on_swap_txn_index(&mut recovery, base, outcome.read(), ops)
             }
+            Step::Rebased => match outcome.done() {
+                Err(error) if error.kind == IoErrorKind::NoSpace => {
+                    recovery.restart_later();
+                    Ok(())
+                }
+                result => result.map_err(Failure::Io),
+            },
             Step::Ended => outcome.done().map_err(Failure::Io),
         };
         self.phase = Phase::Opening(recovery);
@@ -349,7 +363,11 @@ impl Log {
                 self.epochs = epochs;
                 // A checkpoint can be newer than the file, and the scan skips what it covers.
                 let known = self.epochs.latest().map_or(-1, |latest| latest.epoch.0);
-                for (epoch, start) in checkpoint.iter().flat_map(|it| &it.epochs) {
+                // One from before the log was rebased describes another log.
+                let first = self.segments[0].base_offset.0;
+                let current =
+                    checkpoint.iter().filter(|it| !recovery.is_tiered || it.written >= first);
+                for (epoch, start) in current.flat_map(|it| &it.epochs) {
                     if *epoch > known && *start >= 0 {
                         self.note_epoch(LeaderEpoch(*epoch), Offset(*start));
                     }

@@ -17,7 +17,7 @@ use millrace_io::{Now, Op};
 use crate::append::queue::{Ack, Queued};
 use crate::event::AppendError;
 use crate::log::{Log, Phase};
-use crate::recovery::state::{Cutting, Opening};
+use crate::recovery::state::{Cutting, Opening, TierEnd};
 use crate::retention::janitor::Doom;
 use crate::segment::{LazyFile, Segment};
 use crate::validate::ValidatedBatch;
@@ -114,6 +114,18 @@ impl Log {
         self.begin_cutting_to(Cutting::Restart(offset), ops);
     }
 
+    /// Returns whether [`Self::rebase_on`] may be called for a tier that ends at `offset`.
+    pub fn can_rebase(&self, offset: Offset) -> bool {
+        offset > self.log_end && !self.appender.is_directory_missing
+    }
+
+    /// Removes all local records and continues at the end of the tier, which has them too. It
+    /// completes like [`Self::truncate_to`].
+    pub fn rebase_on<M>(&mut self, tier: TierEnd, ops: &mut Vec<Op<M>>) {
+        assert!(self.can_rebase(tier.offset), "{} lies within the log", tier.offset);
+        self.begin_cutting_to(Cutting::Rebase(Box::new(tier)), ops);
+    }
+
     /// Returns whether a truncation is pending or the log is being reopened.
     pub const fn is_being_truncated(&self) -> bool {
         self.cutting.is_some() || matches!(self.phase, Phase::Opening(_))
@@ -132,15 +144,23 @@ impl Log {
     /// Starts a pending truncation once no other operation is in flight.
     pub(crate) fn maybe_truncate<M>(&mut self, ops: &mut Vec<Op<M>>) {
         let is_idle = self.wires.count() == 0 && matches!(self.phase, Phase::Running);
-        let Some(cutting) = self.cutting.filter(|_| is_idle) else { return };
-        if !self.is_voided() {
+        if self.cutting.is_none() || !is_idle || !self.is_voided() {
             return;
         }
-        self.cutting = None;
+        let Some(cutting) = self.cutting.take() else { return };
         self.abandon_appends(AppendError::NotReady);
         let (end, log_start) = match cutting {
             Cutting::To(offset) => (offset, self.log_start.min(offset)),
             Cutting::Restart(offset) => (self.segments[0].base_offset, offset),
+            Cutting::Rebase(tier) => {
+                let opening = Opening {
+                    recovery_point: tier.offset,
+                    log_start: self.log_start.max(tier.log_start),
+                    rebase: Some(tier),
+                    ..Opening::default()
+                };
+                return self.open_again(opening, ops);
+            }
         };
         let opening = Opening {
             recovery_point: self.durable.min(end),

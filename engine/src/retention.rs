@@ -75,8 +75,14 @@ impl Log {
             return;
         }
         self.janitor.is_retention_waiting = false;
-        let expired = self.expired_count(now, ops);
-        let oversize = self.oversize_count();
+        // The leader expires tiered records in the tier. Only a read-only tier can run out of them.
+        let config = &self.spec.config;
+        let is_all_local = config.is_copy_disabled && self.log_start == self.local_start_offset();
+        if config.tier.is_some() && !is_all_local {
+            return;
+        }
+        let oversize = self.oversize_count(config.retention_bytes);
+        let expired = self.expired_count(now, config.retention_ms, i64::MAX, ops);
         let mut count = expired.max(oversize).min(RETENTION_SEGMENTS_MAX);
         if count == self.segments.len() && !self.maybe_roll_for_retention(now, ops) {
             count -= 1;
@@ -101,21 +107,27 @@ impl Log {
         }
     }
 
-    /// Counts the leading segments that are older than `retention.ms`.
-    fn expired_count<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) -> usize {
-        let Some(retention_ms) = self.spec.config.retention_ms else {
+    /// Counts the leading segments that are older than `retention_ms`. A timestamp after `latest_ms`
+    /// is ignored.
+    pub(crate) fn expired_count<M>(
+        &mut self,
+        now: Now,
+        retention_ms: Option<u64>,
+        latest_ms: i64,
+        ops: &mut Vec<Op<M>>,
+    ) -> usize {
+        let Some(retention_ms) = retention_ms else {
             return 0;
         };
         for index in 0..self.segments.len() {
             if !self.is_removable(index) {
                 return index;
             }
-            let Some(max) = self.max_timestamp_of(index, ops) else {
+            if self.max_timestamp_of(index, ops).is_none() {
                 self.janitor.is_retention_waiting = true;
                 return index;
-            };
-            let youngest =
-                if max.timestamp >= 0 { max.timestamp } else { self.segments[index].touched_ms };
+            }
+            let youngest = self.segments[index].newest_ms(latest_ms);
             let age_ms = u64::try_from(now.wall.0.saturating_sub(youngest)).unwrap_or(0);
             if age_ms <= retention_ms {
                 return index;
@@ -125,8 +137,8 @@ impl Log {
     }
 
     /// Counts the leading segments that can be deleted while keeping `retention.bytes`.
-    fn oversize_count(&self) -> usize {
-        let Some(retention_bytes) = self.spec.config.retention_bytes else {
+    pub(crate) fn oversize_count(&self, retention_bytes: Option<u64>) -> usize {
+        let Some(retention_bytes) = retention_bytes else {
             return 0;
         };
         let mut excess = self.size_bytes().saturating_sub(retention_bytes);
@@ -142,7 +154,7 @@ impl Log {
     }
 
     /// Returns whether a segment is below the high watermark and is not an empty active segment.
-    fn is_removable(&self, index: usize) -> bool {
+    pub(crate) fn is_removable(&self, index: usize) -> bool {
         let is_active = index + 1 == self.segments.len();
         let segment = &self.segments[index];
         self.segment_end(index) <= self.high_watermark && !(is_active && segment.bytes == 0)
@@ -150,7 +162,7 @@ impl Log {
 
     /// Rolls to an empty segment so that the active one can be deleted. Returns false if it is in
     /// use.
-    fn maybe_roll_for_retention<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) -> bool {
+    pub(crate) fn maybe_roll_for_retention<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) -> bool {
         let is_quiet = self.appender.is_idle()
             && self.appender.next.is_none()
             && self.appender.storage == crate::append::queue::Storage::Healthy
@@ -175,7 +187,7 @@ impl Log {
 
     /// Deletes up to `count` leading segments. A segment is deleted only once the producer state at
     /// its end offset is stored, and the remaining ones follow when it is.
-    fn drop_front<M>(&mut self, count: usize, ops: &mut Vec<Op<M>>) {
+    pub(crate) fn drop_front<M>(&mut self, count: usize, ops: &mut Vec<Op<M>>) {
         let bases = self.segments.iter().skip(1).map(|segment| segment.base_offset);
         let stored = bases.take_while(|base| *base <= self.producers_stored).count();
         let count = count.min(stored);

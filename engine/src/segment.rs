@@ -241,6 +241,13 @@ impl Segment {
         u32::try_from((offset.0 - self.base_offset.0).max(0)).unwrap_or(u32::MAX)
     }
 
+    /// Returns the largest timestamp if it is known and at most `latest_ms`, and otherwise the
+    /// modification time.
+    pub(crate) fn newest_ms(&self, latest_ms: i64) -> i64 {
+        let largest = self.max_timestamp.map(|max| max.timestamp);
+        largest.filter(|ms| (0..=latest_ms).contains(ms)).unwrap_or(self.touched_ms)
+    }
+
     /// True if both indexes are in memory.
     pub(crate) const fn is_indexed(&self) -> bool {
         self.offsets.is_loaded() && self.times.is_loaded()

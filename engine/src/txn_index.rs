@@ -28,7 +28,7 @@ use crate::producer_state::{CompletedTxn, TxnOutcome};
 use crate::segment::{TXN_INDEX_SUFFIX, parse_file_name};
 
 /// The size of an index entry in bytes.
-pub(crate) const ENTRY_BYTES: usize = 34;
+pub const ENTRY_BYTES: usize = 34;
 /// The only version of the entry format.
 const ENTRY_VERSION: i16 = 0;
 
@@ -47,7 +47,7 @@ pub struct AbortedTxn {
 
 impl AbortedTxn {
     /// Encodes the entry in the file format.
-    pub(crate) fn encode(&self) -> [u8; ENTRY_BYTES] {
+    pub fn encode(&self) -> [u8; ENTRY_BYTES] {
         let mut bytes = [0; ENTRY_BYTES];
         bytes[..2].copy_from_slice(&ENTRY_VERSION.to_be_bytes());
         let fields = [
@@ -63,7 +63,7 @@ impl AbortedTxn {
     }
 
     /// Decodes an entry, or returns `None` if it is invalid.
-    pub(crate) fn decode(bytes: &[u8; ENTRY_BYTES]) -> Option<Self> {
+    pub fn decode(bytes: &[u8; ENTRY_BYTES]) -> Option<Self> {
         let (version, fields) = bytes.split_first_chunk::<2>()?;
         let mut fields = fields.as_chunks::<8>().0.iter().map(|field| i64::from_be_bytes(*field));
         let entry = Self {

@@ -202,6 +202,7 @@ impl Outcome {
             Completion::Listed { token, result } => Some((token, Self::Listed(result))),
             Completion::Computed { token, result } => Some((token, Self::Computed(result))),
             Completion::Connected { .. }
+            | Completion::Stored { .. }
             | Completion::Accepted { .. }
             | Completion::Received { .. }
             | Completion::Filled { .. }

@@ -184,14 +184,7 @@ impl ConfigKey {
         let name = self.name;
         let shown = if self.is_sensitive() { "[hidden]" } else { value };
         if self.promise(value).is_some() && self.check_form(value).is_ok() {
-            return match name {
-                "remote.storage.enable" => {
-                    "Tiered Storage functionality is disabled in the broker. \
-                                            Topic cannot be configured with remote log storage."
-                        .to_owned()
-                }
-                _ => format!("configuration '{name}' is '{shown}', must be {right}"),
-            };
+            return format!("configuration '{name}' is '{shown}', must be {right}");
         }
         let integer = value.trim().parse::<i64>().ok();
         let (kind, is_of_type) = match self.kind {

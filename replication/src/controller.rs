@@ -25,6 +25,7 @@ mod recovery;
 mod registration;
 mod replica_index;
 mod scram;
+pub mod tier;
 mod tokens;
 mod topics;
 
@@ -84,6 +85,8 @@ pub struct Context<'a> {
     /// The replication factor of a topic that is created without one
     /// (`default.replication.factor`).
     pub replication_factor_default: i16,
+    /// The broker's defaults for the topic settings in [`tier::VALIDATED`].
+    pub topic_defaults: &'a [(&'static str, String)],
 }
 
 /// The Kafka error with which the controller rejects an item of a request.

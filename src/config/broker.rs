@@ -84,6 +84,7 @@ impl BrokerConfig {
         let node_id = node_id(view)?;
         check_times(view)?;
         check_requests(view)?;
+        super::tier::check(view).map_err(ConfigError::Together)?;
         let log_dirs = log_dirs(view)?;
         cordon::check(view, &[], &view.list(CORDONED))
             .map_err(|right| view.statics.refuse(CORDONED, &right))?;

@@ -1,6 +1,7 @@
 //! Validation of dynamic settings beyond their types, such as the broker's bounds on group settings
 //! and the syntax of client metrics selectors. Sources: KIP-848, KIP-932, KIP-1071, KIP-714.
 
+use millrace_replication::controller::tier;
 use millrace_replication::image::Overrides;
 use millrace_replication::{Image, ResourceType};
 
@@ -148,6 +149,13 @@ pub fn stored_promises(image: &Image, has_authorizer: bool) -> Vec<String> {
         ));
     }
     for (resource, overrides) in image.configs() {
+        if tier::is_set(overrides, tier::ENABLE) && tier::tier_id(image, &resource.name).is_none() {
+            lines.push(format!(
+                "remote.storage.enable was set for {} by Apache Kafka: Millrace cannot read that \
+                 tier, serves only the local segments and uploads nothing",
+                resource.name
+            ));
+        }
         for (name, value) in overrides {
             let key = match resource.kind {
                 ResourceType::Topic => topic_key(name),

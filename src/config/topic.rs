@@ -54,6 +54,12 @@ pub struct TopicConfig {
     pub retention_ms: i64,
     /// `retention.bytes`, per partition; -1 is unlimited.
     pub retention_bytes: i64,
+    /// `local.retention.ms` and `local.retention.bytes`; -2 is the total retention.
+    pub local_retention: (i64, i64),
+    /// `remote.copy.lag.ms` and `remote.copy.lag.bytes`; -1 is the local retention.
+    pub copy_lag: (i64, i64),
+    /// `remote.log.copy.disable`.
+    pub is_copy_disabled: bool,
     /// `segment.bytes`.
     pub segment_bytes: i32,
     /// `segment.ms`.
@@ -115,7 +121,18 @@ impl TopicConfig {
             cleanup_policy: topic.cleanup_policy(),
             retention_ms: topic.number("retention.ms"),
             retention_bytes: topic.number("retention.bytes"),
-            segment_bytes: topic.int("segment.bytes"),
+            local_retention: (
+                topic.number("local.retention.ms"),
+                topic.number("local.retention.bytes"),
+            ),
+            copy_lag: (topic.number("remote.copy.lag.ms"), topic.number("remote.copy.lag.bytes")),
+            is_copy_disabled: topic.flag("remote.log.copy.disable"),
+            segment_bytes: topic
+                .text("internal.segment.bytes")
+                .parse()
+                .ok()
+                .filter(|bytes| *bytes > 0)
+                .unwrap_or_else(|| topic.int("segment.bytes")),
             segment_ms: topic.number("segment.ms"),
             segment_jitter_ms: topic.number("segment.jitter.ms"),
             segment_index_bytes: topic.int("segment.index.bytes"),

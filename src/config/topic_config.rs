@@ -2,9 +2,10 @@
 //! batches.
 
 use millrace_engine::{
-    Codec, CompressionPolicy, Durability, Keys, LogConfig, Strictness, TimestampType,
+    Codec, CompressionPolicy, Durability, Keys, LogConfig, Strictness, TierConfig, TimestampType,
     ValidationRules,
 };
+use millrace_replication::controller::tier;
 use millrace_replication::{BrokerId, Image};
 
 use crate::config::{self, TopicConfig, View};
@@ -36,8 +37,12 @@ pub(crate) fn view<'a>(setup: &'a Setup, image: &'a Image) -> View<'a> {
 pub(crate) fn resolve(setup: &Setup, image: &Image, topic: &str) -> Resolved {
     let view = view(setup, image);
     let config = TopicConfig::resolve(&view, image.topic_config(topic));
+    let mut log = log_config(&view, &config);
+    log.tier = tier::tier_id(image, topic).map(|id| tier_config(id, &config));
+    // The broker's default policy may have changed since tiering was enabled.
+    log.cleanup_compact &= log.tier.is_none();
     Resolved {
-        log: log_config(&view, &config),
+        log,
         rules: rules(&config),
         min_isr: usize::try_from(config.min_insync_replicas).unwrap_or(1),
         allows_unclean_election: config.unclean_leader_election,
@@ -75,7 +80,21 @@ fn log_config(view: &View<'_>, config: &TopicConfig) -> LogConfig {
         },
         producer_id_expiration_ms: unsigned(view.number("producer.id.expiration.ms")),
         producers_max: usize::try_from(view.number("millrace.producer.ids.max")).unwrap_or(1),
+        is_copy_disabled: config.is_copy_disabled,
         ..LogConfig::default()
+    }
+}
+
+fn tier_config(id: u64, config: &TopicConfig) -> TierConfig {
+    let local = |own, total| limit(if own == -2 { total } else { own });
+    let local_retention_ms = local(config.local_retention.0, config.retention_ms);
+    let local_retention_bytes = local(config.local_retention.1, config.retention_bytes);
+    TierConfig {
+        id,
+        local_retention_ms,
+        local_retention_bytes,
+        copy_lag_ms: limit(config.copy_lag.0).or(local_retention_ms),
+        copy_lag_bytes: limit(config.copy_lag.1).or(local_retention_bytes),
     }
 }
 

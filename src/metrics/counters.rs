@@ -372,6 +372,30 @@ counters! {
     /// Group coordinator snapshots that were ignored because they were corrupt, too old or from
     /// another log.
     Counter group_snapshots_ignored,
+    /// Requests to the object store, including retries.
+    Counter tier_requests,
+    /// Requests that the object store rejected or left unanswered.
+    Counter tier_request_errors,
+    /// Bytes written to the object store.
+    Counter tier_uploaded_bytes,
+    /// Bytes read from the object store.
+    Counter tier_downloaded_bytes,
+    /// Times that an object, or a local batch before its upload, was found corrupt.
+    Counter tier_corruptions,
+    /// Partitions whose work on the object store is failing, plus shards that cannot use the store.
+    Gauge tier_failing,
+    /// Remote segments of the partitions that this broker leads.
+    Gauge tier_segments,
+    /// Size of those remote segments, in bytes.
+    Gauge tier_bytes,
+    /// Memory for the lists of remote segments, in bytes.
+    Gauge tier_manifest_bytes,
+    /// Size of the cache of remote data, in bytes, including downloads in flight.
+    Gauge tier_cache_bytes,
+    /// Estimated bytes that wait for an upload, in the partitions that this broker leads.
+    Gauge tier_upload_lag_bytes,
+    /// Longest time that records have been waiting for an upload, in seconds.
+    Max tier_upload_lag_seconds,
     /// Completed compactions.
     Counter compaction_runs,
     /// Total duration of completed compactions, in milliseconds.

@@ -42,6 +42,7 @@ use crate::shard::replicas::deferred::Deferred;
 use crate::shard::replicas::following::Followers;
 use crate::shard::replicas::moves::Moves;
 use crate::shard::replicas::partitions::Partitions;
+use crate::shard::replicas::partitions::tiering::Tiering;
 use crate::shard::replicas::reports::Reports;
 use crate::shard::replicas::shortage::Shortage;
 use crate::shard::replicas::throttles::Throttles;
@@ -58,6 +59,8 @@ enum Timer {
     ProducerExpiry,
     /// The background scrub continues.
     Scrub,
+    /// Tiered storage has work to do.
+    Tier,
     /// A compaction continues, or the next one begins.
     Compaction,
     /// A move between log directories continues.
@@ -91,6 +94,8 @@ pub(crate) enum ReplicaNotice {
     Reports(Vec<ReplicaReport>),
     /// The sender has applied the latest image.
     Applied,
+    /// The tier of the active controller sets or removes a cluster-wide setting.
+    Configure(String, Option<String>),
     /// The sender put a partition into a log directory that the metadata does not name yet.
     Chosen(PartitionId, Uuid),
     /// A replica is out of disk space and holds up its ISR.
@@ -130,6 +135,7 @@ pub(crate) struct Replicas {
     /// The leader of each fetch response whose batches are being appended.
     requests: Slab<BrokerId>,
     throttles: Throttles,
+    tiering: Option<Box<Tiering>>,
     reports: Reports,
     compactions: Compactions,
     moves: Moves,
@@ -149,6 +155,7 @@ impl Replicas {
             fetched_ms: BTreeMap::new(),
             requests: Slab::new(REQUESTS_MAX),
             throttles: Throttles::default(),
+            tiering: Tiering::new(cx),
             reports: Reports::default(),
             compactions: Compactions::new((cx.random.u64(), cx.random.u64())),
             moves: Moves::default(),
@@ -176,6 +183,7 @@ impl Replicas {
         self.look_at_replicas_later(cx);
         self.begin_compactions(cx);
         self.begin_scrub(cx);
+        self.begin_tiering(cx);
     }
 
     pub(crate) fn begin_turn(&mut self) {
@@ -228,6 +236,7 @@ impl Replicas {
             Timer::Retention => self.enforce_retention(cx),
             Timer::ProducerExpiry => self.expire_producers(cx),
             Timer::Scrub => self.on_scrub_due(cx, network),
+            Timer::Tier => self.on_tier_due(cx),
             Timer::Compaction => self.on_compaction_due(cx),
             // Moves continue at the end of the turn.
             Timer::Move => {}

@@ -55,6 +55,13 @@ pub enum Completion<M> {
         result: Result<Computed, IoError>,
     },
 
+    /// An [`crate::Op::Store`] operation finished.
+    Stored {
+        /// The token of the operation that completed.
+        token: Token,
+        /// The store's response, or the error.
+        result: Box<crate::StoreResult>,
+    },
     /// An [`crate::Op::Connect`] operation finished.
     Connected {
         /// The token of the operation that completed.

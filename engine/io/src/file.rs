@@ -26,6 +26,11 @@ impl FileRef {
         self.id
     }
 
+    /// Returns whether another clone exists, so that dropping this one would not close the file.
+    pub fn is_shared(&self) -> bool {
+        Arc::strong_count(&self.handle) > 1
+    }
+
     /// Returns the driver's handle if it has type `T`.
     pub fn handle<T: Any>(&self) -> Option<&T> {
         self.handle.downcast_ref()

@@ -34,6 +34,7 @@ mod op;
 pub mod recycle;
 pub mod slab;
 pub mod spare;
+mod store;
 pub mod ticket;
 mod time;
 mod tls;
@@ -43,6 +44,9 @@ pub use buffer::{BufferPool, PooledBuffer};
 pub use completion::{CloseReason, Completion, Details, DirEntry, IoError, IoErrorKind};
 pub use file::{FileRef, OpenMode};
 pub use op::{Chunk, Op};
+pub use store::{
+    Condition, StoreAction, StoreError, StoreErrorKind, StoreRequest, StoreResponse, StoreResult,
+};
 pub use time::{Mono, Now, WallMs};
 pub use tls::{TlsKey, TlsStep};
 pub use work::{Computed, Work};

@@ -229,6 +229,14 @@ pub enum Op<M> {
         work: Work,
     },
 
+    /// Makes one attempt at a request to the object store, on a thread that may wait for the
+    /// network. Completes with [`crate::Completion::Stored`].
+    Store {
+        /// The token to return in the completion.
+        token: Token,
+        /// The request to send.
+        request: Box<crate::StoreRequest>,
+    },
     /// Connects to a peer. Completes with [`crate::Completion::Connected`], and no data is
     /// delivered before [`Op::Receive`]. The driver resolves the name and tries each address
     /// without blocking the shard, and applies its own timeout.

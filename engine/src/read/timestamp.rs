@@ -164,7 +164,7 @@ impl Log {
                     job.walk = Some(walk);
                     return self.read_batch(job, walk, total, ops);
                 }
-                if let Some(found) = find_in(&header, rest, target, self.log_start) {
+                if let Some(found) = find_timestamp(&header, rest, target, self.log_start) {
                     return Step::Timestamp(TimestampOutcome::Found(found));
                 }
             }
@@ -210,7 +210,7 @@ fn must_open(header: &BatchHeader) -> bool {
 
 /// Finds a batch's first record at or after `log_start` with a timestamp of at least `target`. A
 /// batch that cannot be decoded has no match.
-fn find_in(
+pub fn find_timestamp(
     header: &BatchHeader,
     bytes: &[u8],
     target: i64,

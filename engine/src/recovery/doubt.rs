@@ -119,7 +119,7 @@ impl Recovery {
         let first = checkpoint.segments.first().map_or(0, |first| first.base_offset);
         // If no data is left, the start offset is kept so that deleted offsets are not reused.
         let is_left = logs(entries).any(|(_, length)| length > 0);
-        if is_left && checkpoint.log_start <= first {
+        if is_left && checkpoint.log_start <= first && !self.is_tiered {
             checkpoint.log_start = 0;
             self.opening.log_start = Offset(0);
         }

@@ -113,8 +113,11 @@ impl Log {
         self.epochs.truncate_from_end(self.log_end);
         let epochs = Bytes::from(write_epochs(&self.epochs));
         self.is_epochs_dirty = recovery.epoch_file.as_ref() != Some(&epochs);
-        self.log_start = self.log_start.max(self.segments[0].base_offset).min(self.log_end);
-        self.high_watermark = recovery.opening.high_watermark.max(self.log_start).min(self.log_end);
+        let local_start = self.local_start_offset().min(self.log_end);
+        if !recovery.is_tiered {
+            self.log_start = local_start;
+        }
+        self.high_watermark = recovery.opening.high_watermark.max(local_start).min(self.log_end);
         let durable = if recovery.opening.is_clean { self.log_end } else { recovery.durable };
         self.durable = durable.min(self.log_end);
         self.drop_stale_files(recovery, ops);

@@ -38,6 +38,9 @@ impl Log {
         if self.begin_replay(recovery, &entries, ops) || self.begin_swap(recovery, &entries, ops) {
             return Ok(());
         }
+        if self.rebase(recovery, &entries, ops) {
+            return Ok(());
+        }
         check_not_missing(&recovery.opening, &entries)?;
         if self.skip_removed_offsets(now, recovery, &entries, ops) {
             return Ok(());

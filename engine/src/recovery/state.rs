@@ -6,6 +6,7 @@ use millrace_io::{FileRef, IoError, Mono};
 use crate::Offset;
 use crate::checkpoint::{PartitionCheckpoint, SegmentCheckpoint};
 use crate::config::Durability;
+use crate::leader_epoch::LeaderEpochs;
 use crate::recovery::report::RecoveryReport;
 use crate::recovery::scan::Scanner;
 use crate::wal::replay::{Replay, Tail};
@@ -33,6 +34,21 @@ pub struct Opening {
     pub tails: Vec<Tail>,
     /// The state of the other replicas, which decides how a log with missing files is opened.
     pub other_replicas: OtherReplicas,
+    /// The state that replaces the log's files, because the tier is ahead of them.
+    pub rebase: Option<Box<TierEnd>>,
+}
+
+/// What a replica needs to continue where the tier ends.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TierEnd {
+    /// The offset after the tier's last record.
+    pub offset: Offset,
+    /// The tier's log start offset.
+    pub log_start: Offset,
+    /// The leader epochs below `offset`.
+    pub epochs: LeaderEpochs,
+    /// The producer snapshot at `offset`.
+    pub producers: Bytes,
 }
 
 /// Whether records that a log has lost can be fetched again.
@@ -83,12 +99,14 @@ impl Opening {
 }
 
 /// A pending truncation of a follower's log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub(crate) enum Cutting {
     /// Removes the records at and after this offset.
     To(Offset),
     /// Removes all records and restarts the log at this offset.
     Restart(Offset),
+    /// Removes all local records and continues at the end of the tier.
+    Rebase(Box<TierEnd>),
 }
 
 /// The operation whose completion recovery is waiting for.
@@ -109,6 +127,7 @@ pub(crate) enum Step {
     SwapFile,
     SwapBytes,
     SwapTxnIndex(Offset),
+    Rebased,
     Ended,
 }
 
@@ -163,6 +182,10 @@ pub(crate) struct Recovery {
     pub(crate) swap: Option<Box<Swap>>,
     /// Whether files are being replaced, so that the directory must be listed again.
     pub(crate) lists_again: bool,
+    /// The number of steps that `rebase.rs` has started.
+    pub(crate) rebase_steps: usize,
+    /// Whether the log start offset may lie below the first segment.
+    pub(crate) is_tiered: bool,
     /// Whether file descriptors or memory ran out, so that in-flight operations are draining.
     pub(crate) is_exhausted: bool,
     /// When recovery restarts. It is set once those operations have completed.
@@ -207,6 +230,8 @@ impl Recovery {
             is_directory_synced: false,
             swap: None,
             lists_again: false,
+            rebase_steps: 0,
+            is_tiered: false,
             is_exhausted: false,
             retry_at: None,
             opening,

@@ -95,6 +95,7 @@ fn owner(completion: &Completion<()>) -> u32 {
         | Completion::Wrote { token, .. }
         | Completion::Done { token, .. }
         | Completion::Listed { token, .. }
+        | Completion::Stored { token, .. }
         | Completion::Computed { token, .. } => token.owner,
         other => panic!("no log asks for {other:?}"),
     }

@@ -23,6 +23,7 @@ use crate::handoff::{HandoffSlot, InlineRunner, PendingWork};
 use crate::helpers::{Chore, HelpersGuard, Job, Task};
 use crate::mesh::{Envelope, MeshEnd};
 use crate::oversubscription::Oversubscription;
+use crate::store_pool::StorePool;
 use crate::waker::Inbox;
 use crate::{clock, sys};
 
@@ -54,6 +55,7 @@ pub struct Driver<M> {
     unpolled: u32,
     /// The shard does not yield to its fsync threads before this time.
     yields_from: Mono,
+    store: Option<StorePool>,
 }
 
 /// The state that both backends use.
@@ -95,12 +97,18 @@ impl<M: Send> Driver<M> {
             connected: Vec::new(),
             unpolled: 0,
             yields_from: Mono(0),
+            store: None,
         })
     }
 
     /// Returns the ID of this driver's shard.
     pub const fn shard(&self) -> ShardId {
         self.shard
+    }
+
+    /// Sets the threads that perform [`Op::Store`]. Without them, that operation panics.
+    pub fn set_store(&mut self, store: StorePool) {
+        self.store = Some(store);
     }
 
     /// Returns `uring` or `epoll`.
@@ -390,6 +398,10 @@ impl<M: Send> Driver<M> {
             Op::ComputeAside { token, work } => {
                 shared.counters.other_calls.bump();
                 shared.helpers.helpers.aside(&shared.inbox, token, work);
+            }
+            Op::Store { token, request } => {
+                let store = self.store.as_ref().expect("a store is set before it is used");
+                store.submit(&shared.inbox, token, *request);
             }
             Op::Receive { socket } => sockets.receive(socket, &shared.counters),
             Op::ReceiveStop { socket } => sockets.receive_stop(socket, &shared.counters),

@@ -114,6 +114,7 @@ pub(crate) enum Outcome {
     Done(Result<(), IoError>),
     Listed(Result<Vec<DirEntry>, IoError>),
     Computed(Result<Computed, IoError>),
+    Stored(Box<millrace_io::StoreResult>),
     /// An outgoing connection that the shard has yet to adopt.
     Connected(Result<Connection, IoError>),
 }
@@ -130,6 +131,7 @@ impl FileDone {
             Outcome::Wrote(chunks, result) => Completion::Wrote { token, chunks, result },
             Outcome::Done(result) => Completion::Done { token, result },
             Outcome::Listed(result) => Completion::Listed { token, result },
+            Outcome::Stored(result) => Completion::Stored { token, result },
             Outcome::Computed(result) => Completion::Computed { token, result },
         })
     }

@@ -7,7 +7,7 @@ use millrace_wire::Uuid;
 
 use super::features::{ELR_VERSION, MIN_ISR};
 use super::names::topic_name_check;
-use super::{Context, Decision, Mode, Refusal, RefusalKind};
+use super::{Context, Decision, Mode, Refusal, RefusalKind, tier};
 use crate::config_key::{ConfigKey, ConfigKind, ConfigTables, UpdateMode, find_key, split_list};
 use crate::image::{Image, Overrides, Partition};
 use crate::record::{ConfigRecord, PartitionChangeRecord, Record};
@@ -76,7 +76,7 @@ pub fn incremental_alter_configs(
     let empty = Overrides::new();
     alter_each(context, requests, mode, |request| {
         let current = context.image.config(&request.resource).unwrap_or(&empty);
-        plan_overrides(context.tables, &request.resource, current, &request.changes)
+        plan_overrides(context, &request.resource, current, &request.changes)
             .map(|(_, records)| records)
     })
 }
@@ -92,13 +92,12 @@ pub fn alter_configs(
     alter_each(context, requests, mode, |request| {
         let current = context.image.config(&request.resource).unwrap_or(&empty);
         let mut changes = request.changes.clone();
-        for name in current.keys() {
+        for name in current.keys().filter(|name| !name.starts_with(tier::MANAGED)) {
             if changes.iter().all(|change| change.name != *name) {
                 changes.push(AlterConfig { name: name.clone(), op: AlterOp::Delete, value: None });
             }
         }
-        plan_overrides(context.tables, &request.resource, current, &changes)
-            .map(|(_, records)| records)
+        plan_overrides(context, &request.resource, current, &changes).map(|(_, records)| records)
     })
 }
 
@@ -235,11 +234,12 @@ fn check_resource(context: &Context<'_>, resource: &ConfigResource) -> Result<()
 /// A broker configuration produces a record even if its value is unchanged, because that is how an
 /// operator makes a broker reload a file.
 pub(super) fn plan_overrides(
-    tables: &ConfigTables,
+    context: &Context<'_>,
     resource: &ConfigResource,
     current: &Overrides,
     changes: &[AlterConfig],
 ) -> Result<(Overrides, Vec<Record>), Refusal> {
+    let tables = context.tables;
     let mut after = current.clone();
     let mut records = Vec::new();
     for (index, change) in changes.iter().enumerate() {
@@ -266,6 +266,9 @@ pub(super) fn plan_overrides(
         }
     }
     check_together(tables, resource, &after)?;
+    if resource.kind == ResourceType::Topic {
+        tier::check_topic(context, current, &after).map_err(invalid_config)?;
+    }
     Ok((after, records))
 }
 

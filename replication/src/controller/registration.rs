@@ -65,6 +65,9 @@ pub fn register(
         return Err(Refusal::new(RefusalKind::DuplicateBrokerRegistration, why));
     }
     check_directories(image, broker)?;
+    if !broker.endpoints.is_empty() {
+        super::tier::check_broker(image, features)?;
+    }
     let disabled = disabled_by_first_broker(image, features);
     check_features(image, features, &disabled)?;
     let mut records = match existing {

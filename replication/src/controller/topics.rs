@@ -168,7 +168,7 @@ fn new_topic_configs(
         changes.push(AlterConfig { name: name.clone(), op: AlterOp::Set, value: value.clone() });
     }
     let resource = ConfigResource::topic(&topic.name);
-    plan_overrides(context.tables, &resource, &BTreeMap::new(), &changes)
+    plan_overrides(context, &resource, &BTreeMap::new(), &changes)
 }
 
 fn default_placement(context: &Context<'_>, topic: &NewTopic) -> Result<Placement, Refusal> {

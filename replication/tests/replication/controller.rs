@@ -73,7 +73,13 @@ mod tests {
         ConfigTables { topic: TOPIC, broker: BROKER, group: &[], client_metrics: &[] };
 
     fn context(image: &Image) -> Context<'_> {
-        Context { image, tables: &TABLES, partitions_default: 3, replication_factor_default: 1 }
+        Context {
+            image,
+            tables: &TABLES,
+            topic_defaults: &[],
+            partitions_default: 3,
+            replication_factor_default: 1,
+        }
     }
 
     fn replay(image: &Image, records: &[Record]) -> Image {

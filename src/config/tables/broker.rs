@@ -13,7 +13,6 @@ use millrace_replication::config_key::{
 };
 
 use super::keys;
-use super::topic::TIERED;
 
 /// The effect that an operator expects of an unsupported `sasl.*` setting.
 const SASL: &str = "admit only authenticated clients";
@@ -353,9 +352,9 @@ pub const BROKER: &[ConfigKey] = keys! {
         "Maximum size of a segment's offset index or time index, in bytes.";
     "log.initial.task.delay.ms" Long Some("30000"), AtLeast(0), ReadOnly, InternalUsed,
         "Delay before the first retention and checkpoint work, in milliseconds.";
-    "log.local.retention.bytes" Long Some("-2"), AtLeast(-2), ClusterWide, Accepted,
+    "log.local.retention.bytes" Long Some("-2"), AtLeast(-2), ClusterWide, Used,
         "Size that a tiered partition retains locally, in bytes; -2 uses the total retention size.";
-    "log.local.retention.ms" Long Some("-2"), AtLeast(-2), ClusterWide, Accepted,
+    "log.local.retention.ms" Long Some("-2"), AtLeast(-2), ClusterWide, Used,
         "Time for which a tiered partition retains data locally, in milliseconds; -2 uses the total retention time.";
     "log.message.timestamp.after.max.ms" Long Some("3600000"), AtLeast(0), ClusterWide, Used,
         "Maximum time by which a record's timestamp may be later than the broker's clock, in milliseconds.";
@@ -365,9 +364,9 @@ pub const BROKER: &[ConfigKey] = keys! {
         "Whether records carry the producer's timestamp (CreateTime) or the broker's (LogAppendTime).";
     "log.preallocate" Boolean Some("false"), Any, ClusterWide, Accepted,
         "Whether a new segment file is preallocated in full. Millrace always reserves blocks ahead of its writes.";
-    "log.remote.copy.lag.bytes" Long Some("-1"), AtLeast(-1), ClusterWide, Accepted,
+    "log.remote.copy.lag.bytes" Long Some("-1"), AtLeast(-1), ClusterWide, Used,
         "Amount of recent data that is not yet copied to tiered storage, in bytes.";
-    "log.remote.copy.lag.ms" Long Some("0"), AtLeast(-1), ClusterWide, Accepted,
+    "log.remote.copy.lag.ms" Long Some("0"), AtLeast(-1), ClusterWide, Used,
         "Delay before data is copied to tiered storage, in milliseconds.";
     "log.retention.bytes" Long Some("-1"), Any, ClusterWide, Used,
         "Size of a partition above which its oldest segments are deleted, in bytes; -1 means no limit.";
@@ -481,6 +480,32 @@ pub const BROKER: &[ConfigKey] = keys! {
         "When new connections are offered the client telemetry APIs. auto offers them while a client metrics subscription exists.";
     "millrace.telemetry.series.max" Int Some("50000"), AtLeast(0), ClusterWide, Used,
         "Maximum number of series that all clients together add to /metrics. Further ones are dropped and counted.";
+    "millrace.tier.cache.bytes" Long Some("1073741824"), AtLeast(1), ReadOnly, Used,
+        "Disk space for data that was read from tiered storage, in bytes. The shards share it equally.";
+    "millrace.tier.object.bytes" Long Some("134217728"), Between(1_048_576, 1_073_741_824), ReadOnly, Used,
+        "Size of a remote segment, in bytes. An upload starts when this much data is waiting, even in the active segment.";
+    "millrace.tier.s3.access.key.id" String None, Any, ReadOnly, Used,
+        "Access key for S3. Without it, the credentials come from the same sources as in the AWS SDKs.";
+    "millrace.tier.s3.addressing" String Some("auto"), OneOf(&["auto", "path", "virtual"]), ReadOnly, Used,
+        "Whether the bucket is named in the path or in the host name. auto uses the path with a custom endpoint or a name with dots.";
+    "millrace.tier.s3.ca.location" String None, Any, ReadOnly, Used,
+        "PEM file with additional certificate authorities for the S3 endpoint. The default is AWS_CA_BUNDLE.";
+    "millrace.tier.s3.checksums" Boolean Some("true"), Any, ReadOnly, Used,
+        "Whether uploads carry a CRC-32C for the store to verify. Disable it only for a store that rejects the header.";
+    "millrace.tier.s3.endpoint" String None, Any, ReadOnly, Used,
+        "URL of an S3-compatible store. The default is AWS_ENDPOINT_URL_S3, AWS_ENDPOINT_URL or Amazon S3.";
+    "millrace.tier.s3.region" String None, Any, ReadOnly, Used,
+        "Region of the bucket. The default is AWS_REGION, AWS_DEFAULT_REGION, the profile's region or us-east-1.";
+    "millrace.tier.s3.secret.access.key" Password None, Any, ReadOnly, Used,
+        "Secret of millrace.tier.s3.access.key.id.";
+    "millrace.tier.store.id" String None, Any, ClusterWide, InternalUsed,
+        "Id of the cluster's object store. The controller sets it. Delete it to start again with an empty store.";
+    "millrace.tier.sweep.delay.ms" Long Some("600000"), AtLeast(100), ReadOnly, Used,
+        "Delay before the store is searched a second time for objects of interrupted uploads, in milliseconds.";
+    "millrace.tier.upload.interval.ms" Long Some("300000"), AtLeast(0), ReadOnly, Used,
+        "Maximum time that a record waits before its upload starts, in milliseconds. It bounds what a restore loses.";
+    "millrace.tier.url" String None, Any, ReadOnly, Used,
+        "Object store for tiered storage and backups, as s3://BUCKET/PREFIX or file:///PATH. All nodes need the same one.";
     "millrace.tls.kernel" Boolean Some("true"), Any, ReadOnly, Used,
         "Whether large fetches use kernel TLS where it is available, so that they can be sent with sendfile.";
     "millrace.validation" String Some("full"), OneOf(&["header", "full"]), ClusterWide, Used,
@@ -541,15 +566,15 @@ pub const BROKER: &[ConfigKey] = keys! {
         "Duration of one sample of client quotas, in seconds.";
     "remote.fetch.max.wait.ms" Int Some("500"), AtLeast(1), ClusterWide, Accepted,
         "Maximum wait for a read from tiered storage, in milliseconds.";
-    "remote.list.offsets.request.timeout.ms" Long Some("30000"), AtLeast(1), ClusterWide, Accepted,
-        "Maximum wait for offsets in tiered storage, in milliseconds.";
+    "remote.list.offsets.request.timeout.ms" Long Some("30000"), AtLeast(1), ClusterWide, Used,
+        "Maximum wait for offsets in tiered storage, in milliseconds. Only the static value applies.";
     "remote.log.index.file.cache.total.size.bytes" Long Some("1073741824"), AtLeast(1), ClusterWide, Accepted,
         "Number of bytes of cached indexes of tiered segments.";
     "remote.log.index.file.cache.ttl.ms" Long Some("900000"), AtLeast(-1), ReadOnly, Internal,
         "Lifetime of an unused cached index, in milliseconds.";
-    "remote.log.manager.copier.thread.pool.size" Int Some("10"), AtLeast(1), ClusterWide, Accepted,
-        "Number of threads that copy segments to tiered storage.";
-    "remote.log.manager.copy.max.bytes.per.second" Long Some("9223372036854775807"), AtLeast(1), ClusterWide, Accepted,
+    "remote.log.manager.copier.thread.pool.size" Int Some("10"), AtLeast(1), ClusterWide, Used,
+        "Number of threads that copy segments to tiered storage. Only the static value applies.";
+    "remote.log.manager.copy.max.bytes.per.second" Long Some("9223372036854775807"), AtLeast(1), ClusterWide, Used,
         "Maximum number of bytes copied to tiered storage per second.";
     "remote.log.manager.copy.quota.window.num" Int Some("11"), AtLeast(1), ReadOnly, Accepted,
         "Number of samples kept for the quota on copies to tiered storage.";
@@ -557,7 +582,7 @@ pub const BROKER: &[ConfigKey] = keys! {
         "Duration of one sample of the quota on copies to tiered storage, in seconds.";
     "remote.log.manager.expiration.thread.pool.size" Int Some("10"), AtLeast(1), ClusterWide, Accepted,
         "Number of threads that delete expired tiered segments.";
-    "remote.log.manager.fetch.max.bytes.per.second" Long Some("9223372036854775807"), AtLeast(1), ClusterWide, Accepted,
+    "remote.log.manager.fetch.max.bytes.per.second" Long Some("9223372036854775807"), AtLeast(1), ClusterWide, Used,
         "Maximum number of bytes read from tiered storage per second.";
     "remote.log.manager.fetch.quota.window.num" Int Some("11"), AtLeast(1), ReadOnly, Accepted,
         "Number of samples kept for the quota on reads from tiered storage.";
@@ -565,11 +590,11 @@ pub const BROKER: &[ConfigKey] = keys! {
         "Duration of one sample of the quota on reads from tiered storage, in seconds.";
     "remote.log.manager.follower.thread.pool.size" Int Some("2"), AtLeast(1), ClusterWide, Accepted,
         "Number of threads for followers' work on tiered logs.";
-    "remote.log.manager.task.interval.ms" Long Some("30000"), AtLeast(1), ReadOnly, Accepted,
-        "Interval of work on tiered logs, in milliseconds.";
-    "remote.log.manager.task.retry.backoff.max.ms" Long Some("30000"), AtLeast(1), ReadOnly, Internal,
+    "remote.log.manager.task.interval.ms" Long Some("30000"), AtLeast(1), ReadOnly, Used,
+        "Interval at which a follower checks whether segments past local retention are uploaded, in milliseconds.";
+    "remote.log.manager.task.retry.backoff.max.ms" Long Some("30000"), AtLeast(1), ReadOnly, InternalUsed,
         "Maximum backoff before failed tiering is retried, in milliseconds.";
-    "remote.log.manager.task.retry.backoff.ms" Long Some("500"), AtLeast(1), ReadOnly, Internal,
+    "remote.log.manager.task.retry.backoff.ms" Long Some("500"), AtLeast(1), ReadOnly, InternalUsed,
         "Initial backoff before failed tiering is retried, in milliseconds.";
     "remote.log.manager.task.retry.jitter" Double Some("0.2"), Fraction(0.0, 0.5), ReadOnly, Internal,
         "Random jitter of the backoff before failed tiering is retried, as a fraction.";
@@ -587,16 +612,16 @@ pub const BROKER: &[ConfigKey] = keys! {
         "Listener that the remote log metadata manager connects to.";
     "remote.log.reader.max.pending.tasks" Int Some("100"), AtLeast(1), ReadOnly, Accepted,
         "Maximum number of queued reads from tiered storage.";
-    "remote.log.reader.threads" Int Some("10"), AtLeast(1), ClusterWide, Accepted,
-        "Number of threads that read from tiered storage.";
+    "remote.log.reader.threads" Int Some("10"), AtLeast(1), ClusterWide, Used,
+        "Number of threads that read from tiered storage. Only the static value applies.";
     "remote.log.storage.manager.class.name" String None, NotEmpty, ReadOnly, Accepted,
         "Java class that stores tiered segments.";
     "remote.log.storage.manager.class.path" String None, Any, ReadOnly, Accepted,
         "Class path of the remote storage manager.";
     "remote.log.storage.manager.impl.prefix" String Some("rsm.config."), NotEmpty, ReadOnly, Accepted,
         "Prefix of the settings of the remote storage manager.";
-    "remote.log.storage.system.enable" Boolean Some("false"), Any, ReadOnly, Promise(TIERED),
-        "Whether tiered storage is enabled on the broker.";
+    "remote.log.storage.system.enable" Boolean Some("false"), Any, ReadOnly, Used,
+        "Whether tiered storage is enabled on the broker. Setting millrace.tier.url is sufficient.";
     "replica.alter.log.dirs.io.max.bytes.per.second" Long Some("9223372036854775807"), AtLeast(0), ClusterWide, Internal,
         "Maximum number of bytes per second moved between log directories.";
     "replica.fetch.backoff.ms" Int Some("1000"), AtLeast(0), ReadOnly, Used,

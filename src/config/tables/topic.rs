@@ -6,14 +6,11 @@
 use millrace_replication::config_key::{
     ConfigKey, ConfigKind,
     Rule::{Any, AtLeast, Between, BetweenOr, Fraction, OneOf, Set, ThrottledReplicas},
-    Status::{Accepted, Internal, InternalUsed, Promise, Used},
+    Status::{Accepted, Internal, InternalUsed, Used},
     UpdateMode,
 };
 
 use super::keys;
-
-/// The effect that an operator expects of tiered storage.
-pub(super) const TIERED: &str = "keep older data in remote storage";
 
 /// The topic settings, sorted by name.
 pub const TOPIC: &[ConfigKey] = keys! {
@@ -41,13 +38,13 @@ pub const TOPIC: &[ConfigKey] = keys! {
         "Replicas whose replication is throttled on the follower side, as partition:broker pairs or *.";
     "index.interval.bytes" Int Some("4096"), AtLeast(0), ClusterWide, Used,
         "Number of log bytes between two entries of the offset index.";
-    "internal.segment.bytes" Int None, Any, ClusterWide, Internal,
+    "internal.segment.bytes" Int None, Any, ClusterWide, InternalUsed,
         "Segment size for tests.";
     "leader.replication.throttled.replicas" List Some(""), ThrottledReplicas, ClusterWide, Used,
         "Replicas whose replication is throttled on the leader side, as partition:broker pairs or *.";
-    "local.retention.bytes" Long Some("-2"), AtLeast(-2), ClusterWide, Accepted,
+    "local.retention.bytes" Long Some("-2"), AtLeast(-2), ClusterWide, Used,
         "Size that a tiered partition retains locally, in bytes; -2 uses the total retention size.";
-    "local.retention.ms" Long Some("-2"), AtLeast(-2), ClusterWide, Accepted,
+    "local.retention.ms" Long Some("-2"), AtLeast(-2), ClusterWide, Used,
         "Time for which a tiered partition retains data locally, in milliseconds; -2 uses the total retention time.";
     "max.compaction.lag.ms" Long Some("9223372036854775807"), AtLeast(1), ClusterWide, Used,
         "Maximum time that a record stays uncompacted, in milliseconds.";
@@ -73,15 +70,15 @@ pub const TOPIC: &[ConfigKey] = keys! {
         "Minimum number of in-sync replicas that a write with acks=all requires.";
     "preallocate" Boolean Some("false"), Any, ClusterWide, Accepted,
         "Whether a new segment file is preallocated in full. Millrace always reserves blocks ahead of its writes.";
-    "remote.copy.lag.bytes" Long Some("-1"), AtLeast(-1), ClusterWide, Accepted,
+    "remote.copy.lag.bytes" Long Some("-1"), AtLeast(-1), ClusterWide, Used,
         "Amount of recent data that is not yet copied to tiered storage, in bytes.";
-    "remote.copy.lag.ms" Long Some("0"), AtLeast(-1), ClusterWide, Accepted,
+    "remote.copy.lag.ms" Long Some("0"), AtLeast(-1), ClusterWide, Used,
         "Delay before data is copied to tiered storage, in milliseconds.";
-    "remote.log.copy.disable" Boolean Some("false"), Any, ClusterWide, Accepted,
+    "remote.log.copy.disable" Boolean Some("false"), Any, ClusterWide, Used,
         "Whether copying segments to tiered storage is disabled.";
-    "remote.log.delete.on.disable" Boolean Some("false"), Any, ClusterWide, Accepted,
+    "remote.log.delete.on.disable" Boolean Some("false"), Any, ClusterWide, Used,
         "Whether tiered data is deleted when tiered storage is disabled.";
-    "remote.storage.enable" Boolean Some("false"), Any, ClusterWide, Promise(TIERED),
+    "remote.storage.enable" Boolean Some("false"), Any, ClusterWide, Used,
         "Whether tiered storage is enabled for the topic.";
     "retention.bytes" Long Some("-1"), Any, ClusterWide, Used,
         "Size of a partition above which its oldest segments are deleted, in bytes; -1 means no limit.";

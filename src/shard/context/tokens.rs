@@ -30,6 +30,8 @@ pub const WAL_OWNER: u32 = 11;
 pub(crate) const REPLAY_OWNER: u32 = 12;
 /// Snapshots of group coordinators, and the matching of their regular expressions.
 pub(crate) const GROUP_TASKS_OWNER: u32 = 13;
+/// Tiered storage.
+pub(crate) const TIER_OWNER: u32 = 14;
 /// The background scrub.
 pub(crate) const SCRUB_OWNER: u32 = 15;
 /// Moves between log directories.

@@ -105,6 +105,7 @@ impl Supervisor<'_> {
             Completion::Read { .. }
             | Completion::Listed { .. }
             | Completion::Computed { .. }
+            | Completion::Stored { .. }
             | Completion::Connected { .. }
             | Completion::Accepted { .. }
             | Completion::Received { .. }

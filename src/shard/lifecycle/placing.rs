@@ -8,6 +8,7 @@ use millrace_engine::partition_metadata::{
 use millrace_engine::{Offset, OtherReplicas};
 use millrace_io::Op;
 use millrace_replication::controller::ELR_VERSION;
+use millrace_replication::controller::tier::any_tiered_topic;
 use millrace_replication::{BrokerId, Image, directory};
 use millrace_wire::Uuid;
 use tracing::{error, warn};
@@ -35,6 +36,11 @@ impl Supervisor<'_> {
             return self.cx.fail(reason);
         }
         let Some(image) = self.lifecycle.start.image.clone() else { return };
+        if let Some(topic) = any_tiered_topic(&image).filter(|_| self.cx.setup.tier.is_none()) {
+            return self
+                .cx
+                .fail(format!("topic {topic} is tiered, so this node needs millrace.tier.url"));
+        }
         self.resolve_kafka_duplicates(&image);
         let has_lost_records = self.find_missing_directories(&image);
         let count = self.cx.setup.log_dirs.len();

@@ -202,6 +202,7 @@ impl Supervisor<'_> {
             Completion::Opened { .. }
             | Completion::Wrote { .. }
             | Completion::Computed { .. }
+            | Completion::Stored { .. }
             | Completion::Connected { .. }
             | Completion::Accepted { .. }
             | Completion::Received { .. }

@@ -291,7 +291,11 @@ impl Controller {
         let registration = if self.has_brokers() {
             self.own_registration(now, request, own.previous_epoch, next_offset)
         } else {
-            Ok(controller::register_broker(&self.image, &request, next_offset))
+            let mut records = controller::register_broker(&self.image, &request, next_offset);
+            if let Some(Record::RegisterBroker(own)) = records.first_mut() {
+                own.features.extend(self.setup.tier_feature());
+            }
+            Ok(records)
         };
         match registration {
             Ok(records) => entries.records.extend(records),
@@ -393,10 +397,11 @@ impl Controller {
         let context = Context {
             image,
             tables: &self.setup.tables,
+            topic_defaults: &crate::config::tier::topic_defaults(&self.setup, image),
             partitions_default: self.setup.partitions_default,
             replication_factor_default: self.setup.replication_factor_default,
         };
-        let (records, response) = match request {
+        let (mut records, response) = match request {
             AdminRequest::CreateTopics(mut topics, mode) => {
                 for topic in &mut topics {
                     topic.id = self.random.uuid();
@@ -454,6 +459,7 @@ impl Controller {
                 (records, AdminResponse::ProducerIds(block))
             }
         };
+        controller::tier::annotate(&self.image, &mut records, &mut self.random);
         Ok((records.into(), response))
     }
 

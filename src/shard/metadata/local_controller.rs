@@ -6,9 +6,11 @@ use std::collections::BTreeMap;
 use millrace_io::slab::Key;
 use millrace_io::{Mono, ShardId};
 use millrace_net::ErrorCode;
-use millrace_replication::BrokerId;
-use millrace_replication::controller::{FoundReplica, IsrChange};
+use millrace_replication::controller::{
+    AlterConfig, AlterOp, AlterResource, FoundReplica, IsrChange, Mode,
+};
 use millrace_replication::isr::Proposal;
+use millrace_replication::{BrokerId, ConfigResource};
 use millrace_wire::Uuid;
 use tracing::warn;
 
@@ -154,6 +156,17 @@ impl MetadataMut<'_> {
             }],
         };
         self.request_from_local_controller(request, None);
+    }
+
+    /// Sets or removes a cluster-wide setting, if this node is the active controller.
+    pub(crate) fn configure_cluster(&mut self, name: String, value: Option<String>) {
+        let op = if value.is_some() { AlterOp::Set } else { AlterOp::Delete };
+        let changes = vec![AlterConfig { name, op, value }];
+        let resources =
+            vec![AlterResource { resource: ConfigResource::cluster_default(), changes }];
+        let ticket = self.cx.ticket(self.state.requests.insert(None), Recipient::Metadata.item());
+        let request = AdminRequest::IncrementalAlterConfigs(resources, Mode::Apply);
+        self.cx.request_from_controller(ticket, request, None);
     }
 
     /// Handles the local controller's response to this broker.

@@ -48,7 +48,7 @@ const SOON_MS: u64 = 20;
 const BACKOFF_DOUBLINGS_MAX: u32 = 3;
 /// The special timestamps of ListOffsets.
 const LATEST: i64 = -1;
-const EARLIEST: i64 = -4;
+const EARLIEST: i64 = -2;
 
 /// The fetch state of a followed partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -292,6 +292,7 @@ impl Replicas {
         data: &ReplicaData,
     ) {
         let rest_ms = cx.setup.replicas.backoff_ms;
+        let is_skipping = self.tiering.is_some() && self.skips_to_tier_end(cx, id, data);
         let ticket = cx.ticket(key, Recipient::Followers.item());
         let Some(partition) = self.partitions.get_mut(id) else { return };
         let end = partition.log.log_end_offset();
@@ -302,6 +303,10 @@ impl Replicas {
         let pause_ms = fetcher.rest_ms.min(rest_ms);
         let is_response = fetcher.requested.get(&id).is_some_and(|it| it.fetch_offset == end.0);
         if *state != State::Fetching || partition.has_failed || !is_response {
+            return;
+        }
+        if is_skipping {
+            *state = State::Resting(cx.now.mono.plus_ms(5 * SOON_MS));
             return;
         }
         let out_of_range = data.error_code == ErrorCode::OffsetOutOfRange.code();
@@ -386,9 +391,15 @@ impl Replicas {
         if !is_permitted {
             *state = State::Resting(cx.now.mono.plus_ms(cx.setup.replicas.backoff_ms.max(SOON_MS)));
         } else if let Some(partition) = self.partitions.touch_id(id) {
+            let log = &partition.log;
+            if log.spec().config.tier.is_some() && divergence.offset < log.local_start_offset().0 {
+                // No local record remains, so the replica is created again and starts from the tier.
+                return self.delete_partition(cx, id);
+            }
             *state = State::Cutting;
             partition.begin_truncation();
             partition.log.truncate_to(Offset(divergence.offset), &mut cx.ops);
+            self.assign_to_tier(cx, id);
         }
     }
 
@@ -453,6 +464,7 @@ impl Replicas {
                     *state = State::Cutting;
                     partition.begin_truncation();
                     partition.log.restart_at(offset, &mut cx.ops);
+                    self.assign_to_tier(cx, id);
                 } else if requested == EARLIEST {
                     *state = State::Seeking(LATEST);
                 } else if offset < end {
@@ -554,7 +566,7 @@ impl Partition {
     }
 
     /// Keeps the partition from taking a role until [`Replicas::on_truncated`].
-    fn begin_truncation(&mut self) {
+    pub(super) fn begin_truncation(&mut self) {
         self.is_ready = false;
         if let Some(replica) = &mut self.replica {
             replica.is_truncated = true;

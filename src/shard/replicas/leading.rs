@@ -180,6 +180,7 @@ impl Replicas {
     /// Applies the role that the image assigns to a partition, after its log has opened or its
     /// metadata has changed.
     pub(super) fn take_role(&mut self, cx: &mut Context, network: &mut Network, id: PartitionId) {
+        self.assign_to_tier(cx, id);
         let me = BrokerId(cx.setup.node_id);
         let (now_ms, _) = lag_time(cx);
         let image = std::sync::Arc::clone(&cx.image);

@@ -65,11 +65,29 @@ impl Replicas {
                 if cx.has_peers {
                     self.change_replica(cx, network, topic, partition);
                 } else {
-                    self.raise_leader_epoch(topic, partition);
+                    self.raise_leader_epoch(cx, topic, partition);
                 }
             }
         }
         self.apply_configs(cx, network, delta);
+        if delta.brokers_changed {
+            self.share_restored(cx, network);
+        }
+        self.apply_delta_to_tier(cx, delta);
+    }
+
+    /// Starts to replicate partitions that had replicas on other brokers before any had registered,
+    /// as after a restore.
+    fn share_restored(&mut self, cx: &mut Context, network: &mut Network) {
+        let unshared =
+            self.partitions.iter().filter(|it| it.replica.is_none() && cx.is_shared(it.id));
+        for id in unshared.map(|it| it.id).collect::<Vec<_>>() {
+            if let Some(topic) = cx.image.topic_by_id(id.topic).cloned()
+                && let Some(partition) = topic.partition(id.index)
+            {
+                self.change_replica(cx, network, &topic, partition);
+            }
+        }
     }
 
     /// Opens the next partitions during startup. Returns true if there were any.
@@ -108,7 +126,7 @@ impl Replicas {
             if self.share_partition(cx, id, partition) {
                 self.take_role(cx, network, id);
             } else {
-                self.raise_leader_epoch(topic, partition);
+                self.raise_leader_epoch(cx, topic, partition);
             }
         } else {
             self.open_partition(cx, topic, partition, None);
@@ -136,7 +154,7 @@ impl Replicas {
     }
 
     /// Adopts a new leader epoch. Clients send it in requests, and new batches are stamped with it.
-    fn raise_leader_epoch(&mut self, topic: &Topic, partition: &Partition) {
+    fn raise_leader_epoch(&mut self, cx: &mut Context, topic: &Topic, partition: &Partition) {
         let id = PartitionId { topic: topic.id, index: partition.index };
         let epoch = LeaderEpoch(partition.leader_epoch);
         if let Some(owned) = self.partitions.get_mut(id)
@@ -144,6 +162,7 @@ impl Replicas {
         {
             owned.log.become_leader(epoch);
         }
+        self.assign_to_tier(cx, id);
     }
 
     fn apply_configs(&mut self, cx: &mut Context, network: &mut Network, delta: &ImageDelta) {
@@ -165,6 +184,7 @@ impl Replicas {
         for id in ids {
             if let Some(info) = cx.topics.by_id(&cx.setup, &cx.image, id.topic) {
                 self.reconfigure_partition(id, &info.log_config);
+                self.assign_to_tier(cx, id);
             }
             if cx.has_peers {
                 self.take_role(cx, network, id);
@@ -210,6 +230,9 @@ impl Replicas {
             && let Some(chosen) = cx.directory_ids[dir]
         {
             cx.send(ShardId(0), ReplicaNotice::Chosen(id, chosen));
+        }
+        if known.is_some() && matches!(home, Location::New(_)) {
+            self.note_lost_log(id);
         }
         let (log_dir, known) = match home {
             // The disk may have failed since startup.

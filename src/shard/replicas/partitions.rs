@@ -7,6 +7,7 @@ mod reads;
 pub(crate) mod recovered;
 mod requests;
 pub(crate) mod scrub;
+pub(super) mod tiering;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -54,6 +55,8 @@ pub(crate) struct Partition {
     touched: bool,
     deadline: Option<Mono>,
     pub is_ready: bool,
+    /// Whether requests are rejected, because the log may have to continue at the end of the tier.
+    waits_for_tier: bool,
     /// The recovery input from the previous process. It is kept until the log is open.
     pub opening: Option<Box<Opening>>,
     /// Whether startup waits for the log to open or fail.
@@ -231,6 +234,7 @@ impl Replicas {
             touched: false,
             deadline: None,
             is_ready: false,
+            waits_for_tier: false,
             opening: opening.map(Box::new),
             is_awaited: true,
             is_closing: false,
@@ -311,6 +315,7 @@ impl Replicas {
         self.stop_following(id);
         self.moves.cancel(id);
         self.forget_compaction(cx, id);
+        self.assign_to_tier(cx, id);
         cx.counters.partitions.set(self.partitions.len() as u64);
     }
 
@@ -383,7 +388,12 @@ impl Replicas {
             cx.respond(ticket, refuse(request, ErrorCode::KafkaStorageError));
             return None;
         }
-        let Some(error) = partition.replica.as_ref().and_then(|it| it.refusal(request)) else {
+        let refusal = if partition.waits_for_tier {
+            Some(ErrorCode::NotLeaderOrFollower)
+        } else {
+            partition.replica.as_ref().and_then(|it| it.refusal(request))
+        };
+        let Some(error) = refusal else {
             return Some(key);
         };
         if let OwnerRequest::Append { batch, .. }
@@ -436,10 +446,17 @@ impl Replicas {
                 self.read_here(cx, key.slot, ticket, &read).map(OwnerResponse::Read)
             }
             OwnerRequest::Offset { timestamp, read_committed, current_leader_epoch } => {
-                partition.check_epoch(current_leader_epoch).map_or_else(
-                    |error| Some(OwnerResponse::Offset(Err(error))),
-                    |()| partition.find_offset(cx, timestamp, read_committed, ticket),
-                )
+                match partition
+                    .check_epoch(current_leader_epoch)
+                    .map(|()| partition.tier_lookup(timestamp))
+                {
+                    Ok(None) => partition.find_offset(cx, timestamp, read_committed, ticket),
+                    Ok(Some(lookup)) => {
+                        partition.committed_searches.extend(read_committed.then_some(ticket));
+                        return self.look_up_in_tier(cx, id, ticket, lookup);
+                    }
+                    Err(error) => Some(OwnerResponse::Offset(Err(error))),
+                }
             }
             OwnerRequest::EpochEnd { current_leader_epoch, leader_epoch } => {
                 let found = partition

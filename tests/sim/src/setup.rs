@@ -108,6 +108,7 @@ pub fn setup(
         },
         inter_broker: String::new(),
         rack: None,
+        tier: None,
         replication_use: Arc::default(),
         share_sessions: Arc::default(),
         telemetry: Arc::default(),

@@ -17,6 +17,7 @@ mod disk;
 mod faults;
 mod net;
 mod rng;
+mod store;
 mod trace;
 mod world;
 
@@ -24,5 +25,6 @@ pub use disk::Disk;
 pub use faults::{Broken, Faults};
 pub use net::ClientId;
 pub use rng::Rng;
+pub use store::{Bucket, Store, StoreFaults};
 pub use trace::Trace;
 pub use world::{Next, World, WorldConfig};

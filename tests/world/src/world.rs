@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use millrace_io::{BufferPool, Completion, Mono, Now, Op, ShardId, Token, WallMs};
 
 use crate::net::Net;
-use crate::{Broken, ClientId, Disk, Faults, Rng, Trace};
+use crate::{Broken, ClientId, Disk, Faults, Rng, Store, Trace};
 use file_ops::handle;
 use sockets::NetEvent;
 
@@ -59,6 +59,7 @@ pub struct World<M> {
     pub(crate) trace: Trace,
     pub(crate) disk: Disk,
     pub(crate) net: Net,
+    store: Store,
     pub(crate) pool: BufferPool,
     /// Nanoseconds since the world began.
     pub(crate) time: u64,
@@ -139,6 +140,7 @@ impl<M> World<M> {
             trace: Trace::default(),
             disk: Disk::new(config.faults.disk_bytes_max),
             net: Net::new(config.shards),
+            store: Store::default(),
             pool: BufferPool::new(1 << 20),
             faults: config.faults,
             time: 0,
@@ -350,6 +352,11 @@ impl<M> World<M> {
         &mut self.disk
     }
 
+    /// Connects the machine to an object store.
+    pub fn set_store(&mut self, store: Store) {
+        self.store = store;
+    }
+
     /// The pool that receive buffers come from.
     pub const fn pool(&self) -> &BufferPool {
         &self.pool
@@ -452,7 +459,7 @@ impl<M> World<M> {
             return;
         };
         let Op::MessageBatch { to, message_batch } = op else {
-            let at = self.time + self.delay();
+            let at = self.time + self.delay() + self.store_latency(&op);
             self.schedule(at, Event::Apply(shard, op, 0));
             return;
         };
@@ -462,6 +469,12 @@ impl<M> World<M> {
         *until = at;
         let message_batch = Completion::MessageBatch { from: shard, message_batch };
         self.schedule(at, Event::Deliver(to, message_batch));
+    }
+
+    /// Returns the time in ns that an operation travels to the object store, or back.
+    fn store_latency(&mut self, op: &Op<M>) -> u64 {
+        let Op::Store { .. } = op else { return 0 };
+        self.rng.between(0, self.store.lock().faults.latency_ms_max * 1_000_000)
     }
 
     /// How long an operation on the disk takes, ns.

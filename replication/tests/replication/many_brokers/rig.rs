@@ -204,6 +204,7 @@ impl Cluster {
         Context {
             image: self.state.image(),
             tables: &TABLES,
+            topic_defaults: &[],
             partitions_default: 1,
             replication_factor_default: 1,
         }

@@ -131,7 +131,9 @@ impl Replicas {
             LogEvent::Void => self.void_writes(slot),
             LogEvent::CommittedAdvanced => self.on_committed(cx, slot),
             LogEvent::LogStartAdvanced => {
-                self.followers.activate(partition.id);
+                let id = partition.id;
+                self.followers.activate(id);
+                self.assign_to_tier(cx, id);
                 self.partitions.is_changed = true;
                 self.partitions.has_moved = true;
                 self.wake_waiters(cx, slot);
@@ -185,6 +187,7 @@ impl Replicas {
             self.on_recovered(id, &opening, report);
         }
         self.note_recovery(cx, slot, report);
+        self.assign_to_tier(cx, id);
         // A log that was opened again may have other offsets.
         self.followers.activate(id);
         self.wake_waiters(cx, slot);

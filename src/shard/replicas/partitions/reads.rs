@@ -25,7 +25,11 @@ impl Replicas {
         query: &PartitionRead,
     ) -> Option<Result<ReadDone, ErrorCode>> {
         if let Some(key) = self.partitions.by_id.get(&id).copied()
-            && self.partitions.slab.get(key).is_some_and(|it| it.is_ready && !it.has_failed)
+            && self
+                .partitions
+                .slab
+                .get(key)
+                .is_some_and(|it| it.is_ready && !it.has_failed && !it.waits_for_tier)
         {
             return self.read_here(cx, key.slot, ticket, query);
         }
@@ -50,14 +54,8 @@ impl Replicas {
             query.fetched.zip(partition.replica.as_ref()).is_some_and(|(it, replica)| {
                 replica.holds(it.broker) && self.held_ms(cx, cx.now.mono, Side::Leader) > 0
             });
-        let request = ReadRequest {
-            offset: Offset(query.offset),
-            limit: partition.read_limit(query),
-            bytes_max: if is_throttled { 0 } else { query.bytes_max },
-            at_least_one_batch: true,
-            skips_aborted: query.read_committed,
-            ticket: ticket.pack(),
-        };
+        let bytes_max = if is_throttled { 0 } else { query.bytes_max };
+        let request = ReadRequest { bytes_max, ..partition.read_request(query, ticket) };
         let log = &mut self.partitions.at_mut(slot)?.log;
         let outcome = if let Some(outcome) = log.read_recent(cx.now, request) {
             outcome
@@ -78,7 +76,7 @@ impl Replicas {
     /// Turns the log's outcome into a result and registers the waiter, or parks a pending read.
     pub(super) fn end_read(
         &mut self,
-        cx: &Context,
+        cx: &mut Context,
         slot: u32,
         ticket: Ticket,
         query: &PartitionRead,
@@ -88,7 +86,7 @@ impl Replicas {
         let plan = match outcome {
             ReadOutcome::Ready(plan) => Some(plan),
             ReadOutcome::Empty => None,
-            ReadOutcome::OutOfRange => return Some(Err(ErrorCode::OffsetOutOfRange)),
+            ReadOutcome::OutOfRange => return self.read_outside_log(cx, slot, ticket, query),
             ReadOutcome::Failed(_) => return Some(Err(ErrorCode::KafkaStorageError)),
             ReadOutcome::Pending => {
                 partition.reads.push((ticket, *query));
@@ -126,6 +124,28 @@ impl Replicas {
             self.waiters.add(&mut self.partitions.slab.at_mut(slot)?.waiters, slot, ticket)?;
         cx.counters.fetch_waiters.set(self.waiters.count());
         Some(WaiterRef { shard: cx.id, key })
+    }
+
+    /// Handles an offset that the local log lacks. The tier may have it.
+    #[cold]
+    fn read_outside_log(
+        &mut self,
+        cx: &mut Context,
+        slot: u32,
+        ticket: Ticket,
+        query: &PartitionRead,
+    ) -> Option<Result<ReadDone, ErrorCode>> {
+        let partition = self.partitions.slab.at(slot)?;
+        let (log, request) = (&partition.log, partition.read_request(query, ticket));
+        let remote = log.log_start_offset()..log.local_start_offset();
+        if log.spec().config.tier.is_none() || !remote.contains(&request.offset) {
+            return Some(Err(ErrorCode::OffsetOutOfRange));
+        }
+        if query.fetched.is_some() {
+            return Some(Err(ErrorCode::OffsetMovedToTieredStorage));
+        }
+        let outcome = self.read_tier(cx, partition.id, request);
+        self.end_read(cx, slot, ticket, query, outcome)
     }
 
     /// Cancels a waiter on any shard, unless it has been woken already.
@@ -170,6 +190,18 @@ impl Partition {
         }
         self.check_epoch(query.current_leader_epoch)?;
         self.diverging(query)
+    }
+
+    #[inline]
+    fn read_request(&self, query: &PartitionRead, ticket: Ticket) -> ReadRequest {
+        ReadRequest {
+            offset: Offset(query.offset),
+            limit: self.read_limit(query),
+            bytes_max: query.bytes_max,
+            at_least_one_batch: true,
+            skips_aborted: query.read_committed,
+            ticket: ticket.pack(),
+        }
     }
 
     /// Followers read past the high watermark, which advances once they have the records.

@@ -8,6 +8,7 @@ use millrace_io::Now;
 use millrace_io::ticket::Ticket;
 use millrace_net::ErrorCode;
 use millrace_net::messages::describe_producers::ProducerState;
+use millrace_tier::Lookup;
 
 use super::Partition;
 use crate::error_map;
@@ -91,6 +92,20 @@ impl Partition {
         end.map_or(without, |end| (end.epoch.0, end.end_offset.0))
     }
 
+    /// Returns the query of ListOffsets, if its result depends on the tier.
+    pub(super) fn tier_lookup(&self, timestamp: i64) -> Option<Lookup> {
+        self.log.spec().config.tier?;
+        let is_searched = self.log.log_start_offset() < self.log.local_start_offset()
+            && self.replica.as_ref().is_none_or(|replica| replica.is_settled);
+        match timestamp {
+            LAST_TIERED => Some(Lookup::LastTiered),
+            PENDING_UPLOAD => Some(Lookup::FirstPending),
+            MAX_TIMESTAMP if is_searched => Some(Lookup::MaxTimestamp),
+            0.. if is_searched => Some(Lookup::Timestamp(timestamp)),
+            _ => None,
+        }
+    }
+
     /// Serves ListOffsets. Returns `None` if the log must search on disk first.
     pub(super) fn find_offset(
         &mut self,
@@ -114,8 +129,8 @@ impl Partition {
                 Some(OwnerResponse::Offset(Err(ErrorCode::OffsetNotAvailable)))
             }
             LATEST => Some(at(self.limit(read_committed))),
-            EARLIEST | EARLIEST_LOCAL => Some(at(self.log.log_start_offset())),
-            // This broker has no tiered storage.
+            EARLIEST => Some(at(self.log.log_start_offset())),
+            EARLIEST_LOCAL => Some(at(self.log.local_start_offset())),
             LAST_TIERED | PENDING_UPLOAD => Some(OwnerResponse::Offset(Ok(NOTHING_FOUND))),
             MAX_TIMESTAMP => {
                 let outcome = self.log.offset_of_max_timestamp(cx.now, ticket.pack(), &mut cx.ops);

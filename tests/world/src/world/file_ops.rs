@@ -18,13 +18,14 @@ impl<M> World<M> {
     pub(super) fn apply(&mut self, shard: ShardId, op: Op<M>, done: usize) {
         let wall = self.wall();
         self.disk.set_wall(wall);
+        let latency = self.store_latency(&op);
         if done == 0
             && let Some(part) = self.apply_first_part(&op)
         {
             let at = self.time + self.delay();
             self.schedule(at, Event::Apply(shard, op, part));
         } else if let Some(completion) = self.apply_to_file(op, done) {
-            let at = self.time + self.rng.between(100, 20_000);
+            let at = self.time + latency + self.rng.between(100, 20_000);
             self.schedule(at, Event::Deliver(shard, completion));
         }
     }
@@ -101,6 +102,10 @@ impl<M> World<M> {
             Op::Truncate { token, file, length } => {
                 let result = self.disk.truncate(handle(&file, incarnation), length);
                 Completion::Done { token, result }
+            }
+            Op::Store { token, request } => {
+                let result = self.store.lock().serve(self.time, &mut self.rng, *request);
+                Completion::Stored { token, result: Box::new(result) }
             }
             Op::Compute { token, work } | Op::ComputeAside { token, work } => {
                 let result =
@@ -193,6 +198,7 @@ impl<M> World<M> {
             | Op::Truncate { .. }
             | Op::Compute { .. }
             | Op::ComputeAside { .. }
+            | Op::Store { .. }
             | Op::Receive { .. }
             | Op::ReceiveStop { .. }
             | Op::ReceiveInto { .. }
@@ -266,6 +272,7 @@ impl<M> World<M> {
             | Op::Truncate { .. }
             | Op::Compute { .. }
             | Op::ComputeAside { .. }
+            | Op::Store { .. }
             | Op::Receive { .. }
             | Op::ReceiveStop { .. }
             | Op::ReceiveInto { .. }

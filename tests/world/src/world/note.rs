@@ -54,6 +54,7 @@ impl<M> World<M> {
             | Op::List { .. }
             | Op::Compute { .. }
             | Op::ComputeAside { .. }
+            | Op::Store { .. }
             | Op::Receive { .. }
             | Op::ReceiveStop { .. }
             | Op::ReceiveInto { .. }
@@ -83,6 +84,7 @@ impl<M> World<M> {
             Completion::Opened { .. }
             | Completion::Listed { .. }
             | Completion::Computed { .. }
+            | Completion::Stored { .. }
             | Completion::Connected { .. }
             | Completion::Accepted { .. }
             | Completion::Sent { .. }
@@ -132,6 +134,9 @@ fn describe_op<M>(op: &Op<M>) -> String {
         Op::MakeDir { path, .. } => format!("make dir {}", path.display()),
         Op::SyncDir { path, .. } => format!("sync dir {}", path.display()),
         Op::List { path, .. } => format!("list {}", path.display()),
+        Op::Store { token, request } => {
+            format!("store {token:?} {} {}", request.action.name(), request.key)
+        }
         Op::Compute { token, .. } => format!("compute {token:?}"),
         Op::ComputeAside { token, .. } => format!("compute aside {token:?}"),
         Op::Receive { socket } => format!("receive {}", name(*socket)),
@@ -160,6 +165,9 @@ fn describe_completion<M>(completion: &Completion<M>) -> String {
         Completion::Done { token, result } => format!("done {token:?} {result:?}"),
         Completion::Listed { token, result } => {
             format!("listed {token:?} {:?}", result.as_ref().map(Vec::len))
+        }
+        Completion::Stored { token, result } => {
+            format!("stored {token:?} {:?}", result.as_ref().as_ref().err())
         }
         Completion::Computed { token, result } => {
             format!("computed {token:?} {}", result.is_ok())

@@ -88,6 +88,7 @@ impl<M> World<M> {
             | Op::SyncDir { .. }
             | Op::Compute { .. }
             | Op::ComputeAside { .. }
+            | Op::Store { .. }
             | Op::List { .. }
             | Op::MessageBatch { .. } => return Err(op),
         }
@@ -447,6 +448,7 @@ impl<M> World<M> {
             | Completion::Done { .. }
             | Completion::Listed { .. }
             | Completion::Computed { .. }
+            | Completion::Stored { .. }
             | Completion::Connected { .. }
             | Completion::Accepted { .. }
             | Completion::Filled { .. }
@@ -580,6 +582,7 @@ fn socket_of<M>(completion: &Completion<M>) -> Option<SocketId> {
         | Completion::Done { .. }
         | Completion::Listed { .. }
         | Completion::Computed { .. }
+        | Completion::Stored { .. }
         | Completion::MessageBatch { .. }
         | Completion::Stop => None,
     }

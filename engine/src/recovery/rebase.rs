@@ -1,0 +1,53 @@
+//! Replaces a log's files, so that it continues empty at the end of the tier.
+//!
+//! The producer snapshot and the epochs are written first, then an empty segment, and then the old
+//! files are removed, oldest first. Recovery discards the new files as long as an old segment
+//! remains. A crash therefore leaves either the end of the old log or the new one.
+
+use bytes::Bytes;
+use millrace_io::{DirEntry, Op};
+
+use crate::checkpoint_file::{LEADER_EPOCH_FILE, write_epochs};
+use crate::log::Log;
+use crate::recovery::doubt::logs;
+use crate::recovery::state::{Recovery, Step};
+use crate::segment::{SNAPSHOT_SUFFIX, file_name, log_name, parse_file_name};
+
+impl Log {
+    /// Starts the next step and returns true, if one is left. The directory is then listed again.
+    pub(super) fn rebase<M>(
+        &mut self,
+        recovery: &mut Recovery,
+        entries: &[DirEntry],
+        ops: &mut Vec<Op<M>>,
+    ) -> bool {
+        let Some(tier) = &recovery.opening.rebase else { return false };
+        let files = [
+            (file_name(tier.offset, SNAPSHOT_SUFFIX), tier.producers.clone()),
+            (LEADER_EPOCH_FILE.to_owned(), write_epochs(&tier.epochs).into()),
+            (log_name(tier.offset), Bytes::new()),
+        ];
+        if let Some((name, content)) = files.into_iter().nth(recovery.rebase_steps) {
+            let path = self.spec.dir.join(name);
+            self.recovery_op(Step::Rebased, ops, |token| Op::WriteWhole { token, path, content });
+        } else {
+            let oldest = logs(entries).next().map(|it| it.0).filter(|base| *base < tier.offset);
+            let is_old = |name: &String| parse_file_name(name).is_some_and(|it| it.0 < tier.offset);
+            let names: Vec<String> = match oldest {
+                Some(base) => vec![log_name(base)],
+                None => entries.iter().map(|it| it.name.clone()).filter(is_old).collect(),
+            };
+            if names.is_empty() {
+                return false;
+            }
+            for name in names {
+                let path = self.spec.dir.join(name);
+                self.recovery_op(Step::Rebased, ops, |token| Op::Remove { token, path });
+            }
+        }
+        self.sync.is_directory_dirty = true;
+        recovery.rebase_steps += 1;
+        recovery.lists_again = true;
+        true
+    }
+}

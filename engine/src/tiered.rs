@@ -1,0 +1,170 @@
+//! The log's side of tiered storage: it offers data for upload and deletes uploaded segments.
+//!
+//! ```text
+//!  log start           local start       end of the tier      log end
+//!      ├── only in the tier ──┼───── in both ─────┼── only local ──┤
+//! ```
+//!
+//! The log knows nothing about the tier's content. A read below the local start is out of range
+//! here, and the caller serves it from the tier.
+
+use std::path::PathBuf;
+
+use millrace_io::{FileRef, Now, Op};
+
+use crate::Offset;
+use crate::append::queue::Storage;
+use crate::log::Log;
+use crate::read::jobs::Goal;
+use crate::segment::SNAPSHOT_SUFFIX;
+use crate::txn_index::AbortedTxn;
+use crate::wires::Pending;
+
+/// The local data from an offset on.
+#[derive(Clone, Copy, Debug)]
+pub struct Backlog {
+    /// The end of the segment that contains the offset.
+    pub segment_end: Offset,
+    /// The time of that segment's newest record, in Unix milliseconds.
+    pub newest_ms: i64,
+    /// An estimate of the bytes from the offset to the end of that segment.
+    pub segment_bytes: u64,
+    /// The number of later segments.
+    pub later_segments: usize,
+    /// The size of the later segments.
+    pub later_bytes: u64,
+}
+
+/// A synced and stable range of one segment. It stays valid until the log is truncated.
+#[derive(Clone, Debug)]
+pub struct UploadSource {
+    /// The segment file.
+    pub file: FileRef,
+    /// The position of a batch at or before the start of the range.
+    pub position: u64,
+    /// The segment's length in bytes.
+    pub length: u64,
+    /// Whether the segment receives no more appends.
+    pub is_sealed: bool,
+    /// The end of the range.
+    pub end: Offset,
+    /// The aborted transactions that overlap the range.
+    pub aborted: Vec<AbortedTxn>,
+    /// The producer snapshot at the segment's base offset, which may not exist.
+    pub snapshot: PathBuf,
+}
+
+impl Log {
+    /// Describes the local data from `offset` on. The log must be running.
+    pub fn backlog(&self, now: Now, offset: Offset) -> Backlog {
+        let index = self.segment_index_of(offset);
+        let (segment, later) = (&self.segments[index], &self.segments[index + 1..]);
+        let segment_end = self.segment_end(index);
+        let all = segment.relative(segment_end);
+        let left = all.saturating_sub(segment.relative(offset));
+        Backlog {
+            segment_end,
+            newest_ms: segment.newest_ms(now.wall.0),
+            segment_bytes: segment.bytes * u64::from(left) / u64::from(all.max(1)),
+            later_segments: later.len(),
+            later_bytes: later.iter().map(|it| it.bytes).sum(),
+        }
+    }
+
+    /// Returns the batches from `from` to `end`, which must not exceed the last stable offset. If
+    /// that needs a sync or other I/O, it starts the I/O and returns `None`.
+    pub fn upload_source<M>(
+        &mut self,
+        now: Now,
+        from: Offset,
+        end: Offset,
+        ops: &mut Vec<Op<M>>,
+    ) -> Option<UploadSource> {
+        self.last_activity = now.mono;
+        // After a power loss, the offsets of unsynced records are assigned again.
+        if self.durable < end {
+            self.sync.is_wanted |= !self.sync.is_running();
+            return None;
+        }
+        let index = self.segment_index_of(from);
+        let file = self.file_of(index, ops)?;
+        if !self.segments[index].is_indexed() {
+            self.load_indexes(index, ops);
+            return None;
+        }
+        if !self.load_aborted(ops) {
+            return None;
+        }
+        let segment = &self.segments[index];
+        Some(UploadSource {
+            file,
+            position: segment.offsets.position_before(segment.relative(from)).into(),
+            length: segment.bytes,
+            is_sealed: index + 1 < self.segments.len(),
+            end: end.min(self.segment_end(index)),
+            aborted: self.aborted.within(from..end),
+            snapshot: segment.path(&self.spec.dir, SNAPSHOT_SUFFIX),
+        })
+    }
+
+    /// Returns the producer snapshot at the first segment's base offset, which may not exist.
+    pub fn first_snapshot(&self) -> PathBuf {
+        self.segments[0].path(&self.spec.dir, SNAPSHOT_SUFFIX)
+    }
+
+    /// Returns the offset below which compaction may have removed records.
+    pub const fn compacted_end(&self) -> Offset {
+        self.cleaned_to
+    }
+
+    /// Returns the largest local timestamp, or `None` while an index is loaded to find it.
+    pub fn largest_timestamp<M>(&mut self, ops: &mut Vec<Op<M>>) -> Option<i64> {
+        (0..self.segments.len()).try_fold(-1, |largest: i64, index| {
+            Some(largest.max(self.max_timestamp_of(index, ops)?.timestamp))
+        })
+    }
+
+    /// Returns the end of the segments that exceed local retention, if any do.
+    pub fn local_retention_end<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) -> Option<Offset> {
+        let config = &self.spec.config;
+        let tier = config.tier.filter(|_| !config.is_copy_disabled)?;
+        // A timestamp in the future must not keep an uploaded segment on the disk.
+        let expired = self.expired_count(now, tier.local_retention_ms, now.wall.0, ops);
+        let count = expired.max(self.oversize_count(tier.local_retention_bytes));
+        Some(self.segment_end(count.checked_sub(1)?))
+    }
+
+    /// Deletes the segments below `end`, whose records must be in the tier. The log start offset
+    /// stays. Segments that cannot be deleted yet need another call.
+    pub fn offload<M>(&mut self, now: Now, end: Offset, ops: &mut Vec<Op<M>>) {
+        let is_below = |index: &usize| self.segment_end(*index) <= end && self.is_removable(*index);
+        let count = (0..self.segments.len()).take_while(is_below).count();
+        // A search in progress would skip the deleted segments.
+        let is_searching = self.reader.jobs.iter().any(|it| matches!(it.goal, Goal::Timestamp(_)));
+        if count == 0 || is_searching {
+            return;
+        }
+        // Recovery cannot rebuild epochs or producers from deleted segments, nor find the log's
+        // end without a segment file.
+        let active = self.segments.len() - 1;
+        let is_storing =
+            |it: &Pending| matches!(it, Pending::EpochsWritten | Pending::SnapshotWritten { .. });
+        // A full disk can store no new epoch until segments are deleted.
+        let needs_epochs = self.is_epochs_dirty
+            && self.appender.storage == Storage::Healthy
+            && self.epochs.latest().is_some_and(|it| it.start_offset < end);
+        if needs_epochs || self.wires.has(is_storing) {
+            self.maybe_write_epochs(ops);
+        } else if self.active().bytes == 0 && self.active().file.get().is_none() {
+            self.last_activity = now.mono;
+            self.open_segment(active, ops);
+        } else if self.producers_stored < self.segments[count.min(active)].base_offset {
+            self.write_snapshot(self.written, ops);
+        } else {
+            self.drop_front(count.min(active), ops);
+            if count > active {
+                self.maybe_roll_for_retention(now, ops);
+            }
+        }
+    }
+}

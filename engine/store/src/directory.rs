@@ -1,0 +1,169 @@
+//! An object store in a directory, which several processes may share.
+//!
+//! An object is written as `<key>~<upload id>`, synced and renamed. Conditions are checked under a
+//! lock on the file `.lock`, so a network file system must support `flock`.
+
+use std::fs::{self, File};
+use std::hash::{BuildHasher as _, DefaultHasher, Hasher as _, RandomState};
+use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use millrace_io::StoreErrorKind::{ConditionFailed, NotFound, Rejected, Unavailable};
+use millrace_io::{Condition, StoreAction, StoreRequest, StoreResponse, StoreResult};
+
+pub(crate) struct Directory {
+    root: PathBuf,
+}
+
+impl Directory {
+    pub(crate) const fn new(root: PathBuf) -> Self {
+        Self { root }
+    }
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "any other error may pass")]
+    pub(crate) fn execute(&self, StoreRequest { key, action }: StoreRequest) -> StoreResult {
+        let is_put = matches!(action, StoreAction::Put(..) | StoreAction::BeginUpload);
+        self.perform(&key, action).map_err(|error| {
+            let kind = match error.kind() {
+                // A write finds its directory missing if a deletion has just removed it.
+                io::ErrorKind::NotFound if !is_put => NotFound,
+                io::ErrorKind::AlreadyExists => ConditionFailed,
+                io::ErrorKind::PermissionDenied | io::ErrorKind::NotADirectory => Rejected,
+                _ => Unavailable,
+            };
+            kind.because(format!("{error} in {}", self.root.display()))
+        })
+    }
+
+    fn perform(&self, key: &str, action: StoreAction) -> io::Result<StoreResponse> {
+        let path = self.root.join(key);
+        let aside = |upload: &str| self.root.join(format!("{key}~{upload}"));
+        let new_upload = format!("{:016x}", RandomState::new().hash_one(key));
+        match action {
+            StoreAction::Get(range) => return read(&path, range),
+            StoreAction::Put(body, condition) => {
+                let aside = aside(&new_upload);
+                let written = create(&aside).and_then(|()| write(&aside, 0, &body));
+                let published = written.and_then(|()| self.publish(&aside, &path, &condition));
+                published.inspect_err(|_| drop(self.remove(&aside)))?;
+                return Ok(StoreResponse::Tag(version(&body)));
+            }
+            StoreAction::Delete => self.remove(&path)?,
+            StoreAction::List(_) => {
+                let keys = self.files(key)?.into_iter().filter(|it| !it.contains('~'));
+                return Ok(StoreResponse::Keys(keys.collect(), None));
+            }
+            StoreAction::BeginUpload => {
+                return create(&aside(&new_upload)).map(|()| StoreResponse::Tag(new_upload));
+            }
+            StoreAction::PutPart { upload, position, body, .. } => {
+                return write(&aside(&upload), position, &body)
+                    .map(|()| StoreResponse::Tag(upload));
+            }
+            StoreAction::CompleteUpload(upload, _) => {
+                self.publish(&aside(&upload), &path, &Condition::None)?
+            }
+            StoreAction::AbortUpload(upload) => self.remove(&aside(&upload))?,
+            StoreAction::ListUploads => {
+                let files = self.files(key)?;
+                let uploads = files.iter().filter_map(|it| it.split_once('~'));
+                return Ok(StoreResponse::Uploads(
+                    uploads.map(|(key, id)| (key.to_owned(), id.to_owned())).collect(),
+                ));
+            }
+        }
+        Ok(StoreResponse::Done)
+    }
+
+    /// Gives a synced file its final name, durably.
+    fn publish(&self, aside: &Path, path: &Path, condition: &Condition) -> io::Result<()> {
+        let lock = File::create(self.root.join(".lock"))?;
+        if *condition != Condition::None {
+            lock.lock()?;
+            let current = unless_missing(fs::read(path))?.map(|it| version(&[it.into()]));
+            if *condition != current.map_or(Condition::Absent, Condition::Version) {
+                return Err(io::Error::new(
+                    io::ErrorKind::AlreadyExists,
+                    "another writer came first",
+                ));
+            }
+        }
+        fs::rename(aside, path)?;
+        drop(lock);
+        let mut directories = path.ancestors().skip(1).take_while(|it| it.starts_with(&self.root));
+        directories.try_for_each(|directory| File::open(directory)?.sync_all())
+    }
+
+    /// Removes a file, and the directories that this leaves empty.
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        unless_missing(fs::remove_file(path))?;
+        drop(
+            path.ancestors().skip(1).take_while(|it| *it != self.root).try_for_each(fs::remove_dir),
+        );
+        Ok(())
+    }
+
+    /// Returns the sorted paths of all files below a prefix, relative to the root.
+    fn files(&self, prefix: &str) -> io::Result<Vec<String>> {
+        let (mut files, mut directories) = (Vec::new(), vec![prefix.to_owned()]);
+        while let Some(directory) = directories.pop() {
+            for entry in
+                unless_missing(fs::read_dir(self.root.join(&directory)))?.into_iter().flatten()
+            {
+                let entry = entry?;
+                let name = format!("{directory}{}", entry.file_name().display());
+                if entry.file_type()?.is_dir() {
+                    directories.push(name + "/");
+                } else {
+                    files.push(name);
+                }
+            }
+        }
+        files.sort();
+        Ok(files)
+    }
+}
+
+fn read(path: &Path, range: Option<Range<u64>>) -> io::Result<StoreResponse> {
+    let Some(Range { start, end }) = range else {
+        let body = Bytes::from(fs::read(path)?);
+        // The reader may delete data on the strength of a manifest that is not yet durable.
+        path.parent().map(|directory| File::open(directory)?.sync_all()).transpose().ok();
+        return Ok(StoreResponse::Object(body.clone(), version(&[body])));
+    };
+    let mut file = File::open(path)?;
+    file.seek(SeekFrom::Start(start))?;
+    let mut body = Vec::with_capacity(usize::try_from(end - start).unwrap_or(0));
+    file.take(end - start).read_to_end(&mut body)?;
+    Ok(StoreResponse::Object(body.into(), String::new()))
+}
+
+fn create(path: &Path) -> io::Result<()> {
+    path.parent().map(fs::create_dir_all).transpose()?;
+    File::create(path).map(drop)
+}
+
+fn write(path: &Path, position: u64, body: &[Bytes]) -> io::Result<()> {
+    let mut file = File::options().write(true).open(path)?;
+    file.seek(SeekFrom::Start(position))?;
+    body.iter().try_for_each(|bytes| file.write_all(bytes))?;
+    file.sync_data()
+}
+
+/// Returns a hash of the content. Only the process that computed it compares it.
+fn version(body: &[Bytes]) -> String {
+    let mut hasher = DefaultHasher::new();
+    for bytes in body {
+        hasher.write(bytes);
+    }
+    format!("{:016x}", hasher.finish())
+}
+
+fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}

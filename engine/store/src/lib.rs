@@ -1,0 +1,81 @@
+//! Blocking clients for object stores: S3 and a directory.
+//!
+//! A client makes one attempt at a request. Retries and backoff belong to the caller, where the
+//! simulator reaches them.
+#![forbid(unsafe_code)]
+
+mod credentials;
+mod directory;
+mod http;
+mod s3;
+
+use std::sync::Arc;
+
+use millrace_io::{StoreRequest, StoreResult};
+
+/// The setting that names the store.
+pub const URL: &str = "millrace.tier.url";
+
+/// A client, which any number of threads may call.
+pub type Client = Arc<dyn Fn(StoreRequest) -> StoreResult + Send + Sync>;
+
+/// Looks up a setting or an environment variable.
+pub type Lookup<'a> = &'a dyn Fn(&str) -> Option<String>;
+
+/// Creates the client for the `millrace.tier.*` settings. It sends no request yet.
+pub fn open(setting: Lookup<'_>, variable: Lookup<'_>) -> Result<Client, String> {
+    let trimmed =
+        |value: Option<String>| value.map(|it| it.trim().to_owned()).filter(|it| !it.is_empty());
+    let setting = |name: &str| trimmed(setting(name));
+    match Location::parse(&setting(URL).unwrap_or_default())? {
+        Location::Directory(path) => {
+            let store = directory::Directory::new(path.into());
+            Ok(Arc::new(move |request| store.execute(request)))
+        }
+        Location::Bucket { name, prefix } => {
+            let store = s3::S3::new(name, prefix, &setting, &|name| trimmed(variable(name)))?;
+            Ok(Arc::new(move |request| store.execute(request)))
+        }
+    }
+}
+
+/// Returns a variable of this process's environment.
+pub fn process_variable(name: &str) -> Option<String> {
+    std::env::var(name).ok()
+}
+
+/// The parsed value of [`URL`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Location<'a> {
+    /// An absolute path.
+    Directory(&'a str),
+    /// A part of an S3 bucket.
+    Bucket {
+        /// The bucket's name.
+        name: &'a str,
+        /// The common prefix of all keys, without a slash at either end. It may be empty.
+        prefix: &'a str,
+    },
+}
+
+impl<'a> Location<'a> {
+    /// Parses a URL. The error does not quote it, because it may contain a password.
+    pub fn parse(url: &'a str) -> Result<Self, String> {
+        if let Some(path) = url.strip_prefix("file://").filter(|path| path.starts_with('/')) {
+            return Ok(Self::Directory(path));
+        }
+        let rest = url.strip_prefix("s3://").unwrap_or_default().trim_end_matches('/');
+        let is_plain = |it: char| it.is_ascii_alphanumeric() || "-_.=".contains(it);
+        if !rest
+            .split('/')
+            .all(|part| part.chars().all(is_plain) && !["", ".", ".."].contains(&part))
+        {
+            return Err(format!(
+                "{URL} must be file:///ABSOLUTE/PATH, or s3://BUCKET/PREFIX with letters, digits \
+                 and - _ . = only; the endpoint and the credentials have settings of their own"
+            ));
+        }
+        let (name, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+        Ok(Self::Bucket { name, prefix })
+    }
+}

@@ -1,0 +1,331 @@
+//! The S3 client. `rusty-s3` builds and signs the requests, and `ureq` sends them.
+//!
+//! The signature is part of the URL, so no URL may reach an error or a log.
+
+use std::fmt::Write as _;
+use std::ops::Range;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use crc_fast::{CrcAlgorithm, Digest};
+use jiff::{SignedDuration, Timestamp};
+use millrace_io::StoreErrorKind::{ConditionFailed, NotFound, Rejected, Unavailable};
+use millrace_io::{Condition, StoreAction, StoreError, StoreRequest, StoreResponse, StoreResult};
+use rusty_s3::actions::ListObjectsV2;
+use rusty_s3::{Bucket, Credentials, S3Action, UrlStyle};
+use url::Url;
+
+use crate::Lookup;
+use crate::credentials::{Provider, aws_endpoint, profile_region};
+use crate::http::{Http, Response};
+
+const SIGNATURE_LIFETIME: Duration = Duration::from_mins(15);
+/// A larger difference from the store's clock is corrected, in seconds.
+const SKEW_MAX: i64 = 120;
+
+type Headers = Vec<(&'static str, String)>;
+
+pub(crate) struct S3 {
+    bucket: Bucket,
+    /// The prefix of all keys. It is empty or ends in a slash.
+    prefix: String,
+    has_checksums: bool,
+    http: Http,
+    credentials: Provider,
+    /// The store's clock minus this machine's, in seconds.
+    skew: AtomicI64,
+}
+
+impl S3 {
+    pub(crate) fn new(
+        name: &str,
+        prefix: &str,
+        setting: Lookup<'_>,
+        variable: Lookup<'_>,
+    ) -> Result<Self, String> {
+        let first = |name: &str, variables: &[&str]| {
+            setting(&format!("millrace.tier.s3.{name}"))
+                .or_else(|| variables.iter().find_map(|it| variable(it)))
+        };
+        let region = first("region", &["AWS_REGION", "AWS_DEFAULT_REGION"])
+            .or_else(|| profile_region(variable));
+        let region = region.unwrap_or_else(|| "us-east-1".to_owned());
+        let endpoint = first("endpoint", &["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]);
+        let style = match first("addressing", &[]).as_deref() {
+            Some("virtual") => UrlStyle::VirtualHost,
+            // A name with dots does not match Amazon's wildcard certificate.
+            None | Some("auto") if endpoint.is_none() && !name.contains('.') => {
+                UrlStyle::VirtualHost
+            }
+            None | Some("auto" | "path") => UrlStyle::Path,
+            Some(_) => {
+                return Err("millrace.tier.s3.addressing must be auto, path or virtual".to_owned());
+            }
+        };
+        let url = Url::parse(&endpoint.unwrap_or_else(|| aws_endpoint("s3", &region))).ok();
+        let url = url.filter(|url| url.username().is_empty() && url.password().is_none());
+        let bucket =
+            url.and_then(|url| Bucket::new(url, style, name.to_owned(), region.clone()).ok());
+        Ok(Self {
+            bucket: bucket.ok_or(
+                "millrace.tier.s3.endpoint must be http://HOST[:PORT] or https://HOST[:PORT], and \
+                 virtual-host addressing needs a host name",
+            )?,
+            prefix: if prefix.is_empty() { String::new() } else { format!("{prefix}/") },
+            has_checksums: first("checksums", &[])
+                .is_none_or(|it| !it.eq_ignore_ascii_case("false")),
+            http: Http::new(first("ca.location", &["AWS_CA_BUNDLE"]).as_deref())?,
+            credentials: Provider::new(setting, variable, &region)?,
+            skew: AtomicI64::new(0),
+        })
+    }
+
+    pub(crate) fn execute(&self, StoreRequest { key, action }: StoreRequest) -> StoreResult {
+        let credentials = self.credentials.get(&self.http).map_err(|why| Rejected.because(why))?;
+        let (bucket, user, key) =
+            (&self.bucket, Some(&credentials), &format!("{}{key}", self.prefix));
+        let deleted = |result: Result<Response, StoreError>| match result {
+            Err(error) if error.kind != NotFound => Err(error),
+            _ => Ok(StoreResponse::Done),
+        };
+        match action {
+            StoreAction::Get(range) => self.get(&credentials, key, range),
+            StoreAction::Put(body, condition) => {
+                let mut headers = self.checksum(&body);
+                headers.extend(match condition {
+                    Condition::None => None,
+                    Condition::Absent => Some(("if-none-match", "*".to_owned())),
+                    Condition::Version(version) => Some(("if-match", version)),
+                });
+                match self.send(bucket.put_object(user, key), headers, &body) {
+                    Err(error) if error.kind == NotFound => {
+                        Err(ConditionFailed.because(error.message))
+                    }
+                    response => etag(&response?).map(StoreResponse::Tag),
+                }
+            }
+            StoreAction::Delete => {
+                deleted(self.send(bucket.delete_object(user, key), Vec::new(), &[]))
+            }
+            StoreAction::List(token) => self.list(&credentials, key, token),
+            StoreAction::BeginUpload => {
+                let algorithm =
+                    self.has_checksums.then(|| ("x-amz-checksum-algorithm", "CRC32C".to_owned()));
+                let response = self.send(
+                    bucket.create_multipart_upload(user, key),
+                    Vec::from_iter(algorithm),
+                    &[],
+                )?;
+                let id =
+                    response.elements("UploadId").next().ok_or_else(|| unexpected(&response))?;
+                Ok(StoreResponse::Tag(id.to_owned()))
+            }
+            StoreAction::PutPart { upload, number, body, .. } => {
+                let headers = self.checksum(&body);
+                let mut receipt = format!("<PartNumber>{number}</PartNumber>");
+                for (_, checksum) in &headers {
+                    let _ = write!(receipt, "<ChecksumCRC32C>{checksum}</ChecksumCRC32C>");
+                }
+                let tag = etag(&self.send(
+                    bucket.upload_part(user, key, number, &upload),
+                    headers,
+                    &body,
+                )?)?;
+                Ok(StoreResponse::Tag(format!("<Part>{receipt}<ETag>{tag}</ETag></Part>")))
+            }
+            StoreAction::CompleteUpload(upload, receipts) => {
+                // The library's body has no checksums.
+                let body = format!(
+                    "<CompleteMultipartUpload>{}</CompleteMultipartUpload>",
+                    receipts.concat()
+                );
+                let action =
+                    bucket.complete_multipart_upload(user, key, &upload, std::iter::empty());
+                let response = self.send(action, Vec::new(), &[body.into()])?;
+                // The status is sent before the work is done, so an error can follow a 200.
+                let is_complete =
+                    response.code().is_none() && response.elements("ETag").next().is_some();
+                if is_complete { Ok(StoreResponse::Done) } else { Err(unexpected(&response)) }
+            }
+            StoreAction::AbortUpload(upload) => deleted(self.send(
+                bucket.abort_multipart_upload(user, key, &upload),
+                Vec::new(),
+                &[],
+            )),
+            StoreAction::ListUploads => self.list_uploads(&credentials, key),
+        }
+    }
+
+    fn get(&self, user: &Credentials, key: &str, range: Option<Range<u64>>) -> StoreResult {
+        let header =
+            range.as_ref().map(|it| ("range", format!("bytes={}-{}", it.start, it.end - 1)));
+        let response =
+            self.send(self.bucket.get_object(Some(user), key), Vec::from_iter(header), &[])?;
+        let starts_at = |start| {
+            response
+                .header("content-range")
+                .is_some_and(|it| it.starts_with(&format!("bytes {start}-")))
+        };
+        let version = match (range, response.status) {
+            (None, 200) => etag(&response)?,
+            (Some(range), 206) if starts_at(range.start) => String::new(),
+            // The object is too short, which the caller reports as corruption.
+            (Some(_), 416) => return Ok(StoreResponse::Object(Bytes::new(), String::new())),
+            _ => {
+                return Err(
+                    Rejected.because("the store returned another range than the requested one")
+                );
+            }
+        };
+        Ok(StoreResponse::Object(response.body, version))
+    }
+
+    fn list(&self, user: &Credentials, prefix: &str, token: Option<String>) -> StoreResult {
+        let mut action = self.bucket.list_objects_v2(Some(user));
+        action.with_prefix(prefix);
+        if let Some(token) = token {
+            action.with_continuation_token(token);
+        }
+        let response = self.send(action, Vec::new(), &[])?;
+        let page =
+            ListObjectsV2::parse_response(response.text()).map_err(|_| unexpected(&response))?;
+        let keys = page.contents.iter().filter_map(|it| self.relative(prefix, &it.key));
+        Ok(StoreResponse::Keys(keys.collect(), page.next_continuation_token))
+    }
+
+    fn list_uploads(&self, user: &Credentials, prefix: &str) -> StoreResult {
+        let list = |prefix| {
+            // The library has no such action. It is a GET of the bucket.
+            let mut action = self.bucket.get_object(Some(user), "");
+            action.query_mut().insert("uploads", "");
+            action.query_mut().insert("prefix", prefix);
+            self.send(action, Vec::new(), &[])
+        };
+        let mut response = list(prefix)?;
+        if response.header("server") == Some("MinIO") {
+            // MinIO takes a prefix for a whole key.
+            response = list("").unwrap_or(response);
+        }
+        let uploads = response.elements("Key").zip(response.elements("UploadId"));
+        let uploads =
+            uploads.filter_map(|(key, id)| Some((self.relative(prefix, key)?, id.to_owned())));
+        Ok(StoreResponse::Uploads(uploads.collect()))
+    }
+
+    /// Returns a listed key without the store's prefix. Listed keys may be deleted, so one outside
+    /// the `listed` prefix is dropped.
+    fn relative(&self, listed: &str, key: &str) -> Option<String> {
+        key.strip_prefix(&self.prefix).filter(|_| key.starts_with(listed)).map(str::to_owned)
+    }
+
+    fn checksum(&self, body: &[Bytes]) -> Headers {
+        Vec::from_iter(self.has_checksums.then(|| {
+            let mut digest = Digest::new(CrcAlgorithm::Crc32Iscsi);
+            for bytes in body {
+                digest.update(bytes);
+            }
+            ("x-amz-checksum-crc32c", STANDARD.encode(&digest.finalize().to_be_bytes()[4..]))
+        }))
+    }
+
+    fn send<'a, A: S3Action<'a>>(
+        &self,
+        mut action: A,
+        headers: Headers,
+        body: &[Bytes],
+    ) -> Result<Response, StoreError> {
+        for (name, value) in &headers {
+            action.headers_mut().insert(*name, value.clone());
+        }
+        let skew = self.skew.load(Ordering::Relaxed);
+        let time =
+            Timestamp::now().checked_add(SignedDuration::from_secs(skew)).unwrap_or_default();
+        let url = action.sign_with_time(SIGNATURE_LIFETIME, &time);
+        let response = self.http.send(A::METHOD.to_str(), url.as_str(), &headers, body);
+        let response = response
+            .map_err(|why| Unavailable.because(format!("{}: {why}", self.bucket.base_url())))?;
+        if matches!(response.status, 200..300 | 416) {
+            Ok(response)
+        } else {
+            Err(self.error(&response, skew))
+        }
+    }
+
+    /// Classifies the response to a request that was signed with `skew`, and names the remedy.
+    fn error(&self, response: &Response, skew: i64) -> StoreError {
+        let date = response
+            .header("date")
+            .and_then(|it| jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(it).ok());
+        let actual = date.map_or(skew, |date| date.as_second() - Timestamp::now().as_second());
+        let (name, source) = (self.bucket.name(), self.credentials.name());
+        let (kind, cause) = match (response.status, response.code().unwrap_or_default()) {
+            (_, "NoSuchBucket") => (Rejected, format!("the bucket {name} does not exist")),
+            // Any other 404 may come from a proxy, and says nothing about the object.
+            (404, "NoSuchKey" | "NoSuchUpload") => (NotFound, "it does not exist".to_owned()),
+            (412, _) => (ConditionFailed, "another writer came first".to_owned()),
+            (403, _) if (actual - skew).abs() > SKEW_MAX => {
+                self.skew.store(actual, Ordering::Relaxed);
+                (
+                    Unavailable,
+                    format!("this machine's clock differs from the store's by {actual} s"),
+                )
+            }
+            (301 | 307, _) | (_, "AuthorizationQueryParametersError") => (
+                Rejected,
+                format!("the bucket {name} is in another region; set millrace.tier.s3.region"),
+            ),
+            (_, "ExpiredToken" | "TokenRefreshRequired") => {
+                self.credentials.on_rejected();
+                (Rejected, format!("the credentials from {source} have expired"))
+            }
+            (401 | 403, _) | (_, "InvalidToken") => {
+                self.credentials.on_rejected();
+                (
+                    Rejected,
+                    format!(
+                        "the credentials from {source} are invalid or lack a permission on {name}"
+                    ),
+                )
+            }
+            (408 | 409 | 429 | 500 | 502.., _) | (_, "RequestTimeout" | "BadDigest") => {
+                (Unavailable, "the store is busy or failing".to_owned())
+            }
+            _ => (Rejected, format!("{} rejects the request", self.bucket.base_url())),
+        };
+        kind.because(format!("{cause} ({})", response.failure()))
+    }
+}
+
+fn etag(response: &Response) -> Result<String, StoreError> {
+    response.header("etag").map(str::to_owned).ok_or_else(|| unexpected(response))
+}
+
+fn unexpected(response: &Response) -> StoreError {
+    Unavailable.because(format!("the store's response is incomplete ({})", response.failure()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::S3;
+
+    /// It only builds URLs, and sends nothing.
+    #[test]
+    fn the_bucket_is_in_the_path_or_in_the_host_name() {
+        for (addressing, url) in
+            [("auto", "http://localhost:1/logs/"), ("virtual", "http://logs.localhost:1/")]
+        {
+            let setting = |name: &str| match name.trim_start_matches("millrace.tier.s3.") {
+                "endpoint" => Some("http://localhost:1".to_owned()),
+                "addressing" | "access.key.id" | "secret.access.key" => Some(addressing.to_owned()),
+                _ => None,
+            };
+            assert_eq!(
+                S3::new("logs", "", &setting, &|_| None).unwrap().bucket.base_url().as_str(),
+                url
+            );
+        }
+    }
+}

@@ -1,0 +1,196 @@
+//! The S3 client's credentials and its handling of errors.
+
+use millrace_io::Condition;
+use millrace_io::StoreAction::{CompleteUpload, Delete, Get, Put};
+use millrace_io::StoreErrorKind::{ConditionFailed, NotFound, Rejected, Unavailable};
+use millrace_store::{Client, URL};
+
+use crate::mock::{Mock, wait_until};
+use crate::{call, open};
+
+const KEYS: [(&str, &str); 3] = [
+    ("AWS_ACCESS_KEY_ID", "KEY"),
+    ("AWS_SECRET_ACCESS_KEY", "SECRET"),
+    ("AWS_SESSION_TOKEN", "TOKEN"),
+];
+
+fn client(s3: &Mock, more: &[(&str, &str)]) -> Client {
+    open(&[&[(URL, "s3://bucket/prefix/"), ("AWS_ENDPOINT_URL_S3", &s3.url)], more].concat())
+        .expect("the settings are valid")
+}
+
+/// Asserts that requests are signed with each of `keys` in turn.
+fn assert_signs_with(values: &[(&str, &str)], keys: &[&str]) -> String {
+    let s3 = Mock::start(|_| ("200 OK", String::new()));
+    let store = client(&s3, values);
+    for key in keys {
+        wait_until(|| {
+            call(&store, "a", Delete).expect("the request succeeds");
+            s3.last_request().contains(&format!("X-Amz-Credential={key}%2F"))
+        });
+    }
+    s3.last_request()
+}
+
+/// Returns credentials that have just expired, with a new key each time.
+fn temporary(count: &mut u32) -> String {
+    *count += 1;
+    format!(
+        r#"{{"AccessKeyId":"KEY{count}","SecretAccessKey":"s","Token":"TOKEN","Expiration":"{}"}}"#,
+        jiff::Timestamp::now()
+    )
+}
+
+fn file(content: &str) -> (tempfile::NamedTempFile, String) {
+    let file = tempfile::NamedTempFile::new().expect("a file is created");
+    std::fs::write(&file, content).expect("it is written");
+    let path = file.path().display().to_string();
+    (file, path)
+}
+
+#[test]
+fn settings_come_before_the_environment() {
+    let request = assert_signs_with(&KEYS, &["KEY"]);
+    assert!(
+        request.starts_with("DELETE /bucket/prefix/a?") && request.contains("Security-Token=TOKEN")
+    );
+    let own =
+        [("millrace.tier.s3.access.key.id", "OWN"), ("millrace.tier.s3.secret.access.key", "s")];
+    assert!(!assert_signs_with(&[&own[..], &KEYS].concat(), &["OWN"]).contains("TOKEN"));
+}
+
+#[test]
+fn a_profile_is_read_as_people_save_it() {
+    let (_keys, keys) = file(
+        "\u{feff}[work] # mine\r\naws_access_key_id = WORK ; new\r\naws_secret_access_key=s\r\n[default]\r\naws_access_key_id=OTHER",
+    );
+    let (_config, config) = file("[profile work]\nregion = eu-west-1\n");
+    let values = [
+        ("AWS_PROFILE", "work"),
+        ("AWS_SHARED_CREDENTIALS_FILE", &keys),
+        ("AWS_CONFIG_FILE", &config),
+    ];
+    assert!(assert_signs_with(&values, &["WORK"]).contains("eu-west-1"));
+}
+
+#[test]
+fn a_web_identity_is_renewed_with_the_rotated_token() {
+    let (token, path) = file("a+1\n");
+    let sts = Mock::start(move |request| {
+        std::fs::write(&token, "b").unwrap();
+        let key = if request.ends_with("WebIdentityToken=a%2B1") { "FIRST" } else { "SECOND" };
+        let now = jiff::Timestamp::now();
+        (
+            "200 OK",
+            format!(
+                "<R><AccessKeyId>{key}</AccessKeyId><SecretAccessKey>s</SecretAccessKey><Expiration>{now}</Expiration></R>"
+            ),
+        )
+    });
+    let values = [
+        ("AWS_ROLE_ARN", "arn:role"),
+        ("AWS_WEB_IDENTITY_TOKEN_FILE", &path),
+        ("AWS_ENDPOINT_URL_STS", &sts.url),
+    ];
+    assert_signs_with(&values, &["FIRST", "SECOND"]);
+    assert!(sts.last_request().contains("RoleArn=arn%3Arole"));
+}
+
+#[test]
+fn container_credentials_are_renewed() {
+    let ((_token, path), mut count) = (file("pod"), 0);
+    let agent = Mock::start(move |_| ("200 OK", temporary(&mut count)));
+    let values = [
+        ("AWS_CONTAINER_CREDENTIALS_FULL_URI", &*agent.url),
+        ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", &path),
+    ];
+    assert!(assert_signs_with(&values, &["KEY1", "KEY2"]).contains("Security-Token=TOKEN"));
+    assert!(agent.last_request().contains("authorization: pod"));
+}
+
+#[test]
+fn instance_credentials_use_a_session_and_can_be_disabled() {
+    let mut count = 0;
+    let service = Mock::start(move |request| match request {
+        _ if request.starts_with("PUT /latest/api/token ") => ("200 OK", "session".to_owned()),
+        _ if !request.contains("x-aws-ec2-metadata-token: session") => ("401 No", String::new()),
+        _ if request.contains("/security-credentials/role ") => ("200 OK", temporary(&mut count)),
+        _ => ("200 OK", "role\n".to_owned()),
+    });
+    let endpoint = ("AWS_EC2_METADATA_SERVICE_ENDPOINT", &*service.url);
+    let disabled = open(&[(URL, "s3://bucket"), ("AWS_ENDPOINT_URL", &service.url), endpoint]);
+    assert!(disabled.is_err_and(|it| it.contains("no credentials")));
+    assert_signs_with(&[endpoint, ("AWS_EC2_METADATA_DISABLED", "false")], &["KEY1", "KEY2"]);
+}
+
+#[test]
+fn errors_name_their_cause_and_no_secret() {
+    let replace = || Put(Vec::new(), Condition::Version("1".to_owned()));
+    for (status, code, action, kind, words) in [
+        ("404 No", "NoSuchKey", Get(None), NotFound, "does not exist"),
+        ("404 No", "", Get(None), Rejected, "HTTP 404"),
+        ("404 No", "NoSuchKey", replace(), ConditionFailed, "does not exist"),
+        ("409 No", "ConditionalRequestConflict", replace(), Unavailable, "Conflict"),
+        ("400 No", "ExpiredToken", Get(None), Rejected, "have expired"),
+        ("403 No", "SignatureDoesNotMatch", Delete, Rejected, "invalid"),
+        ("301 No", "PermanentRedirect", Delete, Rejected, "another region"),
+        ("503 No", "SlowDown", Get(None), Unavailable, "SlowDown"),
+        (
+            "200 OK",
+            "InternalError",
+            CompleteUpload("1".to_owned(), Vec::new()),
+            Unavailable,
+            "InternalError",
+        ),
+        ("200 OK", "", Get(Some(5..9)), Rejected, "another range"),
+    ] {
+        let s3 = Mock::start(move |request| {
+            (status, format!("<Error><Code>{code}</Code><Message>{request}</Message></Error>"))
+        });
+        let error = call(&client(&s3, &KEYS), "a", action).unwrap_err();
+        assert!(error.kind == kind && error.message.contains(words), "{error:?}");
+        assert!(
+            ["SECRET", "TOKEN", "X-Amz"].iter().all(|it| !error.message.contains(it)),
+            "{error:?}"
+        );
+    }
+}
+
+#[test]
+fn a_wrong_clock_is_corrected() {
+    let s3 = Mock::start(|request| {
+        let is_right = request.contains("X-Amz-Date=20200101T");
+        (
+            if is_right { "200 OK" } else { "403 No\r\ndate: Wed, 01 Jan 2020 12:00:00 GMT" },
+            String::new(),
+        )
+    });
+    let store = client(&s3, &KEYS);
+    assert_eq!(call(&store, "a", Delete).unwrap_err().kind, Unavailable);
+    call(&store, "a", Delete).unwrap();
+}
+
+#[test]
+fn a_write_carries_its_checksum() {
+    let s3 = Mock::start(|_| ("200 OK\r\netag: 1", String::new()));
+    call(&client(&s3, &KEYS), "a", Put(vec!["1234".into(), "56789".into()], Condition::None))
+        .unwrap();
+    // This is the check value of CRC-32C, 0xe3069283.
+    assert!(s3.last_request().contains("x-amz-checksum-crc32c: 4waSgw=="));
+}
+
+#[test]
+fn an_invalid_url_is_rejected_without_being_quoted() {
+    for url in [
+        "",
+        "bucket",
+        "s3://",
+        "file://relative",
+        "s3://user:SECRET@bucket",
+        "s3://bucket/../a",
+        "s3://bucket//a",
+    ] {
+        let error = millrace_store::Location::parse(url).unwrap_err();
+        assert!(error.contains("must be") && !error.contains("SECRET"), "{url}");
+    }
+}

@@ -1,0 +1,359 @@
+//! The disk cache from which remote reads are served.
+//!
+//! Each chunk is a file that is unlinked before it is written, so nothing outlives the process. A
+//! download belongs to the cache and not to a fetch: a store that is slower than the fetch's wait
+//! still gives progress, and one request serves all readers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use millrace_engine::{BatchIter, Offset, ReadPlan, ReadRequest};
+use millrace_io::{FileRef, Mono};
+
+use crate::format::{Chunk, Index, Manifest, ObjectId, Prefix};
+use crate::service::{Env, Output};
+use crate::task::{Io, Request, Value};
+use crate::{Event, PartitionKey, Result, read};
+
+/// The most downloads in flight. Each holds a chunk in memory.
+const DOWNLOADS_MAX: usize = 16;
+/// The most items. Each chunk holds a file descriptor.
+const ITEMS_MAX: usize = 512;
+/// The number of chunks that are downloaded ahead of a sequential reader.
+const READ_AHEAD: usize = 8;
+/// For this many milliseconds, an item counts as in use, and a failed download is not repeated.
+const RECENT_MS: u64 = 500;
+/// An item that no reader has finished is dropped after this many idle milliseconds.
+const IDLE_MS: u64 = 60_000;
+/// A file is assumed to stay in the page cache for this many milliseconds.
+const RESIDENT_MS: u64 = 10_000;
+
+/// Identifies an entry's index (`None`) or its chunk at a position.
+pub(crate) type Key = (ObjectId, Option<u32>);
+
+pub(crate) enum Content {
+    Loading,
+    Failed,
+    Index(Arc<Index>),
+    Chunk(FileRef, Vec<Batch>),
+}
+
+/// The place of a batch in a chunk. Offsets count back from the chunk's end, to save memory.
+#[derive(Clone, Copy)]
+pub(crate) struct Batch {
+    base_from_end: u32,
+    next_from_end: u32,
+    end_position: u32,
+}
+
+struct Item {
+    partition: PartitionKey,
+    content: Content,
+    /// The size of a chunk on the disk, or of an index in memory.
+    bytes: u64,
+    loaded_at: Mono,
+    used_at: Mono,
+    /// Whether the item was downloaded before a reader asked for it.
+    is_ahead: bool,
+    /// Whether a reader has reached the item's end.
+    is_finished: bool,
+}
+
+impl Item {
+    /// A file that is still being sent keeps its space, so it stays and counts.
+    fn is_evictable(&self) -> bool {
+        match &self.content {
+            Content::Loading => false,
+            Content::Chunk(file, _) => !file.is_shared(),
+            Content::Failed | Content::Index(_) => true,
+        }
+    }
+}
+
+/// Why a read returns no batches.
+pub(crate) enum Miss {
+    /// A download is needed, and [`Event::Readable`] follows.
+    Waiting,
+    /// A download has just failed.
+    Failed,
+    /// The tier has no batch from the offset up to the read's limit.
+    NoBatch,
+}
+
+/// The partition that is read, and the log directory for its files.
+#[derive(Clone, Copy)]
+struct Origin<'a> {
+    prefix: Prefix,
+    directory: &'a Path,
+    is_ahead: bool,
+}
+
+#[derive(Default)]
+pub(crate) struct Cache {
+    /// Distinguishes this cache's file names from those of other shards.
+    shard: u16,
+    items: BTreeMap<Key, Item>,
+    /// The downloads in flight. A slot's number is in its file name, so that the next process
+    /// reuses and removes a file that a crash has left.
+    downloads: [Option<Key>; DOWNLOADS_MAX],
+    /// The partitions whose reads found no room.
+    starved: BTreeSet<PartitionKey>,
+}
+
+impl Cache {
+    pub(crate) fn new(shard: u16) -> Self {
+        Self { shard, ..Self::default() }
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.items.values().map(|item| item.bytes).sum()
+    }
+
+    /// Returns the first batches at or after the request's offset, and reads ahead.
+    pub(crate) fn read(
+        &mut self,
+        env: &mut Env,
+        manifest: &Manifest,
+        directory: &Path,
+        request: ReadRequest,
+    ) -> std::result::Result<ReadPlan, Miss> {
+        let origin = Origin { prefix: manifest.prefix, directory, is_ahead: false };
+        let entries = manifest.entries_from(request.offset).filter(|entry| entry.bytes > 0);
+        for entry in entries.take_while(|entry| entry.id.base < request.limit) {
+            let index = self.index(env, origin, entry.id)?;
+            // Compaction may have removed the entry's last offsets.
+            let Some(chunk) = index.chunks.iter().find(|it| it.end > request.offset) else {
+                continue;
+            };
+            let item = self.item(env, origin, entry.id, Some(*chunk))?;
+            let depth = if item.is_ahead { READ_AHEAD } else { 1 };
+            let plan = item.plan(env, (entry.id, *chunk), &index, request);
+            self.read_ahead(
+                env,
+                Origin { is_ahead: true, ..origin },
+                manifest,
+                chunk.end..request.limit,
+                depth,
+            );
+            return plan;
+        }
+        Err(Miss::NoBatch)
+    }
+
+    fn read_ahead(
+        &mut self,
+        env: &mut Env,
+        origin: Origin<'_>,
+        manifest: &Manifest,
+        offsets: std::ops::Range<Offset>,
+        mut depth: usize,
+    ) {
+        for entry in manifest.entries_from(offsets.start) {
+            if depth == 0 || entry.id.base >= offsets.end {
+                return;
+            }
+            let Ok(index) = self.index(env, origin, entry.id) else {
+                depth -= 1;
+                continue;
+            };
+            for chunk in index.chunks.iter().filter(|it| it.end > offsets.start).take(depth) {
+                if self.item(env, origin, entry.id, Some(*chunk)).is_err() {
+                    return;
+                }
+                depth -= 1;
+            }
+        }
+    }
+
+    fn index(
+        &mut self,
+        env: &mut Env,
+        origin: Origin<'_>,
+        id: ObjectId,
+    ) -> std::result::Result<Arc<Index>, Miss> {
+        let item = self.item(env, origin, id, None)?;
+        let Content::Index(index) = &item.content else { return Err(Miss::Waiting) };
+        // An index is cheap to read again, so it never keeps a chunk out.
+        item.is_finished |= !origin.is_ahead;
+        Ok(Arc::clone(index))
+    }
+
+    /// Returns an item, and starts its download if necessary.
+    fn item(
+        &mut self,
+        env: &mut Env,
+        origin: Origin<'_>,
+        id: ObjectId,
+        chunk: Option<Chunk>,
+    ) -> std::result::Result<&mut Item, Miss> {
+        let (key, now) = ((id, chunk.map(|it| it.position)), env.now.mono);
+        if !self.items.contains_key(&key) {
+            let Origin { prefix, directory, is_ahead } = origin;
+            let bytes = chunk.map_or(0, |it| it.length.into());
+            // Reading ahead leaves some slots to the readers that are waiting.
+            let slots = if is_ahead { DOWNLOADS_MAX * 3 / 4 } else { DOWNLOADS_MAX };
+            let slot = self.downloads[..slots].iter().position(Option::is_none);
+            let Some(slot) = slot.filter(|_| self.make_room(env, bytes, is_ahead)) else {
+                self.starved.extend((!is_ahead).then_some(prefix.partition));
+                return Err(Miss::Waiting);
+            };
+            self.downloads[slot] = Some(key);
+            let item = Item {
+                partition: prefix.partition,
+                content: Content::Loading,
+                bytes,
+                loaded_at: now,
+                used_at: now,
+                is_ahead,
+                is_finished: false,
+            };
+            self.items.insert(key, item);
+            let path = directory.join(format!("millrace-tier-{}-{slot}.tmp", self.shard));
+            let quota = env.settings.fetch_quota.clone();
+            let task = |io: Io| async move {
+                let Some(chunk) = chunk else {
+                    let index = read::index(&io, prefix, id).await?;
+                    return Ok(Content::Index(Arc::new(Index {
+                        producers: Bytes::new(),
+                        ..index
+                    })));
+                };
+                quota.take(&io, chunk.length).await;
+                store(&io, path, chunk, read::chunk(&io, prefix, id, chunk).await?).await
+            };
+            env.spawn(task, move |result| Output::Cached(key, result));
+        }
+        let item = self.items.get_mut(&key).filter(|it| !matches!(it.content, Content::Failed));
+        let item = item.ok_or(Miss::Failed)?;
+        item.used_at = now;
+        Ok(item)
+    }
+
+    /// Evicts items until `bytes` fit. Returns false if that would take items from other readers,
+    /// who would then do the same. One chunk always fits.
+    fn make_room(&mut self, env: &Env, bytes: u64, is_ahead: bool) -> bool {
+        let limit = env.settings.cache_bytes / if is_ahead { 2 } else { 1 };
+        loop {
+            let is_crowded = self.items.len() >= ITEMS_MAX;
+            let has_chunks = self.items.keys().any(|key| key.1.is_some());
+            if !is_crowded && (self.bytes() + bytes <= limit || !is_ahead && !has_chunks) {
+                return true;
+            }
+            let is_spare = |(key, it): &(&Key, &Item)| {
+                let is_unused = !is_ahead && it.used_at.plus_ms(RECENT_MS) <= env.now.mono;
+                it.is_evictable()
+                    && (is_unused || it.is_finished && (is_crowded || key.1.is_some()))
+            };
+            let spare = self.items.iter().filter(is_spare);
+            let Some((&key, _)) = spare.min_by_key(|(_, it)| (!it.is_finished, it.used_at)) else {
+                return false;
+            };
+            self.items.remove(&key);
+        }
+    }
+
+    /// Handles the end of a download. Returns the partition if the download failed.
+    pub(crate) fn on_loaded(
+        &mut self,
+        env: &mut Env,
+        key: Key,
+        result: Result<Content>,
+    ) -> Option<PartitionKey> {
+        self.downloads.iter_mut().find_map(|slot| slot.take_if(|it| *it == key));
+        env.events.extend(std::mem::take(&mut self.starved).into_iter().map(Event::Readable));
+        let item = self.items.get_mut(&key)?;
+        env.events.push_back(Event::Readable(item.partition));
+        (item.loaded_at, item.used_at) = (env.now.mono, env.now.mono);
+        item.content = result.unwrap_or_else(|error| {
+            env.on_failure(Some(item.partition), &mut 0, error);
+            Content::Failed
+        });
+        item.bytes = match &item.content {
+            Content::Loading | Content::Failed => 0,
+            Content::Index(it) => size_of_val(&*it.chunks) + size_of_val(&*it.aborted),
+            Content::Chunk(_, it) => it.last().map_or(0, |last| last.end_position as usize),
+        } as u64;
+        matches!(item.content, Content::Failed).then_some(item.partition)
+    }
+
+    /// Drops idle items, or all that it can if a log needs the disk space. Dropping a chunk soon
+    /// after its reader has passed frees its pages, usually before they are written to the disk.
+    pub(crate) fn expire(&mut self, env: &mut Env, is_disk_full: bool) {
+        self.items.retain(|key, item| {
+            let is_over =
+                item.is_finished && key.1.is_some() || matches!(item.content, Content::Failed);
+            let until = item.used_at.plus_ms(if is_over { RECENT_MS } else { IDLE_MS });
+            !item.is_evictable() || env.now.mono < until && !is_disk_full
+        });
+        env.events.extend(std::mem::take(&mut self.starved).into_iter().map(Event::Readable));
+    }
+}
+
+impl Item {
+    /// Returns the whole batches of this chunk that the request allows, and at least one.
+    fn plan(
+        &mut self,
+        env: &mut Env,
+        (id, chunk): (ObjectId, Chunk),
+        index: &Index,
+        request: ReadRequest,
+    ) -> std::result::Result<ReadPlan, Miss> {
+        let Content::Chunk(file, batches) = &self.content else { return Err(Miss::Waiting) };
+        let file = file.clone();
+        let offset = |from_end: u32| chunk.end.plus(-i64::from(from_end));
+        let (before, rest) = batches
+            .split_at(batches.partition_point(|it| offset(it.next_from_end) <= request.offset));
+        let rest = &rest[..rest.partition_point(|it| offset(it.base_from_end) < request.limit)];
+        let base_offset = offset(rest.first().ok_or(Miss::NoBatch)?.base_from_end);
+        let position = before.last().map_or(0, |it| it.end_position);
+        let last = rest
+            [rest.partition_point(|it| it.end_position - position <= request.bytes_max).max(1) - 1];
+        let end = offset(last.next_from_end);
+        // `sendfile` would block the shard on pages that were evicted.
+        if self.loaded_at.plus_ms(RESIDENT_MS) <= env.now.mono {
+            let content = std::mem::replace(&mut self.content, Content::Loading);
+            let prefetch = Request::Prefetch(file, chunk.length.into());
+            let task = |io: Io| async move {
+                io.file(Path::new("the cache"), prefetch).await.map(|_| content)
+            };
+            env.spawn(task, move |result| Output::Cached((id, Some(chunk.position)), result));
+            return Err(Miss::Waiting);
+        }
+        self.is_finished = end == chunk.end;
+        let aborted = index.aborted.iter().take_while(|_| request.skips_aborted);
+        let aborted =
+            aborted.filter(|txn| txn.first_offset < end && txn.last_offset >= request.offset);
+        let (length, aborted) = (last.end_position - position, aborted.copied().collect());
+        Ok(ReadPlan {
+            file,
+            position: position.into(),
+            length,
+            base_offset,
+            readable: u64::MAX,
+            aborted,
+        })
+    }
+}
+
+/// Writes a verified chunk to a file without a name.
+async fn store(io: &Io, path: PathBuf, chunk: Chunk, bytes: Bytes) -> Result<Content> {
+    let Value::File(file) = io.file(&path, Request::Create(path.clone())).await? else {
+        unreachable!("opening returns a file")
+    };
+    io.file(&path, Request::Remove(path.clone())).await?;
+    io.file(&path, Request::Write(file.clone(), bytes.clone())).await?;
+    Ok(Content::Chunk(file, io.compute((bytes, chunk.end), locate_batches).await?))
+}
+
+fn locate_batches((bytes, end): (Bytes, Offset)) -> Vec<Batch> {
+    // A chunk comes from one segment, whose offsets and positions span less than 32 bits.
+    let from_end = |offset: Offset| u32::try_from(end.0 - offset.0).unwrap_or(u32::MAX);
+    let batches = BatchIter::new(&bytes).map(|it| Batch {
+        base_from_end: from_end(it.header.base_offset),
+        next_from_end: from_end(it.header.next_offset()),
+        end_position: u32::try_from(it.position + it.bytes.len()).unwrap_or(u32::MAX),
+    });
+    batches.collect()
+}

@@ -1,0 +1,267 @@
+//! A partition's manifest, which lists what the tier holds, and its pages of older entries.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use millrace_engine::{EpochEntry, LeaderEpoch, LeaderEpochs, Offset};
+use millrace_wire::{Reader, WireError, Writer};
+
+use super::{INDEX, LOG, ObjectId, PAGE, Parsed, Prefix, decode, encode, read_array, write_array};
+use crate::Result;
+
+/// One remote segment. It starts where the previous one ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Entry {
+    /// The id of the `.log` and `.aux` objects.
+    pub id: ObjectId,
+    /// The offset after the segment.
+    pub end: Offset,
+    /// The size of the `.log` object.
+    pub bytes: u32,
+    /// The largest timestamp, or -1.
+    pub max_timestamp: i64,
+    /// The time of the upload in Unix milliseconds. Records without timestamps expire by it.
+    pub uploaded_ms: i64,
+}
+
+impl Entry {
+    fn write(&self, writer: &mut Writer) {
+        self.id.write(writer);
+        writer.i64(self.end.0);
+        writer.u32(self.bytes);
+        writer.i64(self.max_timestamp);
+        writer.i64(self.uploaded_ms);
+    }
+
+    fn read(it: &mut Reader<'_>) -> Parsed<Self> {
+        let (id, end, bytes) = (ObjectId::read(it)?, Offset(it.i64()?), it.u32()?);
+        Ok(Self { id, end, bytes, max_timestamp: it.i64()?, uploaded_ms: it.i64()? })
+    }
+}
+
+/// An immutable run of entries. Pages keep the cost of a commit small however long the log is.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Page {
+    /// The id of the `.page` object.
+    pub id: ObjectId,
+    /// The entries. Those that end at or below the log start are deleted.
+    pub entries: Arc<[Entry]>,
+    bytes: u64,
+}
+
+impl Page {
+    pub(crate) fn new(id: ObjectId, entries: Vec<Entry>) -> Self {
+        Self { id, bytes: bytes_of(&entries), entries: entries.into() }
+    }
+
+    pub(crate) fn encode(&self, key: &str) -> Bytes {
+        encode(key, |writer| write_array(writer, &self.entries, Entry::write))
+    }
+
+    pub(crate) fn decode(id: ObjectId, key: &str, bytes: &[u8]) -> Result<Self> {
+        decode(key, bytes, |reader| Ok(Self::new(id, read_array(reader, Entry::read)?)))
+    }
+
+    fn ends_after(&self, offset: Offset) -> bool {
+        self.entries.last().is_some_and(|last| last.end > offset)
+    }
+}
+
+/// The content of one partition's tier. The entries cover all offsets from `start` to `end`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Manifest {
+    /// Where the partition's objects are.
+    pub prefix: Prefix,
+    /// The store's version of the object, or `None` if there is no object yet.
+    pub version: Option<String>,
+    /// The number of commits so far.
+    pub sequence: i64,
+    /// The generation of the writer's cluster, which every restore increases.
+    pub generation: i32,
+    /// The writer's leader epoch.
+    pub leader_epoch: LeaderEpoch,
+    /// A random number of the writer, because a single node keeps its epoch across restarts.
+    pub writer: u64,
+    /// The log start offset.
+    pub start: Offset,
+    /// The first offset that is not uploaded.
+    pub end: Offset,
+    /// The leader epochs of the records.
+    pub epochs: LeaderEpochs,
+    /// The older entries.
+    pub pages: Vec<Page>,
+    /// The entries after those of the pages.
+    pub recent: Vec<Entry>,
+}
+
+impl Manifest {
+    /// Returns the state of a partition that has no manifest yet.
+    pub fn absent(prefix: Prefix) -> Self {
+        Self {
+            prefix,
+            version: None,
+            sequence: 0,
+            generation: 0,
+            leader_epoch: LeaderEpoch::NONE,
+            writer: 0,
+            start: Offset(0),
+            end: Offset(0),
+            epochs: LeaderEpochs::new(),
+            pages: Vec::new(),
+            recent: Vec::new(),
+        }
+    }
+
+    /// Returns the entries that are not deleted, in order.
+    pub fn entries(&self) -> impl DoubleEndedIterator<Item = &Entry> {
+        self.entries_from(self.start)
+    }
+
+    /// Returns the entry that contains `offset`, and all later ones.
+    pub fn entries_from(&self, offset: Offset) -> impl DoubleEndedIterator<Item = &Entry> {
+        let offset = offset.max(self.start);
+        let pages = &self.pages[self.pages.partition_point(|page| !page.ends_after(offset))..];
+        let runs = pages.iter().map(|page| &*page.entries).chain([&*self.recent]);
+        runs.flat_map(move |run| &run[run.partition_point(|entry| entry.end <= offset)..])
+    }
+
+    /// Returns the number and the total size of the entries, without visiting each.
+    pub fn size(&self) -> (usize, u64) {
+        let first = self.pages.first().map_or(&[][..], |page| &page.entries);
+        let deleted = &first[..first.partition_point(|entry| entry.end <= self.start)];
+        let count: usize = self.pages.iter().map(|page| page.entries.len()).sum();
+        let bytes: u64 = self.pages.iter().map(|page| page.bytes).sum();
+        (
+            count + self.recent.len() - deleted.len(),
+            bytes + bytes_of(&self.recent) - bytes_of(deleted),
+        )
+    }
+
+    /// Returns the heap memory of the entries and the pages, in bytes.
+    pub fn memory_bytes(&self) -> usize {
+        let paged: usize = self.pages.iter().map(|page| size_of_val(&*page.entries)).sum();
+        paged
+            + self.pages.capacity() * size_of::<Page>()
+            + self.recent.capacity() * size_of::<Entry>()
+    }
+
+    /// Returns whether an entry or a page has this id.
+    pub fn names(&self, id: ObjectId) -> bool {
+        // The first entry may start below the log start.
+        self.entries_from(id.base).next().is_some_and(|entry| entry.id == id)
+            || self.pages.binary_search_by_key(&id, |page| page.id).is_ok()
+    }
+
+    /// Returns whether neither this manifest nor any later one names the object with this key.
+    ///
+    /// Only the commit with the object's sequence number can add it. This holds even for an
+    /// outdated manifest, so no clock and no lease is needed to delete safely.
+    pub fn is_garbage(&self, key: &str) -> bool {
+        ObjectId::of_key(key).is_some_and(|id| id.sequence <= self.sequence && !self.names(id))
+    }
+
+    /// Returns the keys of the objects that this manifest names and its successor does not.
+    pub(crate) fn dropped_by(&self, next: &Self) -> Vec<String> {
+        // A commit removes entries only at either end.
+        let is_dropped = |entry: &&Entry| !next.names(entry.id);
+        let mut entries = self.entries();
+        let mut dropped: Vec<&Entry> = entries.by_ref().take_while(is_dropped).collect();
+        dropped.extend(entries.rev().take_while(is_dropped));
+        let pages = self.pages.iter().filter(|page| !next.names(page.id)).map(|it| (it.id, PAGE));
+        let objects = dropped.iter().flat_map(|it| [(it.id, LOG), (it.id, INDEX)]).chain(pages);
+        objects.map(|(id, suffix)| self.prefix.object(id, suffix)).collect()
+    }
+
+    /// Returns the offset up to which a log with these epochs and this end has the tier's history.
+    /// The rule is that by which a follower finds where it diverges. Source: KIP-101, KIP-279.
+    pub fn common_end(&self, local: &LeaderEpochs, log_end: Offset) -> Offset {
+        let mut end = self.end;
+        for entry in self.epochs.entries().iter().rev().filter(|_| local.latest().is_some()) {
+            match local.end_offset_for(entry.epoch, log_end) {
+                Some(found) if found.epoch == entry.epoch => {
+                    end = end.min(found.end_offset);
+                    break;
+                }
+                _ => end = entry.start_offset,
+            }
+        }
+        // The records of a later leader cannot be in this manifest.
+        let later = local.entries().iter().find(|entry| entry.epoch > self.leader_epoch);
+        end.min(later.map_or(log_end, |entry| entry.start_offset.min(log_end)))
+    }
+
+    /// Advances the log start, and the end too if it lies before that.
+    pub(crate) fn trim(&mut self, start: Offset) {
+        self.start = self.start.max(start);
+        self.end = self.end.max(start);
+        self.pages.retain(|page| page.ends_after(start));
+        self.recent.retain(|entry| entry.end > start);
+    }
+
+    /// Removes all entries, and starts again at `start`.
+    pub(crate) fn reset(&mut self, start: Offset) {
+        (self.start, self.end, self.pages, self.recent) = (start, start, Vec::new(), Vec::new());
+    }
+
+    /// Removes the entries that end after `offset`, and returns the first of them.
+    pub(crate) fn truncate(&mut self, offset: Offset) -> Option<Entry> {
+        let first = *self.entries_from(offset).next()?;
+        while let Some(page) = self.pages.pop_if(|page| page.ends_after(offset)) {
+            self.recent = page.entries.to_vec();
+        }
+        self.recent.retain(|entry| self.start < entry.end && entry.end <= offset);
+        self.end = first.id.base.max(self.start);
+        Some(first)
+    }
+
+    pub(crate) fn encode(&self) -> Bytes {
+        encode(&self.prefix.manifest(), |writer| {
+            writer.i64(self.sequence);
+            writer.i32(self.generation);
+            writer.i32(self.leader_epoch.0);
+            writer.i64(self.writer.cast_signed());
+            writer.i64(self.start.0);
+            writer.i64(self.end.0);
+            write_array(writer, self.epochs.entries(), |entry, writer| {
+                writer.i32(entry.epoch.0);
+                writer.i64(entry.start_offset.0);
+            });
+            write_array(writer, &self.pages, |page, writer| page.id.write(writer));
+            write_array(writer, &self.recent, Entry::write);
+        })
+    }
+
+    /// Decodes a manifest. Its pages are empty until the caller has read them.
+    pub(crate) fn decode(prefix: Prefix, bytes: &[u8], version: String) -> Result<Self> {
+        decode(&prefix.manifest(), bytes, |it| {
+            Ok(Self {
+                prefix,
+                version: Some(version),
+                sequence: it.i64()?,
+                generation: it.i32()?,
+                leader_epoch: LeaderEpoch(it.i32()?),
+                writer: it.i64()?.cast_unsigned(),
+                start: Offset(it.i64()?),
+                end: Offset(it.i64()?),
+                epochs: read_epochs(it)?,
+                pages: read_array(it, |it| Ok(Page::new(ObjectId::read(it)?, Vec::new())))?,
+                recent: read_array(it, Entry::read)?,
+            })
+        })
+    }
+}
+
+fn read_epochs(reader: &mut Reader<'_>) -> Parsed<LeaderEpochs> {
+    let mut epochs = LeaderEpochs::new();
+    for (epoch, start) in read_array(reader, |it| Ok((it.i32()?, it.i64()?)))? {
+        if epoch < 0 || start < 0 {
+            return Err(WireError::Invalid("a leader epoch is negative"));
+        }
+        epochs.assign(EpochEntry { epoch: LeaderEpoch(epoch), start_offset: Offset(start) });
+    }
+    Ok(epochs)
+}
+
+fn bytes_of(entries: &[Entry]) -> u64 {
+    entries.iter().map(|entry| u64::from(entry.bytes)).sum()
+}

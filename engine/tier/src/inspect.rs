@@ -1,0 +1,119 @@
+//! Reads a store without a broker and without changing it.
+
+use std::sync::Arc;
+
+use millrace_engine::{BatchIter, Offset};
+use millrace_replication::Image;
+use millrace_replication::config_key::split_list;
+use millrace_replication::controller::tier;
+
+use crate::cluster::{self, Identity};
+use crate::format::{Entry, LOG, Manifest, ObjectId, Prefix};
+use crate::task::Io;
+use crate::{Error, Result, manifest, read};
+
+/// The cluster that a store describes.
+#[derive(Clone, Debug)]
+pub struct Catalog {
+    /// The store's identity.
+    pub identity: Identity,
+    pub(crate) version: String,
+    /// The newest backup of the metadata.
+    pub image: Arc<Image>,
+}
+
+impl Catalog {
+    /// Reads the identity and the metadata.
+    pub async fn read(io: &Io) -> Result<Self> {
+        let (identity, version) = Identity::read(io).await?;
+        Ok(Self { identity, version, image: cluster::read_backup(io).await? })
+    }
+
+    /// Returns the number of nodes that the cluster had, or was still waiting for after a restore.
+    pub fn nodes(&self) -> usize {
+        let factors = self
+            .image
+            .topics()
+            .flat_map(|it| it.partitions())
+            .map(millrace_replication::image::Partition::replication_factor);
+        factors.fold(self.image.brokers().count().max(1), usize::max)
+    }
+
+    /// Returns the topic's name and the prefix of every partition, in order.
+    pub fn partitions(&self) -> Vec<(Arc<str>, Prefix)> {
+        let all = self.image.topics().flat_map(|topic| {
+            let tier = tier::tier_id(&self.image, &topic.name);
+            topic.partitions().map(move |it| {
+                (Arc::clone(&topic.name), Prefix { partition: (topic.id, it.index), tier })
+            })
+        });
+        all.collect()
+    }
+
+    /// Reads a partition's manifest. The backup of a topic that is no longer compacted is outdated,
+    /// and counts as absent.
+    pub async fn manifest(&self, io: &Io, prefix: Prefix) -> Result<Manifest> {
+        let topic = self.image.topic_by_id(prefix.partition.0);
+        let policy = topic.and_then(|it| self.image.topic_config(&it.name)?.get("cleanup.policy"));
+        if prefix.tier.is_none() && policy.is_some_and(|it| !split_list(it).contains(&"compact")) {
+            return Ok(Manifest::absent(prefix));
+        }
+        let manifest = manifest::load(io, prefix, &[]).await?;
+        if manifest.version.is_none() {
+            manifest::list_current(io, &manifest).await?;
+        }
+        Ok(manifest)
+    }
+}
+
+/// The findings about one partition.
+#[derive(Clone, Debug, Default)]
+pub struct Findings {
+    /// What is corrupt or missing.
+    pub damage: Vec<String>,
+    /// The objects and unfinished uploads that the manifest does not name. They are harmless, and
+    /// include uploads in progress.
+    pub orphans: Vec<String>,
+}
+
+/// Downloads and checks everything that a manifest names. The cluster may be running.
+pub async fn verify(io: &Io, manifest: &Manifest) -> Result<Findings> {
+    let (prefix, mut findings) = (manifest.prefix, Findings::default());
+    let entries: Vec<Entry> = manifest.entries().copied().collect();
+    let start = entries.first().map_or(manifest.start, |it| it.id.base.min(manifest.start));
+    let end = entries.iter().try_fold(start, |end, it| (it.id.base == end).then_some(it.end));
+    if end != Some(manifest.end) {
+        let why = "its entries have a gap or overlap";
+        findings.damage.push(Error::corrupt(&prefix.manifest(), why).message);
+    }
+    let mut damaged = Vec::new();
+    for entry in entries {
+        match verify_entry(io, prefix, entry).await {
+            Err(error) if error.is_damage() => damaged.push((entry.id, error.message)),
+            result => result?,
+        }
+    }
+    findings.orphans = io.list(&prefix.to_string()).await?;
+    // Retention may have deleted entries meanwhile, and uploads have added others.
+    let latest = manifest::load(io, prefix, &manifest.pages).await?;
+    findings.damage.extend(damaged.into_iter().filter(|it| latest.names(it.0)).map(|it| it.1));
+    findings.orphans.retain(|key| ObjectId::of_key(key).is_some_and(|id| !latest.names(id)));
+    findings.orphans.extend(io.uploads(&prefix.to_string()).await?.into_iter().map(|it| it.0));
+    Ok(findings)
+}
+
+async fn verify_entry(io: &Io, prefix: Prefix, entry: Entry) -> Result<()> {
+    let (_, bytes) = read::entry(io, prefix, entry).await?;
+    let mut batches = BatchIter::new(&bytes);
+    let end = batches.try_fold(Offset(0), |end, it| {
+        let is_next = it.header.base_offset >= end && it.header.next_offset() > entry.id.base;
+        (is_next && it.is_crc_right()).then(|| it.header.next_offset())
+    });
+    if end.is_none_or(|end| end > entry.end) || batches.position() != entry.bytes as usize {
+        return Err(Error::corrupt(
+            &prefix.object(entry.id, LOG),
+            "its batches do not match the manifest",
+        ));
+    }
+    Ok(())
+}

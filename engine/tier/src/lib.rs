@@ -1,0 +1,74 @@
+//! Tiered storage: logs continue in an object store, from which a cluster can also be restored.
+//!
+//! Four rules keep the data safe, whichever request is lost, repeated or delayed:
+//!
+//! 1. A partition's *manifest* is its only object that changes, and only by compare-and-swap
+//!    ([`manifest`]).
+//! 2. Only synced, committed and stable batches are uploaded, and every checksum is verified first
+//!    (`upload`).
+//! 3. A replica deletes a local segment only after it has seen a manifest of the current leader
+//!    that has the same records (`partition`).
+//! 4. An object is deleted only if no manifest can ever name it again ([`manifest`]), or if the
+//!    metadata records the deletion of its topic or tier ([`cluster`]).
+//!
+//! Work of several steps is an `async fn` that [`task`] turns into plain operations, so the crate
+//! performs no I/O. [`Tier`] runs it for a shard, and the commands run [`restore`] and [`inspect`].
+#![forbid(unsafe_code)]
+
+mod cache;
+pub mod cluster;
+mod control;
+mod error;
+pub mod format;
+pub mod inspect;
+pub mod manifest;
+mod partition;
+pub mod read;
+pub mod restore;
+mod service;
+mod settings;
+mod store;
+pub mod task;
+mod upload;
+
+pub use control::ClusterView;
+pub use error::{Error, ErrorKind, Result};
+pub use partition::{Assignment, Lookup, Role};
+pub use service::{Gauges, Tier};
+pub use settings::{Quota, Settings};
+
+use millrace_engine::{Offset, TierEnd, TimestampedOffset};
+use millrace_wire::Uuid;
+
+/// Identifies a partition by its topic id and index.
+pub type PartitionKey = (Uuid, i32);
+
+/// Something that the owner of a [`Tier`] must act on.
+#[derive(Debug)]
+pub enum Event {
+    /// A read of the partition that had to wait may now have another result.
+    Readable(PartitionKey),
+    /// The lookup with this ticket has ended.
+    Found(PartitionKey, u64, Found),
+    /// The replica must replace its log by an empty one at the end of the tier.
+    Rebase(PartitionKey, TierEnd),
+    /// The controller must set or remove this cluster-wide setting.
+    Configure(String, Option<String>),
+    /// The operator must learn of this problem of a partition, or of the whole store.
+    Problem(Option<PartitionKey>, String),
+}
+
+/// The result of a [`Lookup`].
+#[derive(Clone, Copy, Debug)]
+pub enum Found {
+    /// The tier has this record.
+    Record(TimestampedOffset),
+    /// The last offset in the tier, or the first one after it.
+    Boundary(Offset),
+    /// There is no such offset.
+    Nothing,
+    /// The local log has the result, and must be searched in the same turn.
+    Local(Lookup),
+    /// The tier cannot be read now.
+    Unavailable,
+}

@@ -1,0 +1,281 @@
+//! One replica's view of its partition's tier, for one leader epoch.
+//!
+//! The state is dropped, with its tasks, whenever the epoch changes or the log is reopened. Nothing
+//! that was concluded about one history is therefore applied to another.
+
+mod leader;
+mod lookup;
+
+pub use lookup::Lookup;
+
+use std::sync::Arc;
+
+use millrace_engine::{LeaderEpoch, Log, Offset, TierEnd};
+use millrace_io::{Mono, Op};
+
+use self::leader::Leader;
+use self::lookup::Lookups;
+use crate::control::Control;
+use crate::format::{Manifest, Prefix};
+use crate::service::{Env, Output};
+use crate::task::{Io, TaskId};
+use crate::{Error, Event, Result, manifest, read};
+
+/// How long a replica waits for the tier if it can also continue without it, in milliseconds.
+const OPTIONAL_WAIT_MS: u64 = 5_000;
+/// The shortest time between two reads of the manifest, in milliseconds.
+const RELOAD_MS: u64 = 100;
+
+/// What the metadata says about a replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Assignment {
+    /// Where the partition's objects are.
+    pub prefix: Prefix,
+    /// The partition's leader epoch.
+    pub epoch: LeaderEpoch,
+    /// The replica's role in that epoch.
+    pub role: Role,
+    /// Whether the operator accepts the loss of committed records that the leader lacks.
+    pub allows_loss: bool,
+    /// The offset of the metadata that says so.
+    pub metadata_offset: i64,
+}
+
+/// The role of a replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// The replica only reads the tier.
+    Follower,
+    /// The replica writes the tier.
+    Leader,
+    /// The replica leads after an unclean election or the loss of its log, so the tier may be
+    /// ahead of it.
+    IncompleteLeader,
+}
+
+/// The result of a successful task.
+pub(crate) enum Done {
+    Loaded(Manifest),
+    /// The manifest was replaced. The error is that of deleting what it no longer names.
+    Committed(Manifest, Result<()>),
+    /// Entries were uploaded for a commit that needs more of them.
+    Staged(Manifest),
+    TierEnd(TierEnd),
+}
+
+pub(crate) struct Partition {
+    pub assignment: Assignment,
+    /// The manifest as it was last read or written.
+    pub manifest: Option<Arc<Manifest>>,
+    pub leader: Option<Box<Leader>>,
+    pub lookups: Lookups,
+    /// The number of tasks in a row that have failed.
+    pub failures: u32,
+    /// Whether a reader needs a newer manifest.
+    pub is_outdated: bool,
+    /// The replica wants to skip what the tier has, and takes no records until this time.
+    skips_until: Option<Mono>,
+    /// The state for that, once it has been read.
+    tier_end: Option<Box<TierEnd>>,
+    task: Option<TaskId>,
+    retry_at: Mono,
+    loaded_at: Option<Mono>,
+}
+
+impl Partition {
+    pub(crate) fn new(env: &Env, assignment: Assignment, log: &Log) -> Self {
+        let may_lag = assignment.role == Role::IncompleteLeader && assignment.prefix.tier.is_some();
+        // An empty leader would otherwise discard the whole tier.
+        let wait_ms = if log.log_end_offset() == Offset(0) { u64::MAX } else { OPTIONAL_WAIT_MS };
+        Self {
+            assignment,
+            manifest: None,
+            leader: (assignment.role != Role::Follower).then(|| Box::new(Leader::new(env, log))),
+            lookups: Lookups::default(),
+            failures: 0,
+            is_outdated: false,
+            skips_until: may_lag.then(|| env.now.mono.plus_ms(wait_ms)),
+            tier_end: None,
+            task: None,
+            retry_at: Mono(0),
+            loaded_at: None,
+        }
+    }
+
+    /// Cancels all work.
+    pub(crate) fn close(mut self, env: &mut Env, control: &mut Control) {
+        let prefix = self.assignment.prefix;
+        if let Some(task) = self.task {
+            env.tasks.cancel(task);
+            self.leader.inspect(|_| control.sweep_later(env, prefix));
+        }
+        env.end_upload(prefix.partition);
+        self.lookups.fail_all(env, prefix.partition);
+        env.events.push_back(Event::Readable(prefix.partition));
+    }
+
+    /// Returns whether the replica must take no records, because it may continue at the tier's end.
+    pub(crate) fn is_skipping(&self, now: Mono) -> bool {
+        self.skips_until.is_some_and(|until| now < until)
+    }
+
+    /// Makes a follower try to continue at the tier's end: once, or whenever `is_required`.
+    pub(crate) fn skip(&mut self, now: Mono, is_required: bool) {
+        if self.skips_until.is_none() || is_required && !self.is_skipping(now) {
+            self.skips_until = Some(now.plus_ms(OPTIONAL_WAIT_MS));
+            self.is_outdated = true;
+        }
+    }
+
+    /// Returns the offset below which the known manifest and the log have the same history.
+    pub(crate) fn common_end(&self, log: &Log) -> Option<Offset> {
+        let manifest = self.manifest.as_ref()?;
+        let end = manifest.common_end(log.epochs(), log.log_end_offset());
+        Some(self.leader.as_ref().map_or(end, |leader| leader.limit_common_end(manifest, end)))
+    }
+
+    /// Returns the manifest if the current leader wrote it. Only that leader may truncate the tier,
+    /// and it does so in its first commit.
+    fn current_manifest(&self) -> Option<&Arc<Manifest>> {
+        self.manifest.as_ref().filter(|it| {
+            it.leader_epoch == self.assignment.epoch
+                && self.leader.as_ref().is_none_or(|leader| leader.has_written(it))
+        })
+    }
+
+    /// Does whatever is due. The log must be running.
+    pub(crate) fn advance<M>(
+        &mut self,
+        env: &mut Env,
+        control: &mut Control,
+        log: &mut Log,
+        ops: &mut Vec<Op<M>>,
+    ) {
+        let now = env.now;
+        if let Some(end) = self.tier_end.take()
+            && self.is_skipping(now.mono)
+        {
+            if log.can_rebase(end.offset) {
+                return env.events.push_back(Event::Rebase(self.assignment.prefix.partition, *end));
+            }
+            self.retry_at = now.mono.plus_ms(RELOAD_MS);
+        }
+        let has_lookups = self.advance_lookups(env, control, log, ops);
+        let expired = log.local_retention_end(now, ops);
+        let uploaded = self.current_manifest().and(self.common_end(log));
+        if let Some(end) = expired.min(uploaded).filter(|_| !has_lookups) {
+            log.offload(now, end, ops);
+        }
+        self.measure_lag(env, log);
+        if self.task.is_some() || now.mono < self.retry_at || control.identity.is_none() {
+            return;
+        }
+        if self.leader.is_some() {
+            if let Err(error) = self.lead(env, control, log, expired, ops) {
+                self.on_done(env, control, Err(error));
+            }
+        } else {
+            let expects_upload =
+                expired.is_some_and(|end| Some(end.min(log.last_stable_offset())) > uploaded);
+            self.follow(env, control, log, expects_upload);
+        }
+    }
+
+    /// A follower reads the manifest only when it needs to, so an idle one makes no request.
+    fn follow(&mut self, env: &mut Env, control: &Control, log: &Log, expects_upload: bool) {
+        let now = env.now.mono;
+        if self.is_skipping(now) && !self.is_outdated {
+            match self.current_manifest().cloned() {
+                Some(it) if it.end > log.log_end_offset() => return self.read_tier_end(env, it),
+                // The leader has yet to make its first commit.
+                None if self.manifest.as_ref().is_none_or(|it| it.end > log.log_end_offset()) => {
+                    self.is_outdated = true
+                }
+                _ => (self.skips_until, self.failures) = (Some(now), 0),
+            }
+        }
+        let pause_ms = if self.is_outdated { RELOAD_MS } else { env.settings.task_interval_ms };
+        let due = self.loaded_at.map_or(now, |at| at.plus_ms(pause_ms));
+        if due <= now && (self.is_outdated || expects_upload) {
+            self.load(env, control);
+        } else if self.is_outdated {
+            env.visit_at(due, self.assignment.prefix.partition);
+        }
+    }
+
+    fn load(&mut self, env: &mut Env, control: &Control) {
+        let (prefix, known) = (self.assignment.prefix, self.manifest.clone());
+        let generation = control.identity.as_ref().map(|it| it.generation);
+        self.spawn(env, |io| async move {
+            let pages = known.as_ref().map_or(&[][..], |it| &it.pages);
+            let manifest = manifest::load(&io, prefix, pages).await?;
+            if Some(manifest.generation) > generation {
+                return Err(Error::conflict(
+                    "another cluster was restored from this store and has taken it over",
+                ));
+            }
+            Ok(Done::Loaded(manifest))
+        });
+    }
+
+    fn read_tier_end(&mut self, env: &mut Env, manifest: Arc<Manifest>) {
+        self.spawn(
+            env,
+            |io| async move { read::tier_end(&io, &manifest).await.map(Done::TierEnd) },
+        );
+    }
+
+    fn spawn<F: Future<Output = Result<Done>> + Send + 'static>(
+        &mut self,
+        env: &mut Env,
+        task: impl FnOnce(Io) -> F,
+    ) {
+        let key = self.assignment.prefix.partition;
+        self.task = Some(env.spawn(task, move |result| Output::Partition(key, Box::new(result))));
+    }
+
+    pub(crate) fn on_done(&mut self, env: &mut Env, control: &mut Control, result: Result<Done>) {
+        let prefix = self.assignment.prefix;
+        self.task = None;
+        env.end_upload(prefix.partition);
+        if let Some(leader) = &mut self.leader {
+            leader.on_done(env, control, &result);
+        }
+        if self.is_outdated {
+            env.events.push_back(Event::Readable(prefix.partition));
+        }
+        match result {
+            Ok(Done::Loaded(manifest)) => {
+                // If more work follows, it may fail again, and the backoff must keep growing.
+                if self.leader.is_none() && !self.is_skipping(env.now.mono) {
+                    self.failures = 0;
+                }
+                (self.loaded_at, self.is_outdated) = (Some(env.now.mono), false);
+                self.manifest = Some(Arc::new(manifest));
+            }
+            Ok(Done::Committed(manifest, deleted)) => {
+                if self.manifest.as_ref().is_some_and(|old| old.end != manifest.end) {
+                    self.failures = 0;
+                }
+                (self.manifest, self.skips_until, self.is_outdated) =
+                    (Some(Arc::new(manifest)), None, false);
+                if let Err(error) = deleted {
+                    env.on_failure(Some(prefix.partition), &mut 0, error);
+                    control.sweep_later(env, prefix);
+                }
+            }
+            Ok(Done::Staged(_)) => {}
+            Ok(Done::TierEnd(end)) => self.tier_end = Some(Box::new(end)),
+            Err(error) => {
+                self.retry_at = env.on_failure(Some(prefix.partition), &mut self.failures, error);
+                self.is_outdated = true;
+                env.visit_at(self.retry_at, prefix.partition);
+            }
+        }
+    }
+
+    /// Returns whether requests that need a newer manifest should fail instead of wait.
+    pub(crate) fn is_unavailable(&self, control: &Control) -> bool {
+        self.failures > 0 || control.identity.is_none() && control.failures > 0
+    }
+}

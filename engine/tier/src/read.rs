@@ -1,0 +1,103 @@
+//! Downloads and verifies the objects of an entry.
+
+use bytes::Bytes;
+use millrace_engine::crc::crc32c;
+use millrace_engine::{
+    BatchIter, Offset, ProducerState, TierEnd, TimestampedOffset, find_timestamp, producer_snapshot,
+};
+use millrace_io::StoreAction;
+
+use crate::format::{Chunk, Entry, INDEX, Index, LOG, Manifest, ObjectId, Prefix};
+use crate::store::PARALLEL_MAX;
+use crate::task::Io;
+use crate::{Error, Result};
+
+/// Reads the index of an entry.
+pub async fn index(io: &Io, prefix: Prefix, id: ObjectId) -> Result<Index> {
+    let key = prefix.object(id, INDEX);
+    Index::decode(&key, &io.get(&key).await?)
+}
+
+/// Starts to download a chunk at once. The future returns it only if its checksum is right.
+pub(crate) fn chunk(
+    io: &Io,
+    prefix: Prefix,
+    id: ObjectId,
+    chunk: Chunk,
+) -> impl Future<Output = Result<Bytes>> + use<> {
+    let (io, key, start) = (io.clone(), prefix.object(id, LOG), u64::from(chunk.position));
+    let call = io.call(&key, StoreAction::Get(Some(start..start + u64::from(chunk.length))));
+    async move {
+        let (bytes, _) = call.object().await?;
+        let crc = io.compute(bytes.clone(), |bytes| crc32c(&bytes)).await?;
+        if bytes.len() != chunk.length as usize || crc != chunk.crc {
+            let why = format!("the {} bytes at position {start} fail their checksum", chunk.length);
+            return Err(Error::corrupt(&key, why));
+        }
+        Ok(bytes)
+    }
+}
+
+/// Reads the index and all batches of an entry.
+pub async fn entry(io: &Io, prefix: Prefix, entry: Entry) -> Result<(Index, Vec<u8>)> {
+    let index = index(io, prefix, entry.id).await?;
+    let mut batches = Vec::with_capacity(entry.bytes as usize);
+    for group in index.chunks.chunks(PARALLEL_MAX) {
+        let downloads: Vec<_> = group.iter().map(|it| chunk(io, prefix, entry.id, *it)).collect();
+        for download in downloads {
+            batches.extend_from_slice(&download.await?);
+        }
+    }
+    Ok((index, batches))
+}
+
+/// Reads the index of the last entry. Without entries, it has no producers.
+pub(crate) async fn last_index(io: &Io, manifest: &Manifest) -> Result<Index> {
+    let last = manifest.entries().next_back().copied();
+    if let Some(last) = last {
+        return index(io, manifest.prefix, last.id).await;
+    }
+    let producers = producer_snapshot::encode(&ProducerState::default()).into();
+    Ok(Index { producers, ..Index::default() })
+}
+
+/// Reads the state with which a replica continues at the end of the tier.
+pub(crate) async fn tier_end(io: &Io, manifest: &Manifest) -> Result<TierEnd> {
+    let producers = last_index(io, manifest).await?.producers;
+    Ok(TierEnd {
+        offset: manifest.end,
+        log_start: manifest.start,
+        epochs: manifest.epochs.clone(),
+        producers,
+    })
+}
+
+/// Finds the first record within `offsets` whose timestamp is at least `target`.
+pub(crate) async fn search(
+    io: &Io,
+    manifest: &Manifest,
+    offsets: std::ops::Range<Offset>,
+    target: i64,
+) -> Result<Option<TimestampedOffset>> {
+    let (prefix, mut from) = (manifest.prefix, offsets.start);
+    loop {
+        let candidate = manifest.entries_from(from).find(|it| it.max_timestamp >= target).copied();
+        let Some(entry) = candidate.filter(|it| it.id.base < offsets.end) else { return Ok(None) };
+        for it in index(io, prefix, entry.id).await?.chunks {
+            if it.max_timestamp < target || it.end <= from {
+                continue;
+            }
+            let input = (chunk(io, prefix, entry.id, it).await?, from, target);
+            if let Some(found) = io.compute(input, search_chunk).await? {
+                return Ok((found.offset < offsets.end).then_some(found));
+            }
+        }
+        from = entry.end;
+    }
+}
+
+fn search_chunk((bytes, from, target): (Bytes, Offset, i64)) -> Option<TimestampedOffset> {
+    BatchIter::new(&bytes)
+        .filter(|it| it.header.max_timestamp >= target && it.header.next_offset() > from)
+        .find_map(|it| find_timestamp(&it.header, it.bytes, target, from))
+}

@@ -1,0 +1,369 @@
+//! The tier of one shard. It routes the results of tasks, and schedules the partitions' work.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use millrace_engine::{Log, Offset, ReadError, ReadOutcome, ReadRequest};
+use millrace_io::deadlines::{Deadlines, earliest};
+use millrace_io::{Completion, Mono, Now, Op};
+
+use crate::cache::{self, Cache, Content, Miss};
+use crate::control::{self, ClusterView, Control};
+use crate::partition::{self, Partition};
+use crate::task::{Io, TaskId, Tasks, Traffic};
+use crate::{
+    Assignment, Error, ErrorKind, Event, Found, Lookup, PartitionKey, Result, Role, Settings,
+};
+
+/// The result of any task.
+pub(crate) enum Output {
+    Control(Result<control::Done>),
+    Partition(PartitionKey, Box<Result<partition::Done>>),
+    Searched(PartitionKey, Result<Found>),
+    Cached(cache::Key, Result<Content>),
+}
+
+/// What all parts of a tier share.
+pub(crate) struct Env {
+    pub now: Now,
+    pub settings: Arc<Settings>,
+    pub tasks: Tasks<Output>,
+    pub events: VecDeque<Event>,
+    visits: Deadlines<PartitionKey>,
+    visit_times: BTreeMap<PartitionKey, Mono>,
+    uploading: BTreeSet<PartitionKey>,
+    /// The partitions that wait for one of those uploads to end.
+    queued: BTreeSet<PartitionKey>,
+    /// The partition that last left that queue, which is served round-robin.
+    dequeued: Option<PartitionKey>,
+    corruptions: u64,
+}
+
+impl Env {
+    /// Starts a task. `route` wraps its result.
+    pub(crate) fn spawn<F: Future + Send + 'static>(
+        &mut self,
+        task: impl FnOnce(Io) -> F,
+        route: impl FnOnce(F::Output) -> Output + Send + 'static,
+    ) -> TaskId {
+        self.tasks.spawn(|io| {
+            let task = task(io);
+            async move { route(task.await) }
+        })
+    }
+
+    /// Has a partition advanced at `at`, unless that happens earlier.
+    pub(crate) fn visit_at(&mut self, at: Mono, key: PartitionKey) {
+        let mut set = self.visit_times.get(&key).copied();
+        if set.is_none_or(|set| at < set) {
+            self.visits.reset(&mut set, Some(at), key);
+            self.visit_times.insert(key, at);
+        }
+    }
+
+    /// Reports a failure and counts it. Returns when to retry.
+    pub(crate) fn on_failure(
+        &mut self,
+        key: Option<PartitionKey>,
+        failures: &mut u32,
+        error: Error,
+    ) -> Mono {
+        let pause_ms = self.settings.pause_ms(*failures, self.tasks.random());
+        *failures = failures.saturating_add(1);
+        self.corruptions += u64::from(error.kind == ErrorKind::Corrupt);
+        self.events.push_back(Event::Problem(key, error.message));
+        self.now.mono.plus_ms(pause_ms)
+    }
+
+    /// Returns whether a partition may upload. Otherwise it is advanced when it may.
+    pub(crate) fn begin_upload(&mut self, key: PartitionKey) -> bool {
+        if self.uploading.len() < self.settings.uploads_max || self.uploading.contains(&key) {
+            self.uploading.insert(key);
+            return true;
+        }
+        self.queued.insert(key);
+        false
+    }
+
+    /// Passes a partition's right to upload on, if it has it.
+    pub(crate) fn end_upload(&mut self, key: PartitionKey) {
+        self.queued.remove(&key);
+        if !self.uploading.remove(&key) {
+            return;
+        }
+        let after =
+            self.dequeued.and_then(|last| self.queued.range(last..).find(|it| **it != last));
+        if let Some(&next) = after.or(self.queued.first()) {
+            self.queued.remove(&next);
+            self.uploading.insert(next);
+            self.dequeued = Some(next);
+            self.visit_at(self.now.mono, next);
+        }
+    }
+}
+
+/// The state of a tier, for metrics. Sizes and lags are those of the partitions that it leads.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Gauges {
+    /// The requests so far.
+    pub traffic: Traffic,
+    /// The number of times that data failed a checksum.
+    pub corruptions: u64,
+    /// The partitions whose last task failed, plus one if the store is unverified or failing.
+    pub failing: u64,
+    /// The number of remote segments.
+    pub segments: u64,
+    /// Their total size.
+    pub bytes: u64,
+    /// The memory of all manifests.
+    pub memory_bytes: u64,
+    /// The size of the cache.
+    pub cache_bytes: u64,
+    /// The bytes that wait for an upload.
+    pub lag_bytes: u64,
+    /// The longest time that any of them has waited.
+    pub lag_ms: u64,
+}
+
+/// The tiered and the backed-up partitions of one shard.
+///
+/// At [`Self::next_deadline`], the owner calls [`Self::run`], and then [`Self::advance`] for a
+/// partition that is due. It handles all events after each call, before any log changes.
+pub struct Tier {
+    env: Env,
+    control: Control,
+    cache: Cache,
+    partitions: BTreeMap<PartitionKey, Partition>,
+}
+
+impl Tier {
+    /// Creates the tier of a shard. All tokens get `owner`, and all randomness derives from `seed`.
+    pub fn new(settings: Settings, shard: u16, owner: u32, seed: u64) -> Self {
+        let env = Env {
+            now: Now::default(),
+            settings: Arc::new(settings),
+            tasks: Tasks::new(owner, seed),
+            events: VecDeque::new(),
+            visits: Deadlines::default(),
+            visit_times: BTreeMap::new(),
+            uploading: BTreeSet::new(),
+            queued: BTreeSet::new(),
+            dequeued: None,
+            corruptions: 0,
+        };
+        Self {
+            env,
+            control: Control::default(),
+            cache: Cache::new(shard),
+            partitions: BTreeMap::new(),
+        }
+    }
+
+    /// Adds or updates a replica. It must be called before a new leader's first append.
+    pub fn assign(&mut self, now: Now, assignment: Assignment, log: &Log) {
+        self.env.now = now;
+        let key = assignment.prefix.partition;
+        let term = |it: &Assignment| (it.prefix, it.epoch, it.role == Role::Follower);
+        if let Some(partition) = self.partitions.get_mut(&key)
+            && term(&partition.assignment) == term(&assignment)
+        {
+            // The metadata marks an unclean election only briefly.
+            partition.assignment.allows_loss |= assignment.allows_loss;
+        } else {
+            self.remove(now, key);
+            self.partitions.insert(key, Partition::new(&self.env, assignment, log));
+        }
+        self.wake(now, key);
+    }
+
+    /// Removes a replica. It must be called before its log is truncated.
+    pub fn remove(&mut self, now: Now, key: PartitionKey) {
+        self.env.now = now;
+        if let Some(partition) = self.partitions.remove(&key) {
+            partition.close(&mut self.env, &mut self.control);
+        }
+    }
+
+    /// Has a replica advanced now, if it is assigned.
+    fn wake(&mut self, now: Now, key: PartitionKey) {
+        if self.partitions.contains_key(&key) {
+            self.env.visit_at(now.mono, key);
+        }
+    }
+
+    /// Records that the metadata up to `offset` has changed in a way that needs a backup.
+    pub const fn on_metadata_changed(&mut self, offset: i64) {
+        self.control.changed_at = offset;
+    }
+
+    /// Returns whether a replica must take no records, because [`Event::Rebase`] may follow.
+    pub fn is_skipping(&self, now: Now, key: PartitionKey) -> bool {
+        self.partitions.get(&key).is_some_and(|it| it.is_skipping(now.mono))
+    }
+
+    /// Makes a follower try to continue at the tier's end. Unless the leader requires that, it
+    /// tries once, and then copies from the leader.
+    pub fn skip(&mut self, now: Now, key: PartitionKey, is_required: bool) {
+        if let Some(partition) = self.partitions.get_mut(&key) {
+            partition.skip(now.mono, is_required);
+            self.wake(now, key);
+        }
+    }
+
+    /// Reads from an offset between the log start and the local start. While a download is needed,
+    /// the outcome is `Empty`, and [`Event::Readable`] follows.
+    pub fn read<M>(
+        &mut self,
+        now: Now,
+        key: PartitionKey,
+        log: &mut Log,
+        request: ReadRequest,
+        ops: &mut Vec<Op<M>>,
+    ) -> ReadOutcome {
+        // Unlike an offset out of range, this makes no consumer skip records.
+        const RETRY: ReadOutcome = ReadOutcome::Failed(ReadError::NotReady);
+        self.env.now = now;
+        let Some(partition) = self.partitions.get_mut(&key) else { return RETRY };
+        let (end, local_start) =
+            (partition.common_end(log).unwrap_or(Offset(0)), log.local_start_offset());
+        let manifest =
+            partition.manifest.as_ref().filter(|it| (it.start..end).contains(&request.offset));
+        if let Some((manifest, directory)) = manifest.zip(log.spec().dir.parent()) {
+            let limit = request.limit.min(end).min(local_start);
+            match self.cache.read(
+                &mut self.env,
+                manifest,
+                directory,
+                ReadRequest { limit, ..request },
+            ) {
+                Ok(plan) => return ReadOutcome::Ready(plan),
+                Err(Miss::Failed) => return RETRY,
+                Err(Miss::NoBatch) if limit == local_start => {
+                    return log.read(now, ReadRequest { offset: limit, ..request }, ops);
+                }
+                Err(Miss::NoBatch) if limit == end => {}
+                Err(Miss::Waiting | Miss::NoBatch) => return ReadOutcome::Empty,
+            }
+        }
+        partition.is_outdated = true;
+        self.env.visit_at(now.mono, key);
+        if partition.is_unavailable(&self.control) { RETRY } else { ReadOutcome::Empty }
+    }
+
+    /// Starts a lookup. [`Event::Found`] follows with `ticket`.
+    pub fn look_up(&mut self, now: Now, key: PartitionKey, lookup: Lookup, ticket: u64) {
+        self.env.now = now;
+        match self.partitions.get_mut(&key) {
+            Some(partition) => partition.lookups.push(&mut self.env, key, lookup, ticket),
+            None => self.env.events.push_back(Event::Found(key, ticket, Found::Unavailable)),
+        }
+        self.wake(now, key);
+    }
+
+    /// Handles the completion of one of the tier's operations.
+    pub fn on_completion<M>(&mut self, completion: Completion<M>) {
+        self.env.tasks.on_completion(completion);
+    }
+
+    /// Runs the periodic check, at [`Settings::check_interval_ms`].
+    pub fn check(&mut self, now: Now, view: ClusterView<'_>, is_disk_full: bool) {
+        self.env.now = now;
+        self.control.advance(&mut self.env, view);
+        self.cache.expire(&mut self.env, is_disk_full);
+        self.wake_all();
+    }
+
+    /// Advances all partitions, a few per millisecond so that no turn becomes long.
+    fn wake_all(&mut self) {
+        for (key, place) in self.partitions.keys().zip(0..) {
+            self.env.visit_at(self.env.now.mono.plus_ms(place / 128), *key);
+        }
+    }
+
+    /// Runs tasks until one ends.
+    pub fn run<M>(&mut self, now: Now, view: ClusterView<'_>, ops: &mut Vec<Op<M>>) {
+        let Self { env, control, cache, partitions } = self;
+        env.now = now;
+        match env.tasks.run(now, ops) {
+            None => {}
+            Some(Output::Control(result)) => {
+                let unblocks =
+                    matches!(result, Ok(control::Done::Verified(_) | control::Done::BackedUp(..)));
+                control.on_done(env, result);
+                control.advance(env, view);
+                if unblocks {
+                    self.wake_all();
+                }
+            }
+            Some(Output::Partition(key, result)) => {
+                if let Some(partition) = partitions.get_mut(&key) {
+                    partition.on_done(env, control, *result);
+                }
+                self.wake(now, key);
+            }
+            Some(Output::Searched(key, result)) => {
+                if let Some(partition) = partitions.get_mut(&key) {
+                    partition.lookups.on_searched(env, key, result);
+                }
+                self.wake(now, key);
+            }
+            Some(Output::Cached(key, result)) => {
+                // A follower's manifest may name an object that the leader has since replaced.
+                if let Some(partition) =
+                    cache.on_loaded(env, key, result).and_then(|key| partitions.get_mut(&key))
+                {
+                    partition.is_outdated = true;
+                }
+            }
+        }
+    }
+
+    /// Returns the next event.
+    pub fn next_event(&mut self) -> Option<Event> {
+        self.env.events.pop_front()
+    }
+
+    /// Returns a partition whose log must be passed to [`Self::advance`].
+    pub fn next_due(&mut self) -> Option<PartitionKey> {
+        let key = self.env.visits.pop_due(self.env.now.mono)?;
+        self.env.visit_times.remove(&key);
+        Some(key)
+    }
+
+    /// Does a partition's due work. The log must be running, and the owner must end its turn.
+    pub fn advance<M>(&mut self, key: PartitionKey, log: &mut Log, ops: &mut Vec<Op<M>>) {
+        if let Some(partition) = self.partitions.get_mut(&key) {
+            partition.advance(&mut self.env, &mut self.control, log, ops);
+        }
+    }
+
+    /// Returns when [`Self::run`] must be called.
+    pub fn next_deadline(&self) -> Option<Mono> {
+        let events = self.env.events.front().map(|_| Mono(0));
+        earliest([events, self.env.visits.next(), self.env.tasks.next_deadline()])
+    }
+
+    /// Returns the current metrics.
+    pub fn gauges(&self) -> Gauges {
+        let mut gauges = Gauges {
+            traffic: self.env.tasks.traffic(),
+            corruptions: self.env.corruptions,
+            failing: u64::from(self.control.failures > 0 || self.control.identity.is_none()),
+            cache_bytes: self.cache.bytes(),
+            ..Gauges::default()
+        };
+        for partition in self.partitions.values() {
+            let manifest = partition.manifest.as_ref();
+            gauges.failing += u64::from(partition.failures > 0);
+            gauges.memory_bytes += manifest.map_or(0, |it| it.memory_bytes() as u64);
+            let Some(leader) = &partition.leader else { continue };
+            let (segments, bytes) = manifest.map_or((0, 0), |it| it.size());
+            gauges.segments += segments as u64;
+            gauges.bytes += bytes;
+            gauges.lag_bytes += leader.lag_bytes;
+            let waited_ns = leader.waiting.map_or(0, |(since, _)| self.env.now.mono.since(since));
+            gauges.lag_ms = gauges.lag_ms.max(waited_ns / 1_000_000);
+        }
+        gauges
+    }
+}

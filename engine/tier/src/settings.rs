@@ -1,0 +1,86 @@
+//! The limits and intervals of one shard's tier.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use crate::task::Io;
+
+/// The settings of a [`crate::Tier`]. Sizes are in bytes and times in milliseconds.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// The size of the ranges that are checksummed, downloaded and cached.
+    pub chunk_bytes: u32,
+    /// The size of each part of a multipart upload.
+    pub part_bytes: usize,
+    /// An upload starts when this much is waiting, and ends with the chunk that reaches this size.
+    pub object_bytes: u64,
+    /// The number of entries that move from the manifest into one page.
+    pub page_entries: usize,
+    /// The most uploads in flight.
+    pub uploads_max: usize,
+    /// The size limit of the cache.
+    pub cache_bytes: u64,
+    /// The longest time that a record waits for its upload to start.
+    pub upload_interval_ms: u64,
+    /// How often a follower that waits for an upload reads the manifest.
+    pub task_interval_ms: u64,
+    /// The first and the longest pause after a failure.
+    pub backoff_ms: (u64, u64),
+    /// The time after which no abandoned request is expected to take effect any more.
+    pub sweep_delay_ms: u64,
+    /// How long a lookup may wait for the store.
+    pub lookup_timeout_ms: u64,
+    /// The broker's limit on uploads.
+    pub upload_quota: Quota,
+    /// The broker's limit on downloads for fetches.
+    pub fetch_quota: Quota,
+}
+
+impl Settings {
+    /// Returns the interval at which logs are checked for work. A check makes no request.
+    pub fn check_interval_ms(&self) -> u64 {
+        self.task_interval_ms.clamp(1, 1_000)
+    }
+
+    /// Returns the pause after `failures` earlier failures in a row, with up to 20 % of jitter.
+    pub(crate) fn pause_ms(&self, failures: u32, random: u64) -> u64 {
+        let (first, longest) = self.backoff_ms;
+        let ms = first.saturating_mul(1 << failures.min(20)).min(longest).max(1);
+        ms - random % (ms / 5 + 1)
+    }
+}
+
+/// A limit on bytes per second. Clones share it, also across shards. By default there is no limit.
+#[derive(Clone, Debug, Default)]
+pub struct Quota(Arc<QuotaState>);
+
+#[derive(Debug, Default)]
+struct QuotaState {
+    bytes_per_second: AtomicU64,
+    /// The monotonic time in nanoseconds until which the rate is used up.
+    used_until: AtomicU64,
+}
+
+impl Quota {
+    /// Changes the limit. Transfers that are waiting for the old limit continue within a second.
+    pub fn set_rate(&self, bytes_per_second: u64) {
+        if self.0.bytes_per_second.swap(bytes_per_second, Ordering::Relaxed) != bytes_per_second {
+            self.0.used_until.store(0, Ordering::Relaxed);
+        }
+    }
+
+    /// Waits until `bytes` may be transferred.
+    pub(crate) async fn take(&self, io: &Io, bytes: u32) {
+        let current = || self.0.bytes_per_second.load(Ordering::Relaxed);
+        let rate = current();
+        let Some(ns) = (u64::from(bytes) * 1_000_000_000).checked_div(rate).filter(|ns| *ns > 0)
+        else {
+            return;
+        };
+        self.0.used_until.fetch_max(io.now().mono.0, Ordering::Relaxed);
+        let start = self.0.used_until.fetch_add(ns, Ordering::Relaxed);
+        while io.now().mono.0 < start && current() == rate {
+            io.sleep((start - io.now().mono.0).div_ceil(1_000_000).min(1_000)).await;
+        }
+    }
+}

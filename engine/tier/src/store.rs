@@ -1,0 +1,233 @@
+//! A task's requests to the store, with retries.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use millrace_io::StoreErrorKind::{ConditionFailed, NotFound, Rejected, Unavailable};
+use millrace_io::{Condition, StoreAction, StoreRequest, StoreResponse};
+
+use crate::task::{InFlight, Io, Request, Value};
+use crate::{Error, ErrorKind, Result};
+
+/// The longest pause before each retry, in milliseconds. After the last, the whole task fails.
+const RETRY_MS: [u64; 3] = [50, 200, 800];
+/// The most reads or deletions that one task has in flight.
+pub(crate) const PARALLEL_MAX: usize = 8;
+/// The most parts of one upload that are in flight.
+const PARTS_MAX: usize = 3;
+
+/// A request whose first attempt is in flight.
+pub(crate) struct Call {
+    io: Io,
+    request: StoreRequest,
+    attempt: InFlight,
+}
+
+impl Call {
+    /// Waits for the response, and retries while the store is unavailable.
+    pub(crate) async fn response(mut self) -> Result<StoreResponse> {
+        let mut pauses = RETRY_MS.into_iter();
+        loop {
+            let Ok(Value::Stored(result)) = (&mut self.attempt).await else {
+                unreachable!("a store operation completes with a store result")
+            };
+            self.io.count(|traffic| {
+                traffic.requests += 1;
+                match (&result, &self.request.action) {
+                    (Ok(StoreResponse::Object(body, _)), _) => {
+                        traffic.bytes_read += body.len() as u64
+                    }
+                    (Ok(_), StoreAction::Put(body, _) | StoreAction::PutPart { body, .. }) => {
+                        traffic.bytes_written += body.iter().map(|it| it.len() as u64).sum::<u64>();
+                    }
+                    (Err(error), _) if matches!(error.kind, Unavailable | Rejected) => {
+                        traffic.errors += 1
+                    }
+                    _ => {}
+                }
+            });
+            let is_transient = result.as_ref().is_err_and(|error| error.kind == Unavailable);
+            let Some(ms) = pauses.next().filter(|_| is_transient) else {
+                let StoreRequest { key, action } = &self.request;
+                return result.map_err(|error| Error {
+                    kind: ErrorKind::Store(error.kind),
+                    message: format!("cannot {} {key}: {}", action.name(), error.message),
+                });
+            };
+            self.io.sleep(ms - self.io.random() % (ms / 2)).await;
+            self.attempt = self.io.submit(Request::Store(self.request.clone()));
+        }
+    }
+
+    /// Returns the body and the version of a read.
+    pub(crate) async fn object(self) -> Result<(Bytes, String)> {
+        let StoreResponse::Object(body, version) = self.response().await? else {
+            unreachable!("a read returns an object")
+        };
+        Ok((body, version))
+    }
+
+    async fn tag(self) -> Result<String> {
+        let StoreResponse::Tag(tag) = self.response().await? else {
+            unreachable!("a write returns a tag")
+        };
+        Ok(tag)
+    }
+}
+
+impl Io {
+    pub(crate) fn call(&self, key: &str, action: StoreAction) -> Call {
+        let request = StoreRequest { key: key.to_owned(), action };
+        Call { io: self.clone(), attempt: self.submit(Request::Store(request.clone())), request }
+    }
+
+    pub(crate) async fn get(&self, key: &str) -> Result<Bytes> {
+        Ok(self.call(key, StoreAction::Get(None)).object().await?.0)
+    }
+
+    /// Returns an object and its version, or `None` if it does not exist.
+    pub(crate) async fn find(&self, key: &str) -> Result<Option<(Bytes, String)>> {
+        match self.call(key, StoreAction::Get(None)).object().await {
+            Err(error) if error.is(NotFound) => Ok(None),
+            result => result.map(Some),
+        }
+    }
+
+    /// Writes an object and returns its version.
+    pub(crate) async fn put(&self, key: &str, body: Bytes, condition: Condition) -> Result<String> {
+        self.call(key, StoreAction::Put(vec![body], condition)).tag().await
+    }
+
+    /// Replaces the object with version `expected`, or creates it. `body` must be unique.
+    pub(crate) async fn swap(
+        &self,
+        key: &str,
+        expected: Option<String>,
+        body: Bytes,
+    ) -> Result<String> {
+        let condition = expected.map_or(Condition::Absent, Condition::Version);
+        match self.put(key, body.clone(), condition).await {
+            // A retry fails its condition if the attempt before it worked.
+            Err(error) if error.is(ConditionFailed) => {
+                let own = self.find(key).await?.filter(|(found, _)| *found == body);
+                own.map(|(_, version)| version).ok_or(error)
+            }
+            result => result,
+        }
+    }
+
+    /// Returns all keys below a prefix.
+    pub(crate) async fn list(&self, prefix: &str) -> Result<Vec<String>> {
+        let (mut all, mut token) = (Vec::new(), None);
+        loop {
+            let StoreResponse::Keys(keys, next) =
+                self.call(prefix, StoreAction::List(token)).response().await?
+            else {
+                unreachable!("a listing returns keys")
+            };
+            all.extend(keys);
+            token = next;
+            if token.is_none() {
+                return Ok(all);
+            }
+        }
+    }
+
+    pub(crate) async fn delete(&self, keys: &[String]) -> Result<()> {
+        for group in keys.chunks(PARALLEL_MAX) {
+            let calls: Vec<Call> =
+                group.iter().map(|key| self.call(key, StoreAction::Delete)).collect();
+            for call in calls {
+                call.response().await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the key and the id of the unfinished uploads below a prefix.
+    pub(crate) async fn uploads(&self, prefix: &str) -> Result<Vec<(String, String)>> {
+        let StoreResponse::Uploads(uploads) =
+            self.call(prefix, StoreAction::ListUploads).response().await?
+        else {
+            unreachable!("a listing returns uploads")
+        };
+        Ok(uploads)
+    }
+
+    /// Aborts the unfinished uploads below a prefix whose keys `is_dead` selects.
+    pub(crate) async fn abort_uploads(
+        &self,
+        prefix: &str,
+        is_dead: impl Fn(&str) -> bool,
+    ) -> Result<()> {
+        for (key, upload) in self.uploads(prefix).await? {
+            if is_dead(&key) {
+                self.call(&key, StoreAction::AbortUpload(upload)).response().await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Streams one object to the store: in one request if it is small, and otherwise in equal parts,
+/// which some stores require.
+#[derive(Default)]
+pub(crate) struct ObjectWriter {
+    key: String,
+    part_bytes: usize,
+    buffers: Vec<Bytes>,
+    buffered: usize,
+    upload: Option<String>,
+    parts: u16,
+    in_flight: VecDeque<Call>,
+    receipts: Vec<String>,
+}
+
+impl ObjectWriter {
+    pub(crate) fn new(key: String, part_bytes: usize) -> Self {
+        Self { key, part_bytes, ..Self::default() }
+    }
+
+    pub(crate) async fn write(&mut self, io: &Io, mut bytes: Bytes) -> Result<()> {
+        while !bytes.is_empty() {
+            if self.buffered == self.part_bytes {
+                self.send_part(io, PARTS_MAX - 1).await?;
+            }
+            let length = bytes.len().min(self.part_bytes - self.buffered);
+            self.buffers.push(bytes.split_to(length));
+            self.buffered += length;
+        }
+        Ok(())
+    }
+
+    /// Sends the buffers, and waits until at most `in_flight_max` parts are in flight.
+    async fn send_part(&mut self, io: &Io, in_flight_max: usize) -> Result<()> {
+        let upload = match &self.upload {
+            Some(upload) => upload.clone(),
+            None => io.call(&self.key, StoreAction::BeginUpload).tag().await?,
+        };
+        self.upload = Some(upload.clone());
+        let position = u64::from(self.parts) * self.part_bytes as u64;
+        (self.parts, self.buffered) = (self.parts + 1, 0);
+        let body = std::mem::take(&mut self.buffers);
+        let part = StoreAction::PutPart { upload, number: self.parts, position, body };
+        self.in_flight.push_back(io.call(&self.key, part));
+        while self.in_flight.len() > in_flight_max
+            && let Some(oldest) = self.in_flight.pop_front()
+        {
+            self.receipts.push(oldest.tag().await?);
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn finish(mut self, io: &Io) -> Result<()> {
+        let action = match self.upload.clone() {
+            None => StoreAction::Put(self.buffers, Condition::None),
+            Some(upload) => {
+                self.send_part(io, 0).await?;
+                StoreAction::CompleteUpload(upload, self.receipts)
+            }
+        };
+        io.call(&self.key, action).response().await.map(drop)
+    }
+}

@@ -1,0 +1,274 @@
+//! Writes the objects of a new entry, and adds the entry to a draft of the manifest.
+//!
+//! An entry starts exactly where the tier ends, wherever the leader's segments roll, and may end
+//! inside the active segment. Its producer snapshot is computed from the previous entry's and the
+//! batches, which are read anyway to verify them.
+
+use std::ops::Range;
+use std::path::Path;
+
+use bytes::Bytes;
+use millrace_engine::crc::crc32c;
+use millrace_engine::{
+    AbortedTxn, BatchEnd, BatchIter, BatchView, Offset, ProducerState, UploadSource, end_txn_of,
+    producer_snapshot,
+};
+use millrace_io::Condition;
+
+use crate::format::{Chunk, Entry, INDEX, Index, LOG, Manifest, ObjectId};
+use crate::store::ObjectWriter;
+use crate::task::{Io, Request, Value};
+use crate::{Error, Result, Settings, manifest, read};
+
+/// Uploads the start of `source`. Producers that are idle for `expiration_ms` are left out.
+pub(crate) async fn append(
+    io: &Io,
+    settings: &Settings,
+    draft: &mut Manifest,
+    source: UploadSource,
+    expiration_ms: u64,
+) -> Result<()> {
+    let directory = source.snapshot.parent().unwrap_or(&source.snapshot);
+    let mut writer = EntryWriter::new(io, settings, draft, source.end);
+    let mut position = source.position;
+    if !writer.continue_producers(io, draft).await? {
+        writer.scan.load_producers(&io.read_file(&source.snapshot).await?);
+        position = 0;
+    }
+    let (first_position, mut wanted) = (position, settings.chunk_bytes);
+    while !writer.scan.is_done && u64::from(writer.scan.bytes) < settings.object_bytes {
+        let length = u32::try_from(source.length - position).unwrap_or(u32::MAX).min(wanted);
+        if length == 0 {
+            // Compaction has removed the last offsets of the segment.
+            writer.scan.end = source.end;
+            break;
+        }
+        settings.upload_quota.take(io, length).await;
+        let request = Request::Read(source.file.clone(), position, length);
+        let Value::Bytes(bytes) = io.file(directory, request).await? else {
+            unreachable!("a read returns bytes")
+        };
+        match writer.feed(io, bytes).await? {
+            Fed::Batches(count) => {
+                (position, wanted) = (position + count as u64, settings.chunk_bytes)
+            }
+            Fed::TooShort(needed)
+                if needed > wanted && position + u64::from(needed) <= source.length =>
+            {
+                wanted = needed
+            }
+            Fed::TooShort(_) => return Err(writer.scan.corrupt("is incomplete")),
+        }
+    }
+    if source.is_sealed {
+        io.submit(Request::DropCache(source.file, first_position, position - first_position));
+    }
+    writer.scan.producers.expire(io.now().wall, i64::try_from(expiration_ms).unwrap_or(i64::MAX));
+    writer.finish(io, draft, source.aborted).await
+}
+
+/// Removes the offsets from `end` on. The kept part of an entry is copied from the store, because
+/// no replica may have it any more.
+pub(crate) async fn truncate(
+    io: &Io,
+    settings: &Settings,
+    draft: &mut Manifest,
+    end: Offset,
+) -> Result<()> {
+    let Some(old) = draft.truncate(end).filter(|_| draft.end < end) else { return Ok(()) };
+    let index = read::index(io, draft.prefix, old.id).await?;
+    let mut writer = EntryWriter::new(io, settings, draft, end);
+    writer.continue_producers(io, draft).await?;
+    for chunk in index.chunks {
+        if !writer.scan.is_done {
+            writer.feed(io, read::chunk(io, draft.prefix, old.id, chunk).await?).await?;
+        }
+    }
+    writer.scan.end = end;
+    writer.finish(io, draft, index.aborted).await
+}
+
+/// Adds an entry without batches for the offsets below `end`, which neither the tier nor the leader
+/// has. `snapshot` is the leader's producer snapshot at that offset.
+pub(crate) async fn skip_to(
+    io: &Io,
+    settings: &Settings,
+    draft: &mut Manifest,
+    end: Offset,
+    snapshot: &Path,
+) -> Result<()> {
+    let mut writer = EntryWriter::new(io, settings, draft, end);
+    writer.scan.load_producers(&io.read_file(snapshot).await?);
+    writer.scan.end = end;
+    writer.finish(io, draft, Vec::new()).await
+}
+
+struct EntryWriter {
+    id: ObjectId,
+    object: ObjectWriter,
+    scan: Scan,
+}
+
+/// The result of feeding bytes to a [`Scan`].
+enum Fed {
+    /// This many bytes were whole batches.
+    Batches(usize),
+    /// The first batch is incomplete, and has this length.
+    TooShort(u32),
+}
+
+impl EntryWriter {
+    fn new(io: &Io, settings: &Settings, draft: &Manifest, limit: Offset) -> Self {
+        let id = manifest::new_id(io, draft, draft.end);
+        let is_first = draft.entries().next().is_none();
+        Self {
+            id,
+            object: ObjectWriter::new(draft.prefix.object(id, LOG), settings.part_bytes),
+            scan: Scan { end: draft.end, limit, is_first, ..Scan::default() },
+        }
+    }
+
+    /// Starts from the previous entry's producers. Returns false if there are none. A damaged
+    /// index counts as none, because it must not stop all further uploads.
+    async fn continue_producers(&mut self, io: &Io, draft: &Manifest) -> Result<bool> {
+        match read::last_index(io, draft).await {
+            Ok(index) if !self.scan.is_first => {
+                self.scan.load_producers(&index.producers);
+                self.scan.producers_offset = draft.end;
+                Ok(true)
+            }
+            Err(error) if !error.is_damage() => Err(error),
+            _ => Ok(false),
+        }
+    }
+
+    /// Uploads the wanted batches in `bytes` as one chunk.
+    async fn feed(&mut self, io: &Io, bytes: Bytes) -> Result<Fed> {
+        let input = (std::mem::take(&mut self.scan), bytes.clone());
+        let (result, scan) =
+            io.compute(input, |(mut scan, bytes)| (scan.feed(&bytes), scan)).await?;
+        self.scan = scan;
+        let (wanted, fed) = result?;
+        self.object.write(io, bytes.slice(wanted)).await?;
+        Ok(fed)
+    }
+
+    async fn finish(
+        self,
+        io: &Io,
+        draft: &mut Manifest,
+        mut aborted: Vec<AbortedTxn>,
+    ) -> Result<()> {
+        if self.scan.end <= draft.end {
+            return Err(self.scan.corrupt("is out of order"));
+        }
+        let Scan { end, bytes, chunks, producers, .. } = self.scan;
+        aborted.retain(|txn| txn.first_offset < end);
+        let max_timestamp = chunks.iter().map(|it| it.max_timestamp).max().unwrap_or(-1);
+        let producers = io.compute(producers, |it| producer_snapshot::encode(&it)).await?.into();
+        self.object.finish(io).await?;
+        let key = draft.prefix.object(self.id, INDEX);
+        io.put(&key, Index { chunks, aborted, producers }.encode(&key), Condition::None).await?;
+        draft.recent.push(Entry {
+            id: self.id,
+            end,
+            bytes,
+            max_timestamp,
+            uploaded_ms: io.now().wall.0,
+        });
+        draft.end = end;
+        Ok(())
+    }
+}
+
+/// Verifies and indexes the batches of an entry, away from the shard's thread.
+#[derive(Default)]
+struct Scan {
+    /// The offset after the batches so far.
+    end: Offset,
+    /// No batch may end after this offset.
+    limit: Offset,
+    /// Whether the entry starts at the log start, which may lie inside a batch.
+    is_first: bool,
+    is_done: bool,
+    bytes: u32,
+    chunks: Vec<Chunk>,
+    producers: ProducerState,
+    /// The offset below which `producers` reflected all batches when the scan began.
+    producers_offset: Offset,
+}
+
+impl Scan {
+    /// As in recovery, producers are unknown if their snapshot is missing or corrupt.
+    fn load_producers(&mut self, snapshot: &[u8]) {
+        self.producers = producer_snapshot::decode(snapshot).unwrap_or_default();
+    }
+
+    /// Returns the range of `bytes` that belongs to the entry, and how to continue.
+    fn feed(&mut self, bytes: &[u8]) -> Result<(Range<usize>, Fed)> {
+        let (mut batches, mut wanted, mut max_timestamp) = (BatchIter::new(bytes), 0..0, -1);
+        while !self.is_done
+            && let Some(batch) = batches.next()
+        {
+            let header = batch.header;
+            self.is_done = header.next_offset() >= self.limit;
+            if header.next_offset() > self.limit {
+                break;
+            }
+            let has_begun = self.bytes > 0 || !wanted.is_empty();
+            wanted.end = batches.position();
+            // Recovery replaces removed segments by an empty batch, which may overlap the tier.
+            let is_overlapping = header.base_offset < self.end;
+            if !has_begun
+                && (header.next_offset() <= self.end || is_overlapping && header.record_count == 0)
+            {
+                wanted.start = wanted.end;
+            } else if is_overlapping && (has_begun || !self.is_first) {
+                return Err(self.corrupt("is out of order"));
+            } else if !batch.is_crc_right() {
+                return Err(self.corrupt("fails its checksum"));
+            } else if header.record_count > 0 {
+                max_timestamp = header.max_timestamp.max(max_timestamp);
+            }
+            self.end = self.end.max(header.next_offset());
+            self.record(&batch);
+        }
+        self.producers.on_high_watermark(self.end);
+        if let Ok(length @ 1..) = u32::try_from(wanted.len()) {
+            let crc = crc32c(&bytes[wanted.clone()]);
+            self.chunks.push(Chunk {
+                position: self.bytes,
+                length,
+                crc,
+                end: self.end,
+                max_timestamp,
+            });
+            self.bytes += length;
+        }
+        match (batches.position(), batches.end()) {
+            (0, Some(BatchEnd::Torn { batch_bytes: Some(needed), .. })) => {
+                Ok((wanted, Fed::TooShort(u32::try_from(needed).unwrap_or(u32::MAX))))
+            }
+            (0, _) => Err(self.corrupt("has an invalid header")),
+            (count, _) => Ok((wanted, Fed::Batches(count))),
+        }
+    }
+
+    fn record(&mut self, batch: &BatchView<'_>) {
+        if batch.header.base_offset < self.producers_offset {
+            return;
+        }
+        if !batch.header.is_control() {
+            self.producers.record(&batch.header);
+        } else if let Ok(Some(marker)) = end_txn_of(batch) {
+            self.producers.record_marker(&batch.header, marker);
+        }
+    }
+
+    fn corrupt(&self, what: &str) -> Error {
+        Error::corrupt(
+            "the local log",
+            format!("the batch at offset {} {what}; run `millrace log verify`", self.end),
+        )
+    }
+}

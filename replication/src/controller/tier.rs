@@ -1,0 +1,230 @@
+//! What the metadata says about tiered storage, and the controller's rules for it. Source: KIP-405,
+//! KIP-950, KIP-1241.
+//!
+//! The controller keeps its state in configuration records, so the log stays readable for Kafka.
+
+use millrace_wire::Uuid;
+
+use super::{Context, Refusal, RefusalKind};
+use crate::config_key::{parse_bool, split_list};
+use crate::image::{FeatureRange, Image, Overrides};
+use crate::random::Random;
+use crate::record::{ConfigRecord, Record};
+use crate::types::{ConfigResource, ResourceType};
+
+/// The common prefix of the settings that the controller manages.
+pub const MANAGED: &str = "millrace.tier.";
+/// The cluster-wide setting with the id of the object store that the cluster uses.
+pub const STORE_ID: &str = "millrace.tier.store.id";
+/// The prefix of the cluster-wide settings that name deleted data, until the store has none of it.
+pub const DELETED: &str = "millrace.tier.deleted.";
+/// The hidden topic setting that gets a new value whenever tiering is enabled. Data from before
+/// tiering was disabled can therefore never be taken for current data.
+const TIER_ID: &str = "millrace.tier.id";
+/// The topic setting that enables tiering.
+pub const ENABLE: &str = "remote.storage.enable";
+/// The topic setting that makes the tier read-only.
+pub const COPY_DISABLE: &str = "remote.log.copy.disable";
+
+/// The topic settings whose defaults matter to the validation of a tiered topic.
+pub const VALIDATED: [&str; 7] = [
+    "cleanup.policy",
+    "retention.bytes",
+    "local.retention.bytes",
+    "remote.copy.lag.bytes",
+    "retention.ms",
+    "local.retention.ms",
+    "remote.copy.lag.ms",
+];
+
+/// Returns the feature that a broker registers if it has an object store. It is never finalized.
+pub fn feature() -> FeatureRange {
+    FeatureRange {
+        name: "millrace.tier".to_owned(),
+        min_supported_version: 0,
+        max_supported_version: 1,
+    }
+}
+
+/// Returns the id of the cluster's object store, once the controller has initialized it.
+pub fn store_id(image: &Image) -> Option<Uuid> {
+    image.cluster_config()?.get(STORE_ID)?.parse().ok()
+}
+
+/// Returns the id of a topic's tier, if Millrace tiers the topic.
+pub fn tier_id(image: &Image, topic: &str) -> Option<u64> {
+    let overrides = image.topic_config(topic).filter(|it| is_set(it, ENABLE))?;
+    u64::from_str_radix(overrides.get(TIER_ID)?, 16).ok()
+}
+
+/// Returns the name of a tiered topic, if there is one.
+pub fn any_tiered_topic(image: &Image) -> Option<&str> {
+    image.topics().map(|it| &*it.name).find(|name| tier_id(image, name).is_some())
+}
+
+/// Returns whether a boolean override is true.
+pub fn is_set(overrides: &Overrides, name: &str) -> bool {
+    overrides.get(name).and_then(|it| parse_bool(it.trim())).unwrap_or(false)
+}
+
+/// Data that must be removed from the store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Deletion {
+    /// The topic that the data belongs to.
+    pub topic: Uuid,
+    /// The tier that was disabled, or `None` if the topic was deleted.
+    pub tier: Option<u64>,
+}
+
+impl Deletion {
+    /// Returns the cluster-wide setting that records this deletion.
+    pub fn setting(self) -> String {
+        let tier = self.tier.map(|id| format!(".{id:016x}")).unwrap_or_default();
+        format!("{DELETED}{}{tier}", self.topic)
+    }
+
+    /// Returns the recorded deletions. A setting that names data in use is ignored.
+    pub fn all(image: &Image) -> impl Iterator<Item = Self> {
+        let names = image.cluster_config().into_iter().flat_map(Overrides::keys);
+        names.filter_map(|name| {
+            let mut parts = name.strip_prefix(DELETED)?.split('.');
+            let topic = parts.next()?.parse().ok()?;
+            let tier = parts.next().map(|it| u64::from_str_radix(it, 16)).transpose().ok()?;
+            let is_used = image
+                .topic_by_id(topic)
+                .is_some_and(|it| tier.is_none() || tier == tier_id(image, &it.name));
+            (!is_used).then_some(Self { topic, tier })
+        })
+    }
+}
+
+/// Adds to a decision the records that give new tiers their ids and that mark deleted data.
+pub fn annotate(image: &Image, records: &mut Vec<Record>, random: &mut Random) {
+    let set = |resource: ConfigResource, name: String, value| {
+        let (resource_type, resource_name) = (resource.kind.id(), resource.name);
+        Record::Config(ConfigRecord { resource_type, resource_name, name, value })
+    };
+    records.retain(|record| !matches!(record, Record::Config(it) if it.name == TIER_ID));
+    let (mut added, mut deletions) = (Vec::new(), Vec::new());
+    for record in records.iter() {
+        if let Record::RemoveTopic(it) = record {
+            deletions.push(Deletion { topic: it.topic_id, tier: None });
+        } else if let Record::Config(it) = record
+            && it.name == ENABLE
+            && it.resource_type == ResourceType::Topic.id()
+        {
+            let is_enabled = it.value.as_deref().and_then(|it| parse_bool(it.trim())) == Some(true);
+            let tier = tier_id(image, &it.resource_name);
+            if is_enabled != tier.is_some() {
+                let id = is_enabled.then(|| format!("{:016x}", random.u64()));
+                added.push(set(ConfigResource::topic(&it.resource_name), TIER_ID.to_owned(), id));
+                let disabled = image.topic(&it.resource_name).filter(|_| !is_enabled);
+                deletions.extend(disabled.map(|topic| Deletion { topic: topic.id, tier }));
+            }
+        }
+    }
+    records.append(&mut added);
+    if store_id(image).is_some() {
+        let mark = |it: Deletion| {
+            set(ConfigResource::cluster_default(), it.setting(), Some("true".to_owned()))
+        };
+        records.extend(deletions.into_iter().map(mark));
+    }
+}
+
+/// Rejects a broker that could neither serve nor follow the cluster's tiered topics.
+pub(super) fn check_broker(image: &Image, features: &[FeatureRange]) -> Result<(), Refusal> {
+    let topic = any_tiered_topic(image).filter(|_| !features.contains(&feature()));
+    topic.map_or(Ok(()), |topic| {
+        let why = format!("topic {topic} is tiered, so every broker needs millrace.tier.url");
+        Err(Refusal::new(RefusalKind::UnsupportedVersion, why))
+    })
+}
+
+/// Validates a change of a topic's overrides. Clients match Kafka's messages, so they are kept.
+pub(super) fn check_topic(
+    context: &Context<'_>,
+    before: &Overrides,
+    after: &Overrides,
+) -> Result<(), String> {
+    if !is_set(after, ENABLE) {
+        let has_tier = is_set(before, ENABLE) && before.contains_key(TIER_ID);
+        if has_tier && !is_set(after, "remote.log.delete.on.disable") {
+            return Err(
+                "It is invalid to disable remote storage without deleting remote data. If \
+                you want to keep the remote data and turn to read only, please set \
+                `remote.storage.enable=true,remote.log.copy.disable=true`. If you want to disable \
+                remote storage and delete all remote data, please set \
+                `remote.storage.enable=false,remote.log.delete.on.disable=true`."
+                    .to_owned(),
+            );
+        }
+        return Ok(());
+    }
+    let (with, without): (Vec<_>, Vec<_>) =
+        context.image.brokers().partition(|it| it.features.contains(&feature()));
+    if !is_set(before, ENABLE) {
+        if with.is_empty() {
+            return Err("Tiered Storage functionality is disabled in the broker. Topic cannot be \
+                configured with remote log storage."
+                .to_owned());
+        }
+        if let Some(broker) = without.iter().find(|it| !it.endpoints.is_empty()) {
+            return Err(format!(
+                "Tiered storage needs millrace.tier.url on every broker, but broker {} has none.",
+                broker.id
+            ));
+        }
+    }
+    let effective = |name: &str| {
+        let default = context.topic_defaults.iter().find(|it| it.0 == name).map(|it| &it.1);
+        after.get(name).or(default).map_or("", String::as_str)
+    };
+    if split_list(effective("cleanup.policy")).contains(&"compact") {
+        return Err("Remote log storage only supports topics with cleanup.policy=delete or \
+            cleanup.policy being an empty list."
+            .to_owned());
+    }
+    let is_read_only = is_set(after, COPY_DISABLE);
+    [
+        ["retention.bytes", "local.retention.bytes", "remote.copy.lag.bytes"],
+        ["retention.ms", "local.retention.ms", "remote.copy.lag.ms"],
+    ]
+    .into_iter()
+    .try_for_each(|names| {
+        check_limits(
+            names,
+            names.map(|it| effective(it).trim().parse().unwrap_or(-1)),
+            is_read_only,
+        )
+    })
+}
+
+/// Checks that the copy lag is within local retention, and local retention within total retention.
+fn check_limits(
+    [total_name, local_name, lag_name]: [&str; 3],
+    [total, local, lag]: [i64; 3],
+    is_read_only: bool,
+) -> Result<(), String> {
+    let local = if local == -2 { total } else { local };
+    let invalid =
+        format!("Invalid value {local} for configuration {local_name}: Value must not be");
+    if total >= 0 && local == -1 {
+        Err(format!("{invalid} -1 as {total_name} value is set as {total}."))
+    } else if total >= 0 && local > total {
+        Err(format!("{invalid} more than {total_name} property value: {total}"))
+    } else if is_read_only && local != total {
+        Err(format!(
+            "When `{COPY_DISABLE}` is set to true, the `{local_name}` and `{total_name}` must be \
+             set to the identical value because there will be no more logs copied to the remote \
+             storage."
+        ))
+    } else if local >= 0 && lag > local {
+        Err(format!(
+            "Invalid value {lag} for configuration {lag_name}: Value must not exceed {local_name} \
+             (effective value: {local})"
+        ))
+    } else {
+        Ok(())
+    }
+}

@@ -1,0 +1,68 @@
+//! The broker's settings for tiered storage.
+
+use millrace_replication::Image;
+use millrace_replication::controller::tier::{MANAGED, VALIDATED};
+use millrace_store::{Location, URL};
+use millrace_tier::{Quota, Settings};
+
+use super::layers::any_key;
+use super::view::View;
+use crate::setup::Setup;
+
+/// Checks the settings that enable tiered storage.
+pub(super) fn check(view: &View<'_>) -> Result<(), String> {
+    const SWITCH: &str = "remote.log.storage.system.enable";
+    match view.text_not_empty(URL) {
+        Some(_) if view.statics.get(SWITCH).is_some() && !view.flag(SWITCH) => {
+            Err(format!("{URL} is set, but {SWITCH} is false; remove one of them"))
+        }
+        Some(url) => Location::parse(&url).map(drop),
+        None if view.flag(SWITCH) => Err(format!(
+            "{SWITCH} needs {URL}; Millrace cannot read what a Kafka plug-in has tiered"
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Returns the settings of each of `shards` shards, if a store is configured.
+pub fn settings(view: &View<'_>, shards: u16) -> Option<Settings> {
+    view.text_not_empty(URL)?;
+    let uploads =
+        view.unsigned("remote.log.manager.copier.thread.pool.size").div_ceil(2 * u64::from(shards));
+    Some(Settings {
+        chunk_bytes: 4 << 20,
+        part_bytes: 8 << 20,
+        object_bytes: view.unsigned("millrace.tier.object.bytes"),
+        page_entries: 256,
+        uploads_max: usize::try_from(uploads).unwrap_or(1),
+        cache_bytes: view.unsigned("millrace.tier.cache.bytes") / u64::from(shards),
+        upload_interval_ms: view.unsigned("millrace.tier.upload.interval.ms"),
+        task_interval_ms: view.unsigned("remote.log.manager.task.interval.ms"),
+        backoff_ms: (
+            view.unsigned("remote.log.manager.task.retry.backoff.ms"),
+            view.unsigned("remote.log.manager.task.retry.backoff.max.ms"),
+        ),
+        sweep_delay_ms: view.unsigned("millrace.tier.sweep.delay.ms"),
+        lookup_timeout_ms: view.unsigned("remote.list.offsets.request.timeout.ms"),
+        upload_quota: Quota::default(),
+        fetch_quota: Quota::default(),
+    })
+}
+
+/// Returns whether a dynamic broker setting must stay out of the store. As in DescribeConfigs, an
+/// unknown one counts as secret.
+pub(crate) fn is_secret(name: &str) -> bool {
+    any_key(name).map_or(
+        !name.starts_with(MANAGED),
+        millrace_replication::config_key::ConfigKey::is_sensitive,
+    )
+}
+
+/// Returns the broker's defaults against which the controller validates tiered topics.
+pub(crate) fn topic_defaults(setup: &Setup, image: &Image) -> Vec<(&'static str, String)> {
+    let view = super::topic_config::view(setup, image);
+    let names = VALIDATED.into_iter().filter(|_| setup.tier.is_some());
+    names
+        .filter_map(|name| Some((name, view.all_of_topic(None, name).into_iter().next()?.value)))
+        .collect()
+}

@@ -25,6 +25,7 @@ mod outage;
 mod output;
 mod produce;
 mod start;
+mod tier;
 mod topic;
 mod transaction;
 mod tune;
@@ -170,6 +171,9 @@ pub enum Tool {
     /// Dump or verify log files without a running broker.
     #[command(subcommand)]
     Log(log::Log),
+    /// Inspect, verify or download the object store, or restore a cluster from it.
+    #[command(subcommand)]
+    Tier(tier::Tier),
     /// Check and tune this host for a broker.
     #[command(subcommand)]
     Tune(tune::Tune),
@@ -285,6 +289,7 @@ pub fn run(tool: Tool) -> ExitCode {
         Tool::Acl(acl) => acl.run(),
         Tool::Certs(certs) => certs.run(),
         Tool::Log(log) => log.run(),
+        Tool::Tier(tier) => tier.run(),
         Tool::Tune(tune) => tune.run(),
         Tool::Completion { shell } => completion(shell),
     };

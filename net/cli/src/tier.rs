@@ -1,0 +1,383 @@
+//! `millrace tier`: inspects the object store and builds data directories from it. The commands
+//! need no running broker.
+
+mod session;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use millrace_engine::Offset;
+use millrace_engine::partition_metadata::{
+    CLEAN_SHUTDOWN_FILE, META_PROPERTIES_FILE, PARTITION_METADATA_FILE, read_meta_properties,
+    read_partition_metadata,
+};
+use millrace_engine::segment::{LOG_SUFFIX, parse_file_name};
+use millrace_replication::controller::tier::{COPY_DISABLE, is_set};
+use millrace_tier::format::{Manifest, Prefix};
+use millrace_tier::inspect::{self, Catalog};
+use millrace_tier::restore;
+use millrace_uring::{DirectoryLock, LOCK_FILE, lock_directory};
+use serde_json::{Value, json};
+
+use self::session::Session;
+use crate::error::CliError;
+use crate::key_value;
+use crate::output::{self, Output};
+
+/// The subcommands of `millrace tier`.
+#[derive(Debug, Subcommand)]
+pub enum Tier {
+    /// Show what the store holds of each partition.
+    Status(Selection),
+    /// Download everything in the store and verify its checksums.
+    Verify(Selection),
+    /// Create the first node of a new cluster from the store alone.
+    Restore(Restore),
+    /// Copy the offloaded segments back into the data directory of a stopped node.
+    Download {
+        /// One of the node's log directories.
+        #[arg(long, value_name = "DIR")]
+        data_dir: PathBuf,
+        #[command(flatten)]
+        selection: Selection,
+    },
+}
+
+/// The options that name the store.
+#[derive(Debug, Args)]
+struct Store {
+    /// The store: `s3://BUCKET/PREFIX` or `file:///PATH` (millrace.tier.url).
+    #[arg(long, env = "MILLRACE_TIER_URL", hide_env_values = true)]
+    url: Option<String>,
+    /// Read the millrace.tier.* settings from a broker's configuration file.
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// Set one millrace.tier.* setting; may be repeated.
+    #[arg(long, value_name = "KEY=VALUE", value_parser = key_value)]
+    set: Vec<(String, String)>,
+    /// Print JSON.
+    #[arg(long)]
+    json: bool,
+}
+
+/// A store and some of its topics.
+#[derive(Debug, Args)]
+pub struct Selection {
+    /// The topics [default: all].
+    topics: Vec<String>,
+    #[command(flatten)]
+    store: Store,
+}
+
+/// The options of `millrace tier restore`.
+#[derive(Debug, Args)]
+pub struct Restore {
+    /// The new node's data directory, which must be empty.
+    #[arg(long, value_name = "DIR")]
+    data_dir: PathBuf,
+    /// Confirm that the old cluster loses the store, even if it is still running.
+    #[arg(long)]
+    take_over: bool,
+    /// The number of nodes that the new cluster will have [default: as many as the old one].
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
+    nodes: Option<u16>,
+    /// Leave out a topic, whose objects stay in the store; may be repeated.
+    #[arg(long, value_name = "TOPIC")]
+    exclude: Vec<String>,
+    #[command(flatten)]
+    store: Store,
+}
+
+/// An open store.
+struct Opened {
+    session: Session,
+    catalog: Catalog,
+    output: Output,
+}
+
+type Named<T> = (Arc<str>, T);
+
+const COLUMNS: [&str; 8] = [
+    "topic",
+    "partition",
+    "kind",
+    "start_offset",
+    "end_offset",
+    "segments",
+    "bytes",
+    "last_upload",
+];
+
+impl Tier {
+    pub(crate) fn run(self) -> Result<(), CliError> {
+        match self {
+            Self::Status(selection) => {
+                let (mut opened, partitions) = selection.open()?;
+                let manifests = opened.manifests(partitions)?;
+                opened.print(
+                    &[],
+                    manifests.iter().filter_map(|(topic, it)| row(topic, it)).collect(),
+                    json!({}),
+                )
+            }
+            Self::Verify(selection) => verify(&selection),
+            Self::Restore(restore) => restore.run(),
+            Self::Download { data_dir, selection } => download(&selection, &data_dir),
+        }
+    }
+}
+
+impl Store {
+    /// Opens the store, and checks that it has the topics that the user has named.
+    fn open(&self, named: &[String]) -> Result<Opened, CliError> {
+        let mut settings = BTreeMap::new();
+        if let Some(path) = &self.config {
+            let invalid = |why: &dyn std::fmt::Display| {
+                CliError::usage(format!("--config {}: {why}", path.display()))
+            };
+            let bytes = std::fs::read(path).map_err(|why| invalid(&why))?;
+            let text = millrace_properties::decode::decode(&bytes).map_err(|why| invalid(&why))?;
+            let properties = millrace_properties::parse(&text)
+                .map_err(|bad| invalid(&format!("line {} has a malformed escape", bad.line)))?;
+            settings.extend(properties.into_iter().map(|it| (it.key, it.value)));
+        }
+        settings.extend(self.url.clone().map(|url| (millrace_store::URL.to_owned(), url)));
+        settings.extend(self.set.iter().cloned());
+        if !settings.contains_key(millrace_store::URL) {
+            return Err(CliError::usage("no store is given")
+                .hint("use --url, or --config with the broker's file"));
+        }
+        let mut session = Session::open(&settings)?;
+        let catalog = session.run(|io| async move { Catalog::read(&io).await })?;
+        if let Some(name) = named.iter().find(|name| catalog.image.topic(name).is_none()) {
+            return Err(CliError::refused(format!("the store has no topic {name}")));
+        }
+        Ok(Opened { session, catalog, output: Output::new(self.json) })
+    }
+}
+
+impl Selection {
+    fn open(&self) -> Result<(Opened, Vec<Named<Prefix>>), CliError> {
+        let opened = self.store.open(&self.topics)?;
+        let mut partitions = opened.catalog.partitions();
+        partitions.retain(|(topic, _)| {
+            self.topics.is_empty() || self.topics.iter().any(|it| **it == **topic)
+        });
+        Ok((opened, partitions))
+    }
+}
+
+impl Opened {
+    fn manifests(
+        &mut self,
+        partitions: Vec<Named<Prefix>>,
+    ) -> Result<Vec<Named<Manifest>>, CliError> {
+        self.session.each(0, partitions, |io, (topic, prefix)| {
+            let catalog = self.catalog.clone();
+            async move { Ok((topic, catalog.manifest(&io, prefix).await?)) }
+        })
+    }
+
+    /// Prints rows with [`COLUMNS`] and `more` columns. With `--json`, they are added to `object`.
+    fn print(
+        &self,
+        more: &[&str],
+        rows: Vec<Vec<Value>>,
+        mut object: Value,
+    ) -> Result<(), CliError> {
+        let (names, identity) = ([&COLUMNS, more].concat(), &self.catalog.identity);
+        if self.output.is_json() {
+            object["cluster_id"] = json!(identity.cluster_id);
+            object["generation"] = json!(identity.generation);
+            object["partitions"] = output::objects(&names, rows);
+            return output::json(&object);
+        }
+        output::line(&format!(
+            "cluster {}, generation {}",
+            identity.cluster_id, identity.generation
+        ))?;
+        self.output.rows(&names, rows, "there are no such partitions")
+    }
+}
+
+/// Describes a partition, unless it is an empty one of an internal topic.
+fn row(topic: &str, manifest: &Manifest) -> Option<Vec<Value>> {
+    let kind = match (manifest.prefix.tier, &manifest.version) {
+        (Some(_), _) => "tiered",
+        (None, Some(_)) => "backup",
+        (None, None) if topic.starts_with("__") => return None,
+        (None, None) => "settings only",
+    };
+    let (segments, bytes) = manifest.size();
+    let uploaded =
+        manifest.entries().next_back().map(|it| millrace_text::format_timestamp(it.uploaded_ms));
+    let (index, start, end) = (manifest.prefix.partition.1, manifest.start.0, manifest.end.0);
+    Some(vec![
+        json!(topic),
+        json!(index),
+        json!(kind),
+        json!(start),
+        json!(end),
+        json!(segments),
+        json!(bytes),
+        json!(uploaded),
+    ])
+}
+
+fn verify(selection: &Selection) -> Result<(), CliError> {
+    let (mut opened, partitions) = selection.open()?;
+    let manifests = opened.manifests(partitions)?;
+    let bytes = manifests.iter().map(|(_, it)| it.size().1).sum();
+    let verified = opened.session.each(bytes, manifests, |io, (topic, manifest)| async move {
+        Ok((row(&topic, &manifest), inspect::verify(&io, &manifest).await?))
+    })?;
+    let (mut rows, mut damage, mut orphans) = (Vec::new(), Vec::new(), Vec::new());
+    for (row, found) in verified {
+        rows.extend(row.map(|row| {
+            [row, vec![json!(found.damage.len()), json!(found.orphans.len())]].concat()
+        }));
+        damage.extend(found.damage);
+        orphans.extend(found.orphans);
+    }
+    opened.print(&["damaged", "orphans"], rows, json!({ "damage": damage, "orphans": orphans }))?;
+    if damage.is_empty() {
+        return Ok(());
+    }
+    Err(damage
+        .into_iter()
+        .fold(CliError::damaged("the store has corrupt or missing objects"), CliError::hint))
+}
+
+impl Restore {
+    fn run(&self) -> Result<(), CliError> {
+        let mut opened = self.store.open(&self.exclude)?;
+        let root = &self.data_dir;
+        if !self.take_over {
+            let old = &opened.catalog.identity.cluster_id;
+            return Err(CliError::usage(format!(
+                "a restore takes the store from cluster {old} for good"
+            ))
+            .hint("confirm with --take-over; to rehearse, restore from a copy of the bucket"));
+        }
+        let _lock = lock(root)?;
+        if names_in(root)?.iter().any(|name| name != LOCK_FILE && name != "lost+found") {
+            return Err(CliError::refused(format!("{} is not empty", root.display())));
+        }
+        let selected = |catalog: &Catalog| {
+            let mut partitions = catalog.partitions();
+            partitions.retain(|(topic, _)| self.exclude.iter().all(|it| **it != **topic));
+            partitions
+        };
+        // The store is changed only once all manifests are known to be readable.
+        let manifests = opened.manifests(selected(&opened.catalog))?;
+        let backups = manifests.iter().filter(|(_, it)| it.prefix.tier.is_none());
+        let bytes = backups.map(|(_, it)| it.size().1).sum();
+        let old = opened.catalog.clone();
+        let catalog =
+            opened.session.run(|io| async move { restore::take_over(&io, &old).await })?;
+        opened.catalog = catalog.clone();
+        let restored = opened.session.each(bytes, selected(&catalog), |io, partition| {
+            let (catalog, root) = (catalog.clone(), root.clone());
+            async move { restore::partition(&io, &catalog, partition, &root).await }
+        });
+        let mut restored = restored
+            .map_err(|error| error.hint("empty the directory and run the command again"))?;
+        let rows = restored.iter().filter_map(|it| row(&it.topic, &it.manifest)).collect();
+        let nodes = self.nodes.map_or(catalog.nodes(), usize::from);
+        let root = root.clone();
+        let moved = opened.session.run(|io| async move {
+            restore::finish(&io, &catalog, &mut restored, nodes, &root).await
+        })?;
+        opened.print(&[], rows, json!({ "nodes": nodes, "group_offsets_moved_back": moved }))?;
+        if !opened.output.is_json() {
+            output::line(&format!(
+                "Records from each end offset on are lost. Group offsets moved back to the end: {moved}."
+            ))?;
+            output::line(
+                "SCRAM users, delegation tokens and passwords are not in the store; set them again.",
+            )?;
+            output::line(&format!(
+                "Start node 1 of {nodes} on this directory with the same millrace.tier.url, and any others with --join."
+            ))?;
+        }
+        Ok(())
+    }
+}
+
+fn download(selection: &Selection, root: &Path) -> Result<(), CliError> {
+    let (mut opened, mut partitions) = selection.open()?;
+    let read = |path: PathBuf| std::fs::read(path).unwrap_or_default();
+    let cluster_id = &opened.catalog.identity.cluster_id;
+    if !read_meta_properties(&read(root.join(META_PROPERTIES_FILE)))
+        .is_ok_and(|it| it.cluster_id == *cluster_id)
+    {
+        return Err(CliError::refused(format!(
+            "{} is not a log directory of cluster {cluster_id}",
+            root.display()
+        )));
+    }
+    let _lock = lock(root)?;
+    if !root.join(CLEAN_SHUTDOWN_FILE).exists() {
+        return Err(CliError::refused("the node was not shut down cleanly")
+            .hint("start it, and stop it with SIGTERM"));
+    }
+    let directory_of =
+        |topic: &str, prefix: Prefix| root.join(format!("{topic}-{}", prefix.partition.1));
+    partitions.retain(|(topic, prefix)| {
+        let id = read_partition_metadata(&read(
+            directory_of(topic, *prefix).join(PARTITION_METADATA_FILE),
+        ));
+        prefix.tier.is_some() && id.is_ok_and(|id| id == prefix.partition.0)
+    });
+    let (mut jobs, mut rows, mut total) = (Vec::new(), Vec::new(), 0);
+    for (topic, manifest) in opened.manifests(partitions)? {
+        if !opened.catalog.image.topic_config(&topic).is_some_and(|it| is_set(it, COPY_DISABLE)) {
+            return Err(CliError::refused(format!(
+                "the node would delete the segments of {topic} again"
+            ))
+            .hint(format!(
+                "set {COPY_DISABLE}=true on the topic a few seconds before you stop the node"
+            )));
+        }
+        let directory = directory_of(&topic, manifest.prefix);
+        let names = names_in(&directory)?;
+        let segments =
+            names.iter().filter_map(|it| parse_file_name(it)).filter(|it| it.1 == LOG_SUFFIX);
+        let local_start = segments.map(|(base, _)| base).min().unwrap_or(Offset(0));
+        let missing = manifest.entries().filter(|it| it.id.base.max(manifest.start) < local_start);
+        let bytes: u64 = missing.map(|it| u64::from(it.bytes)).sum();
+        total += bytes;
+        rows.extend(row(&topic, &manifest).map(|row| [row, vec![json!(bytes)]].concat()));
+        jobs.push((manifest, local_start, directory));
+    }
+    if let Ok(disk) = millrace_uring::sys::fs_info_at(root)
+        && disk.bytes_total > 0
+        && disk.bytes_free < total
+    {
+        return Err(CliError::refused(format!(
+            "{} needs {total} free bytes, but has {}",
+            root.display(),
+            disk.bytes_free
+        )));
+    }
+    opened.session.each(total, jobs, |io, (manifest, local_start, directory)| async move {
+        restore::download(&io, &manifest, local_start, &directory).await
+    })?;
+    opened.print(&["downloaded_bytes"], rows, json!({}))
+}
+
+fn lock(directory: &Path) -> Result<DirectoryLock, CliError> {
+    let refused = |why: String| CliError::refused(format!("{}: {why}", directory.display()));
+    let lock =
+        lock_directory(directory, Duration::ZERO).map_err(|error| refused(error.to_string()))?;
+    lock.ok_or_else(|| refused("a broker is using the directory; stop it first".to_owned()))
+}
+
+fn names_in(directory: &Path) -> Result<Vec<String>, CliError> {
+    let names = std::fs::read_dir(directory)
+        .and_then(|entries| entries.map(|it| Ok(it?.file_name().display().to_string())).collect());
+    names.map_err(|error| CliError::refused(format!("{}: {error}", directory.display())))
+}

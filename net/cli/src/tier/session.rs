@@ -1,0 +1,109 @@
+//! Runs the tier's tasks for a command, on the same driver as the broker.
+
+use std::collections::BTreeMap;
+
+use indicatif::{ProgressBar, ProgressStyle};
+use millrace_io::StoreErrorKind;
+use millrace_tier::task::{Io, Tasks};
+use millrace_tier::{Error, ErrorKind, Result as TierResult};
+use millrace_uring::{Driver, DriverConfig, Mesh, StorePool, sys};
+
+use crate::error::CliError;
+
+/// The most partitions in progress. Each may hold one remote segment in memory.
+const TASKS_MAX: usize = 4;
+const THREADS: usize = 16;
+
+/// A connection to a store.
+pub(super) struct Session {
+    driver: Driver<()>,
+    /// The owner of the current tokens. A failed task may leave completions for earlier ones.
+    owner: u32,
+}
+
+impl Session {
+    pub(super) fn open(settings: &BTreeMap<String, String>) -> Result<Self, CliError> {
+        let client = millrace_store::open(
+            &|name| settings.get(name).cloned(),
+            &millrace_store::process_variable,
+        )
+        .map_err(CliError::usage)?;
+        let start = || {
+            let mut driver =
+                Mesh::new(&DriverConfig::default())?.take_seats().remove(0).into_driver()?;
+            driver.set_store(StorePool::start(&client, THREADS, TASKS_MAX)?);
+            std::io::Result::Ok(Self { driver, owner: 0 })
+        };
+        start().map_err(|error| CliError::refused(format!("cannot start the I/O threads: {error}")))
+    }
+
+    /// Runs one task.
+    pub(super) fn run<T, F: Future<Output = TierResult<T>> + Send + 'static>(
+        &mut self,
+        task: impl FnOnce(Io) -> F,
+    ) -> Result<T, CliError> {
+        Ok(self.each(0, vec![task], |io, task| task(io))?.remove(0))
+    }
+
+    /// Runs a task for each item, and returns the results in order. It stops at the first error.
+    /// The progress bar counts the expected `bytes` if there are any, and otherwise the items.
+    pub(super) fn each<I, T, F: Future<Output = TierResult<T>> + Send + 'static>(
+        &mut self,
+        bytes: u64,
+        items: Vec<I>,
+        task: impl Fn(Io, I) -> F,
+    ) -> Result<Vec<T>, CliError> {
+        self.owner += 1;
+        let mut tasks = Tasks::new(
+            self.owner,
+            std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), ()),
+        );
+        let (count, mut items) = (items.len(), items.into_iter().enumerate());
+        let bar = progress_bar(bytes, count);
+        let (mut results, mut ops, mut completions) = (BTreeMap::new(), Vec::new(), Vec::new());
+        while results.len() < count {
+            let running = count - items.len() - results.len();
+            for (number, item) in items.by_ref().take(TASKS_MAX - running) {
+                tasks.spawn(|io| {
+                    let task = task(io, item);
+                    async move { (number, task.await) }
+                });
+            }
+            if let Some((number, result)) = tasks.run(sys::now(), &mut ops) {
+                results.insert(number, result?);
+                continue;
+            }
+            bar.set_position(if bytes > 0 {
+                tasks.traffic().bytes_read
+            } else {
+                results.len() as u64
+            });
+            self.driver.turn(&mut ops, tasks.next_deadline(), &mut completions);
+            for completion in completions.drain(..) {
+                tasks.on_completion(completion);
+            }
+        }
+        Ok(results.into_values().collect())
+    }
+}
+
+fn progress_bar(bytes: u64, items: usize) -> ProgressBar {
+    let style =
+        ProgressStyle::with_template("{wide_bar} {bytes}/{total_bytes} {bytes_per_sec} {eta}");
+    match style {
+        Ok(style) if bytes > 0 => ProgressBar::new(bytes).with_style(style),
+        _ => ProgressBar::new(items as u64),
+    }
+}
+
+impl From<Error> for CliError {
+    fn from(error: Error) -> Self {
+        if error.is_damage() {
+            Self::damaged(error.message)
+        } else if error.kind == ErrorKind::Store(StoreErrorKind::Unavailable) {
+            Self::unreachable(error.message)
+        } else {
+            Self::refused(error.message)
+        }
+    }
+}

@@ -20,6 +20,7 @@ mod plant;
 mod rules;
 mod share;
 mod terms;
+pub mod tier;
 mod troubles;
 
 use millrace_replication::Image;
@@ -58,6 +59,8 @@ struct Cluster {
     /// whoever reads everything would take it for the end.
     transactions_from: u64,
     share_group: Option<ShareGroup>,
+    /// The connection whose responses the client of `tier.rs` reads itself.
+    scripted: Option<network::Link>,
     rules: Rules,
     rng: Rng,
 }
@@ -65,34 +68,48 @@ struct Cluster {
 /// Runs one cluster simulation. If `report` is given, it receives each machine's event log at the
 /// end.
 pub fn play(terms: Terms, report: Option<&mut dyn FnMut(&str)>) -> Outcome {
-    let mut rng = Rng::new(terms.seed ^ 0x636C_7573_7465_7221);
-    let node = |index| Node::new(index, terms, rng.word(), report.is_some());
-    let mut cluster = Cluster {
-        nodes: (0..terms.nodes).map(node).collect(),
-        terms,
-        now: 0,
-        network: Network::new(&mut rng),
-        controller: Controller::new(terms),
-        client: Client::new(&mut rng, terms),
-        transactional: None,
-        transactions_from: 0,
-        share_group: None,
-        rules: Rules::default(),
-        rng,
-    };
+    let mut cluster = Cluster::new(terms, report.is_some());
     let violation = cluster.play().err();
-    let violation = violation.map(|what| format!("{what}; at {} ns of {terms:?}", cluster.now));
-    if let Some(report) = report {
-        for (node, number) in cluster.nodes.iter_mut().zip(1..) {
-            for line in node.world.trace_mut().take_story() {
-                report(&format!("{number}: {line}"));
-            }
-        }
-    }
-    cluster.outcome(violation)
+    cluster.finish(violation, report)
 }
 
 impl Cluster {
+    fn new(terms: Terms, reports: bool) -> Self {
+        let mut rng = Rng::new(terms.seed ^ 0x636C_7573_7465_7221);
+        let node = |index| Node::new(index, terms, rng.word(), reports);
+        Self {
+            nodes: (0..terms.nodes).map(node).collect(),
+            terms,
+            now: 0,
+            network: Network::new(&mut rng),
+            controller: Controller::new(terms),
+            client: Client::new(&mut rng, terms),
+            transactional: None,
+            transactions_from: 0,
+            share_group: None,
+            scripted: None,
+            rules: Rules::default(),
+            rng,
+        }
+    }
+
+    fn finish(
+        mut self,
+        violation: Option<String>,
+        report: Option<&mut dyn FnMut(&str)>,
+    ) -> Outcome {
+        let terms = self.terms;
+        let violation = violation.map(|what| format!("{what}; at {} ns of {terms:?}", self.now));
+        if let Some(report) = report {
+            for (node, number) in self.nodes.iter_mut().zip(1..) {
+                for line in node.world.trace_mut().take_story() {
+                    report(&format!("{number}: {line}"));
+                }
+            }
+        }
+        self.outcome(violation)
+    }
+
     fn play(&mut self) -> Result<(), String> {
         if self.terms.scenario != Scenario::TroubledStart {
             self.become_whole()?;

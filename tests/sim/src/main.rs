@@ -9,6 +9,7 @@
 //!   --quorum        three to five nodes that elect their controller
 //!   --moves         the other modes with moves between two log directories
 //!   --share         a cluster with the workers of a share group
+//!   --tier          one or three nodes with tiered storage and a faulty object store
 //!   --power         short runs with plain clients and power losses
 //!   --transactions  short runs with transactions, groups and compaction
 //!   --tell          print every event
@@ -58,6 +59,7 @@ enum Kind {
     Cluster,
     Quorum,
     Moves,
+    Tier,
     Power,
     Share,
     Transactions,
@@ -115,13 +117,14 @@ fn options(mut args: impl Iterator<Item = String>) -> Result<Options, String> {
             "--moves" => options.kind = Kind::Moves,
             "--quorum" => options.kind = Kind::Quorum,
             "--share" => options.kind = Kind::Share,
+            "--tier" => options.kind = Kind::Tier,
             "--power" => options.kind = Kind::Power,
             "--transactions" => options.kind = Kind::Transactions,
             "--tell" => options.reports = true,
             "--all" => options.plays_all = true,
             other => {
                 let known = "--seeds --start --time --broker --log --cluster --quorum --power \
-                             --share --transactions --moves --tell --all --plant";
+                             --share --transactions --moves --tier --tell --all --plant";
                 return Err(format!("{other} is none of {known}"));
             }
         }
@@ -138,6 +141,7 @@ impl Options {
             Kind::Moves => " --moves",
             Kind::Quorum => " --quorum",
             Kind::Share => " --share",
+            Kind::Tier => " --tier",
             Kind::Power => " --power",
             Kind::Transactions => " --transactions",
             Kind::Broker => "",
@@ -194,6 +198,7 @@ fn play(options: &Options, seed: u64) -> Outcome {
     let plant = options.plant;
     match options.kind {
         Kind::Moves => millrace_sim::moves::play(seed, report),
+        Kind::Tier => cluster::tier::play(seed, report),
         Kind::Log => log_run::run_seed(seed, plant, report),
         Kind::Cluster => cluster::play(Terms::of_brokers(seed, options.cluster_plant), report),
         Kind::Quorum => cluster::play(Terms::of_quorum(seed, options.cluster_plant), report),

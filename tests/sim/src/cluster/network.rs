@@ -147,6 +147,9 @@ impl Cluster {
 
     /// Bytes came out of a machine, or a connection of its ended.
     pub(super) fn carry(&mut self, link: Link) -> Result<(), String> {
+        if self.scripted == Some(link) {
+            return Ok(());
+        }
         if self.transactional.as_ref().is_some_and(|it| it.has(link)) {
             return self.with_transactional(|clients, nodes| clients.on_news(nodes, link, None));
         }

@@ -17,7 +17,7 @@ use millrace_world::{Faults, Next, Rng, World, WorldConfig};
 
 use super::SECOND;
 use super::controller::{SESSION_MS, TOPIC};
-use super::terms::{Control, Terms};
+use super::terms::{Control, Scenario, Terms};
 use crate::{moves, setup};
 
 /// Of the first of [`LISTENERS`]; the other one has the next.
@@ -122,6 +122,7 @@ impl Node {
     fn setup(&mut self) -> Setup {
         let contract = if self.terms.is_synced { "group-commit" } else { "page-cache" };
         let session_ms = SESSION_MS.to_string();
+        let is_tiered = self.terms.scenario == Scenario::Tiered;
         let settings = [
             ("millrace.durability", contract),
             ("broker.session.timeout.ms", &session_ms),
@@ -139,6 +140,10 @@ impl Node {
         if self.terms.has_share_group {
             settings.extend(super::share::settings(self.terms));
         }
+        // The client of `tier.rs` writes its own transaction markers.
+        settings.extend(
+            is_tiered.then(|| ("transaction.partition.verification.enable", "false".to_owned())),
+        );
         let endpoint = |(name, port): (&str, u16)| Endpoint {
             name: name.to_owned(),
             host: if port == PORT { self.host.clone() } else { host_of(self.index) },
@@ -165,6 +170,7 @@ impl Node {
             metadata_snapshot_bytes: 1 << self.rng.between(9, 16),
             offset_files_ms: [5_000, 5_000, 2_000],
             checkpoint_ms: 2_000,
+            tier: is_tiered.then(|| super::tier::settings(&mut self.rng)),
             ..setup::setup(self.world.shard_count(), self.boot_id, &settings, 4 << 20)
         };
         (setup.replicas.wait_ms_max, setup.replicas.lag_ms_max) = (400, 600);
@@ -249,12 +255,17 @@ impl Node {
         };
         self.heal();
         self.lose_power(self.paused_until);
+        self.erase_disk(is_kept);
+        for (path, content) in copy.iter().filter(|(path, _)| !is_kept(path)) {
+            self.world.disk_mut().put(path, content.clone());
+        }
+    }
+
+    /// Removes the entries of the log directory that `is_kept` does not select.
+    pub(super) fn erase_disk(&mut self, is_kept: impl Fn(&str) -> bool) {
         let disk = self.world.disk_mut();
         for path in moves::entries(disk, |name| !is_kept(name)) {
             disk.erase(path);
-        }
-        for (path, content) in copy.iter().filter(|(path, _)| !is_kept(path)) {
-            disk.put(path, content.clone());
         }
     }
 
@@ -332,9 +343,19 @@ impl Node {
 
     /// Its logs of the clients' topic that are open, by partition.
     pub(super) fn logs(&self) -> impl Iterator<Item = (i32, &Log)> {
+        self.logs_of(TOPIC)
+    }
+
+    pub(super) fn counters(
+        &self,
+    ) -> impl Iterator<Item = Arc<millrace::metrics::counters::Counters>> {
+        self.shards.iter().map(Shard::counters)
+    }
+
+    pub(super) fn logs_of(&self, name: &'static str) -> impl Iterator<Item = (i32, &Log)> {
         let all = self.shards.iter().flat_map(Shard::logs);
-        let open = all.filter(|(topic, _, log)| {
-            *topic == TOPIC && log.is_running() && !log.is_being_truncated()
+        let open = all.filter(move |(topic, _, log)| {
+            *topic == name && log.is_running() && !log.is_being_truncated()
         });
         open.map(|(_, index, log)| (index, log))
     }

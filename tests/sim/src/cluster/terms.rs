@@ -34,6 +34,8 @@ pub(super) enum Scenario {
     Flapping,
     /// All nodes crash, and one comes back with a wiped disk or an older copy of it.
     Restore,
+    /// The nodes have an object store, and `tier.rs` supplies the client and the faults.
+    Tiered,
 }
 
 /// The parameters of one cluster simulation.

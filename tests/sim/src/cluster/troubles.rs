@@ -30,7 +30,9 @@ impl Cluster {
             match self.terms.scenario {
                 Scenario::Mixed if self.rng.chance(300) => self.operational_trouble(until)?,
                 Scenario::Restore => return self.restore_after_crash(),
-                Scenario::Mixed | Scenario::TroubledStart => self.any_trouble(until),
+                Scenario::Mixed | Scenario::TroubledStart | Scenario::Tiered => {
+                    self.any_trouble(until)
+                }
                 Scenario::Failovers => {
                     self.depose(until)?;
                     pause /= 1 << self.rng.below(10);
@@ -53,7 +55,7 @@ impl Cluster {
         Ok(())
     }
 
-    fn any_trouble(&mut self, until: u64) {
+    pub(super) fn any_trouble(&mut self, until: u64) {
         let any = self.rng.index(self.terms.nodes);
         let index = self.quorum_leader().filter(|_| self.rng.chance(300)).unwrap_or(any);
         let other = self.rng.index(self.terms.nodes + 1);

@@ -8,3 +8,4 @@ mod log_dirs;
 mod moves;
 mod seeds;
 mod stops;
+mod tier;

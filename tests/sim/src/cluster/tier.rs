@@ -1,0 +1,248 @@
+//! Simulates tiered storage on one or three nodes that share a faulty object store.
+//!
+//! One client sends one request at a time, and compares every response with a model of an untiered
+//! log (`model.rs`). Meanwhile the nodes upload and delete, and `store.rs` checks the store after
+//! every change. [`play`] picks the steps from a seed, and tests use [`Run`] to script them.
+
+mod client;
+mod disasters;
+mod model;
+mod store;
+
+use millrace_engine::Log;
+use millrace_tier::{Quota, Settings};
+use millrace_world::{Rng, Store, StoreFaults};
+
+use self::model::Model;
+use super::node::Node;
+use super::terms::{Control, Scenario};
+use super::{Cluster, HEALING_NS, MS, Plant, SECOND, Terms};
+use crate::moves;
+use crate::outcome::Outcome;
+
+/// The tiered topic. It has one partition.
+pub const TIERED: &str = "tiered";
+/// The compacted topic. It has one partition.
+pub const COMPACTED: &str = "compacted";
+const CACHE_BYTES: u64 = 3_000;
+const SWEEP_DELAY_MS: u64 = 2_000;
+
+/// A value, or the description of a violation.
+pub type Checked<T = ()> = Result<T, String>;
+
+/// Returns limits so small that a few kilobytes reach all of them.
+pub(super) fn settings(rng: &mut Rng) -> Settings {
+    Settings {
+        chunk_bytes: 128 << rng.index(4),
+        part_bytes: 300 << rng.index(3),
+        object_bytes: 400 << rng.index(3),
+        page_entries: 2 + rng.index(4),
+        uploads_max: 1 + rng.index(2),
+        cache_bytes: CACHE_BYTES,
+        upload_interval_ms: 300,
+        task_interval_ms: 200,
+        backoff_ms: (50, 400),
+        sweep_delay_ms: SWEEP_DELAY_MS,
+        lookup_timeout_ms: 5_000,
+        upload_quota: Quota::default(),
+        fetch_quota: Quota::default(),
+    }
+}
+
+/// A cluster, its store and its client.
+pub struct Run {
+    cluster: Cluster,
+    /// The object store.
+    pub store: Store,
+    model: Model,
+    seen: store::Seen,
+    /// When the faults of the store and of the disks end, in ns.
+    heals_at: u64,
+}
+
+/// Runs the simulation of one seed.
+pub fn play(seed: u64, report: Option<&mut dyn FnMut(&str)>) -> Outcome {
+    let mut run = Run::new(seed, [1, 3, 3][Rng::new(seed).index(3)], report.is_some());
+    let violation = run.play().err();
+    Outcome { acked_count: run.end().unsigned_abs(), ..run.cluster.finish(violation, report) }
+}
+
+impl Run {
+    /// Creates the machines. For one seed in four, three nodes elect their controller.
+    pub fn new(seed: u64, nodes: usize, reports: bool) -> Self {
+        let control = if nodes > 1 && seed % 4 == 1 { Control::Joined } else { Control::First };
+        let terms = Terms {
+            seed,
+            plant: Plant::None,
+            nodes,
+            control,
+            scenario: Scenario::Tiered,
+            troubled: 0,
+            is_synced: seed % 3 == 1,
+            has_transactions: false,
+            is_legacy: false,
+            has_moves: seed % 5 == 2,
+            has_share_group: false,
+        };
+        let (mut cluster, store) = (Cluster::new(terms, reports), Store::default());
+        cluster.nodes.iter_mut().for_each(|node| node.world.set_store(store.clone()));
+        Self {
+            cluster,
+            store,
+            model: Model::default(),
+            seen: store::Seen::default(),
+            heals_at: u64::MAX,
+        }
+    }
+
+    fn play(&mut self) -> Checked {
+        let has_unclean = self.cluster.terms.nodes > 1 && self.rng().chance(300);
+        self.begin(if has_unclean { 2 } else { 3 })?;
+        if self.rng().chance(200) {
+            self.configure(&[("retention.bytes", "2500")])?;
+        }
+        for _ in 0..self.rng().between(8, 24) {
+            self.step()?;
+        }
+        if has_unclean {
+            let is_store_down = self.rng().chance(500);
+            self.elect_uncleanly(is_store_down)?;
+        } else if self.rng().chance(350) {
+            self.restore()?;
+        }
+        self.produce(2)?;
+        self.settle()?;
+        self.read_all()?;
+        match self.rng().below(12) {
+            0 => self.disable_and_enable(),
+            1 => self.delete_topics(),
+            _ => Ok(()),
+        }
+    }
+
+    fn step(&mut self) -> Checked {
+        let until = self.cluster.now + self.rng().below(2 * SECOND);
+        let (nodes, end) = (self.cluster.terms.nodes, self.end());
+        let (node, offset) =
+            (self.rng().index(nodes), self.rng().between(0, end.unsigned_abs()).cast_signed());
+        if self.cluster.terms.has_moves {
+            let directory = moves::LOG_DIRS[self.rng().index(2)];
+            self.call(node, &moves::request(directory, [(TIERED, 0), (COMPACTED, 0)]), 2)?;
+        }
+        match self.rng().below(24) {
+            0..=9 => self.produce(5)?,
+            10 | 11 => self.produce_keyed(5)?,
+            12..=14 => drop(self.read(offset)?),
+            15 => self.look_up(self.model.timestamp_near(offset))?,
+            16 if self.rng().chance(400) => self.delete_records(offset)?,
+            17 if nodes > 1 => self.wipe(node)?,
+            17 => self.lose_unsynced()?,
+            18..=20 => {
+                let rng = self.rng();
+                let mut pick = |per_mille: u32| per_mille * u32::from(rng.chance(400));
+                let faults = StoreFaults {
+                    unavailable: pick(300) + pick(700),
+                    rejected: pick(150),
+                    lost_response: pick(400),
+                    late: pick(400),
+                    corrupt_read: pick(300),
+                    latency_ms_max: pick(80).into(),
+                    ignores_conditions: false,
+                };
+                (self.store.lock().faults, self.heals_at) = (faults, until + SECOND);
+            }
+            _ => {
+                self.cluster.any_trouble(until);
+                self.heals_at = until;
+            }
+        }
+        let pause_ms = self.rng().below(250);
+        self.pass(pause_ms)
+    }
+
+    const fn rng(&mut self) -> &mut Rng {
+        &mut self.cluster.rng
+    }
+
+    /// Returns the end offset of the tiered topic.
+    pub fn end(&self) -> i64 {
+        self.model.end()
+    }
+
+    /// Lets time pass, and checks the store meanwhile.
+    pub fn pass(&mut self, ms: u64) -> Checked {
+        let end = self.cluster.now + ms * MS;
+        while self.cluster.now < end {
+            self.cluster.run((end - self.cluster.now).min(20 * MS))?;
+            if self.heals_at <= self.cluster.now {
+                self.heal();
+            }
+            self.store.lock().pass_to(self.cluster.now);
+            self.check_store()?;
+        }
+        Ok(())
+    }
+
+    fn heal(&mut self) {
+        (self.store.lock().faults, self.heals_at) = (StoreFaults::default(), u64::MAX);
+        self.cluster.nodes.iter_mut().for_each(Node::heal);
+    }
+
+    /// Repeats `attempt` until it returns a value. It is a violation if it never does.
+    fn until<T>(
+        &mut self,
+        what: &str,
+        mut attempt: impl FnMut(&mut Self) -> Checked<Option<T>>,
+    ) -> Checked<T> {
+        let end = self.cluster.now + HEALING_NS;
+        while self.cluster.now < end {
+            if let Some(value) = attempt(self)? {
+                return Ok(value);
+            }
+            self.pass(100)?;
+        }
+        Err(format!(
+            "it never happens that {what}: {}",
+            super::controller::describe(self.cluster.image())
+        ))
+    }
+
+    /// Waits until `condition` holds.
+    pub fn wait(&mut self, what: &str, condition: impl Fn(&Self) -> bool) -> Checked {
+        self.until(what, |run| Ok(condition(run).then_some(())))
+    }
+
+    /// Returns the open logs of the tiered topic.
+    pub fn logs(&self) -> impl Iterator<Item = &Log> {
+        self.cluster.nodes.iter().flat_map(|node| node.logs_of(TIERED)).map(|(_, log)| log)
+    }
+
+    fn wait_for_replicas(&mut self) -> Checked {
+        self.wait("all replicas are in sync", |run| {
+            let (image, nodes) = (run.cluster.image(), &run.cluster.nodes);
+            let mut partitions = image.topics().flat_map(|it| it.partitions());
+            nodes.iter().all(|it| it.is_serving() && it.runs_since() <= run.cluster.now)
+                && image.live_brokers().count() == nodes.len()
+                && partitions.all(|it| it.isr.len() == it.replicas.len())
+                && run.logs().all(|log| log.high_watermark().0 >= run.end())
+        })
+    }
+
+    /// Ends all faults and transactions. Everything must then be uploaded, local retention must
+    /// hold, orphans must disappear, and the requests must stop.
+    pub fn settle(&mut self) -> Checked {
+        self.heal();
+        self.end_transactions()?;
+        self.wait_for_replicas()?;
+        self.wait("everything is uploaded", |run| run.tier_end() >= run.end())?;
+        self.wait("local retention holds", |run| run.logs().all(|log| log.size_bytes() <= 1_500))?;
+        self.until("an idle cluster makes no request", |run| {
+            let before = run.store.lock().requests;
+            run.pass(SWEEP_DELAY_MS + 400)?;
+            Ok((run.store.lock().requests == before).then_some(()))
+        })?;
+        self.catch_up()?;
+        self.check_content()?;
+        self.logs().try_for_each(|log| self.model.check_replica(log))
+    }
+}

@@ -1,0 +1,414 @@
+//! The client's requests. Each is retried until it succeeds, and its response is checked.
+
+use bytes::Bytes;
+use millrace_engine::{
+    BatchBuilder, BatchFlags, BatchIter, BatchSpec, ProducerId, ProducerStamp, RecordIter,
+};
+use millrace_io::ListenerId;
+use millrace_net::messages::create_topics::{
+    CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
+};
+use millrace_net::messages::delete_records::{
+    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
+};
+use millrace_net::messages::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
+use millrace_net::messages::find_coordinator::FindCoordinatorRequest;
+use millrace_net::messages::incremental_alter_configs::{
+    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
+};
+use millrace_net::messages::list_offsets::{
+    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
+};
+use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use millrace_net::messages::write_txn_markers::{
+    WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest,
+};
+use millrace_net::{ErrorCode, Request};
+
+use super::model::{EARLY_MS, is_aborted};
+use super::{COMPACTED, Checked, Run, TIERED};
+use crate::cluster::node::id_of;
+use crate::link::Link;
+
+/// The ids of the transactional producers. Producer 0 is only idempotent.
+const TRANSACTIONAL: [i64; 2] = [1, 2];
+
+impl Run {
+    /// Sends a request on a new connection. Returns `None` if the node dies first.
+    ///
+    /// It has no timeout, because a marker that arrived late would end another transaction.
+    pub(super) fn call<R: Request>(
+        &mut self,
+        node: usize,
+        request: &R,
+        version: i16,
+    ) -> Checked<Option<R::Response>> {
+        if !self.cluster.nodes[node].is_serving() {
+            return Ok(None);
+        }
+        let world = &mut self.cluster.nodes[node].world;
+        let mut link = Link::to(world, ListenerId(0));
+        link.send(world, request, version);
+        self.cluster.scripted = Some((node, link.client()));
+        for pause_ms in 1..400 {
+            self.pass(pause_ms)?;
+            let world = &mut self.cluster.nodes[node].world;
+            let frame = link.receive(world);
+            if frame.is_some() || link.has_ended(world) {
+                world.client_close(link.client());
+                return frame.map(|frame| link.take::<R>(&frame)).transpose();
+            }
+        }
+        Err(format!("node {} never responds to {:?}", id_of(node), R::KEY))
+    }
+
+    /// Returns the machine that leads a topic, or else the first.
+    pub fn leader(&self, topic: &str) -> usize {
+        let partition = self.cluster.image().partition(topic, 0);
+        partition.and_then(|it| usize::try_from(it.leader.0 - 1).ok()).unwrap_or(0)
+    }
+
+    /// Sends a request to a topic's leader until `accept` returns a value for the response.
+    pub(super) fn retry<R: Request<Response: Clone + std::fmt::Debug>, T>(
+        &mut self,
+        topic: &str,
+        request: &R,
+        version: i16,
+        accept: impl Fn(R::Response) -> Option<T>,
+    ) -> Checked<T> {
+        let mut last = None;
+        let result = self.until(&format!("{:?} succeeds", R::KEY), |run| {
+            last = run.call(run.leader(topic), request, version)?;
+            Ok(last.clone().and_then(&accept))
+        });
+        result.map_err(|violation| format!("{violation}; the last response is {last:?}"))
+    }
+
+    /// Starts the cluster, and creates both topics on its last `replicas` nodes.
+    pub fn begin(&mut self, replicas: usize) -> Checked {
+        self.wait_for_replicas()?;
+        // This creates the coordinators' topic, without which transactional writes are rejected.
+        let find =
+            FindCoordinatorRequest { key: "sim".to_owned(), key_type: 1, ..Default::default() };
+        self.retry(TIERED, &find, 3, |it| (it.error_code == 0).then_some(()))?;
+        let broker_ids: Vec<i32> =
+            (0..self.cluster.terms.nodes).rev().take(replicas).map(|it| id_of(it).0).collect();
+        // A follower that is away for longer than this misses tombstones, with or without a tier.
+        let tombstone_ms = if broker_ids.len() == 1 { "1500" } else { "86400000" };
+        let min_isr = if broker_ids.len() == 3 { "2" } else { "1" };
+        for (name, own) in [
+            (TIERED, [("remote.storage.enable", "true"), ("local.retention.bytes", "300")]),
+            (COMPACTED, [("cleanup.policy", "compact"), ("delete.retention.ms", tombstone_ms)]),
+        ] {
+            let shared = [
+                ("internal.segment.bytes", if name == TIERED { "900" } else { "300" }),
+                ("min.insync.replicas", min_isr),
+                ("file.delete.delay.ms", "0"),
+            ];
+            let configs = own.iter().chain(&shared).map(|it| CreatableTopicConfig {
+                name: it.0.to_owned(),
+                value: Some(it.1.to_owned()),
+            });
+            let assignments = vec![CreatableReplicaAssignment {
+                partition_index: 0,
+                broker_ids: broker_ids.clone(),
+            }];
+            let topic = CreatableTopic {
+                name: name.to_owned(),
+                num_partitions: -1,
+                replication_factor: -1,
+                assignments,
+                configs: configs.collect(),
+            };
+            let request = CreateTopicsRequest { topics: vec![topic], ..Default::default() };
+            let exists = [0, ErrorCode::TopicAlreadyExists.code()];
+            self.retry(name, &request, 5, |it| {
+                exists.contains(&it.topics[0].error_code).then_some(())
+            })?;
+        }
+        self.wait_for_replicas()
+    }
+
+    /// Changes settings of the tiered topic. Returns the message if the controller rejects them.
+    pub fn configure(&mut self, settings: &[(&str, &str)]) -> Checked<Option<String>> {
+        self.configure_topic(TIERED, settings)
+    }
+
+    /// Like [`Self::configure`], for any topic.
+    pub fn configure_topic(
+        &mut self,
+        topic: &str,
+        settings: &[(&str, &str)],
+    ) -> Checked<Option<String>> {
+        let configs = settings.iter().map(|it| AlterableConfig {
+            name: it.0.to_owned(),
+            config_operation: 0,
+            value: Some(it.1.to_owned()),
+        });
+        let resource = AlterConfigsResource {
+            resource_type: 2,
+            resource_name: topic.to_owned(),
+            configs: configs.collect(),
+        };
+        let request =
+            IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: false };
+        if let Some((_, bytes)) = settings.iter().find(|it| it.0 == "retention.bytes") {
+            self.model.retention_bytes = bytes.parse().ok();
+            self.model.apply_retention();
+        }
+        self.retry(TIERED, &request, 1, |mut it| {
+            let result = it.responses.remove(0);
+            let is_final = [0, ErrorCode::InvalidConfig.code()].contains(&result.error_code);
+            is_final.then_some(result.error_message.filter(|_| result.error_code != 0))
+        })
+    }
+
+    /// Allows the tiered topic to lose the records below `offset`.
+    pub fn allow_deletion(&mut self, offset: i64) {
+        self.model.deletable = self.model.deletable.max(offset);
+    }
+
+    /// Appends batches and markers of random producers. Timestamps rise, but not strictly.
+    pub fn produce(&mut self, count: usize) -> Checked {
+        for _ in 0..count {
+            let producer = self.rng().below(3).cast_signed();
+            let timestamp = EARLY_MS + self.end() + self.rng().below(30).cast_signed();
+            if self.model.open_transaction(producer).is_some() && self.rng().chance(700) {
+                self.end_transaction(producer)?;
+            } else {
+                self.produce_batch(producer, timestamp)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Appends one batch of a producer from 0 to 2.
+    pub fn produce_batch(&mut self, id: i64, timestamp: i64) -> Checked {
+        let producer = ProducerStamp {
+            id: ProducerId(id),
+            epoch: 0,
+            base_sequence: self.model.next_sequence(id),
+        };
+        let flags =
+            BatchFlags { transactional: TRANSACTIONAL.contains(&id), ..BatchFlags::default() };
+        let mut builder = BatchBuilder::new(BatchSpec { flags, producer, ..BatchSpec::default() });
+        for _ in 0..self.rng().between(1, 3) {
+            let value = self.rng().word().to_be_bytes().repeat(self.rng().index(10));
+            builder.append(timestamp, Some(&[]), Some(&value), &[]);
+        }
+        let batch = builder.build().expect("it is not compressed");
+        let offset = self.append(TIERED, &batch, flags.transactional)?;
+        self.read_up_to(offset + 1)?;
+        let is_stored = self.model.from(offset)[0].bytes[16..] == batch[16..];
+        is_stored
+            .then_some(())
+            .ok_or(format!("offset {offset} has another batch than the acknowledged one"))
+    }
+
+    /// Appends values and tombstones to the compacted topic.
+    pub fn produce_keyed(&mut self, count: usize) -> Checked {
+        for _ in 0..count {
+            let [key, value, ..] = self.rng().word().to_be_bytes();
+            let (key, value) = (key % 5, (value % 4 > 0).then_some(value));
+            let base_sequence = i32::try_from(self.model.keyed.len()).expect("there are few");
+            let producer = ProducerStamp { id: ProducerId(0), epoch: 0, base_sequence };
+            let mut builder = BatchBuilder::new(BatchSpec { producer, ..BatchSpec::default() });
+            builder.append(EARLY_MS, Some(&[key]), value.as_ref().map(std::slice::from_ref), &[]);
+            let offset =
+                self.append(COMPACTED, &builder.build().expect("it is not compressed"), false)?;
+            self.model.keyed.push((offset, key, value));
+        }
+        Ok(())
+    }
+
+    fn append(&mut self, topic: &str, batch: &Bytes, is_transactional: bool) -> Checked<i64> {
+        let partition_data = vec![PartitionProduceData { index: 0, records: Some(batch.clone()) }];
+        let topic_data =
+            vec![TopicProduceData { name: topic.to_owned(), partition_data, ..Default::default() }];
+        let request = ProduceRequest {
+            transactional_id: is_transactional.then(|| "sim".to_owned()),
+            acks: -1,
+            timeout_ms: 2_000,
+            topic_data,
+        };
+        self.retry(topic, &request, 9, |it| {
+            let result = &it.responses[0].partition_responses[0];
+            (result.error_code == 0).then_some(result.base_offset)
+        })
+    }
+
+    /// Ends all open transactions.
+    pub fn end_transactions(&mut self) -> Checked {
+        TRANSACTIONAL.into_iter().try_for_each(|producer| self.end_transaction(producer))
+    }
+
+    /// Writes the marker as a coordinator would.
+    fn end_transaction(&mut self, producer_id: i64) -> Checked {
+        let Some(first) = self.model.open_transaction(producer_id) else { return Ok(()) };
+        let topics =
+            vec![WritableTxnMarkerTopic { name: TIERED.to_owned(), partition_indexes: vec![0] }];
+        let marker = WritableTxnMarker {
+            producer_id,
+            transaction_result: !is_aborted(first),
+            topics,
+            ..Default::default()
+        };
+        let request = WriteTxnMarkersRequest { markers: vec![marker] };
+        self.retry(TIERED, &request, 1, |it| {
+            (it.markers[0].topics[0].partitions[0].error_code == 0).then_some(())
+        })?;
+        self.catch_up()
+    }
+
+    /// Adds the markers at the end of the log to the model.
+    pub(super) fn catch_up(&mut self) -> Checked {
+        let end = self.list_offset(TIERED, -1)?;
+        self.read_up_to(end)
+    }
+
+    fn read_up_to(&mut self, end: i64) -> Checked {
+        while self.end() < end {
+            let records = self.fetch_records(TIERED, self.end())?;
+            self.model.extend(&records)?;
+        }
+        Ok(())
+    }
+
+    /// Fetches from the leader until it returns records.
+    pub fn fetch_records(&mut self, topic: &str, offset: i64) -> Checked<Bytes> {
+        self.until(&format!("offset {offset} of {topic} is read"), |run| {
+            let data = run.fetch(run.leader(topic), &[(topic, offset)], 1 << 20, false)?.pop();
+            Ok(data.and_then(|it| it.records).filter(|it| !it.is_empty()))
+        })
+    }
+
+    /// Sends one fetch. Returns nothing if the node is down.
+    pub fn fetch(
+        &mut self,
+        node: usize,
+        from: &[(&str, i64)],
+        max_bytes: i32,
+        is_committed: bool,
+    ) -> Checked<Vec<PartitionData>> {
+        let topics = from.iter().map(|&(topic, fetch_offset)| {
+            let partition =
+                FetchPartition { fetch_offset, partition_max_bytes: 1 << 20, ..Default::default() };
+            FetchTopic {
+                topic: topic.to_owned(),
+                partitions: vec![partition],
+                ..Default::default()
+            }
+        });
+        let request = FetchRequest {
+            max_wait_ms: 100,
+            min_bytes: 1,
+            max_bytes,
+            isolation_level: is_committed.into(),
+            session_epoch: -1,
+            topics: topics.collect(),
+            ..Default::default()
+        };
+        Ok(self
+            .call(node, &request, 12)?
+            .into_iter()
+            .flat_map(|it| it.responses)
+            .flat_map(|it| it.partitions)
+            .collect())
+    }
+
+    /// Fetches once from any replica, and checks the result. Returns the next offset to read.
+    pub fn read(&mut self, offset: i64) -> Checked<i64> {
+        let (leader, nodes) = (self.leader(TIERED), self.cluster.terms.nodes);
+        let node = if self.rng().chance(300) { self.rng().index(nodes) } else { leader };
+        let (max_bytes, is_committed) = (100 << self.rng().index(6), self.rng().chance(700));
+        let Some(data) = self.fetch(node, &[(TIERED, offset)], max_bytes, is_committed)?.pop()
+        else {
+            return Ok(offset);
+        };
+        let is_out_of_range = data.error_code == ErrorCode::OffsetOutOfRange.code()
+            && node == leader
+            && node == self.leader(TIERED);
+        if is_out_of_range && offset >= self.model.deletable
+            || data.log_start_offset > self.model.deletable
+        {
+            return Err(format!(
+                "records within retention are deleted: {data:?} for offset {offset}"
+            ));
+        }
+        if is_committed {
+            self.model.check_aborted(&data)?;
+        }
+        self.model.check_records(offset, data.records.as_deref().unwrap_or_default())
+    }
+
+    /// Reads the whole tiered topic, which must have no open transaction, and checks ListOffsets.
+    pub fn read_all(&mut self) -> Checked {
+        let mut offset = self.list_offset(TIERED, -2)?.max(self.model.deletable);
+        while offset < self.end() {
+            offset = self.until("a remote read succeeds", |run| {
+                Ok(Some(run.read(offset)?).filter(|it| *it > offset))
+            })?;
+        }
+        self.look_up(self.model.timestamp_near(self.end() / 2))?;
+        let largest = self.model.batches.iter().rev().max_by_key(|it| it.header.max_timestamp);
+        let expected = largest.map_or(-1, |it| it.header.base_offset.0);
+        if expected >= self.model.deletable && self.list_offset(TIERED, -3)? != expected {
+            return Err(format!("the largest timestamp is not found at offset {expected}"));
+        }
+        Ok(())
+    }
+
+    /// Returns the offset, key and value of every record of the compacted topic.
+    pub(super) fn read_keyed(&mut self, end: i64) -> Checked<Vec<(i64, u8, Option<u8>)>> {
+        let (mut found, mut offset) = (Vec::new(), 0);
+        while offset < end {
+            for batch in BatchIter::new(&self.fetch_records(COMPACTED, offset)?) {
+                let records = RecordIter::new(batch.records(), batch.header.record_count).flatten();
+                found.extend(records.filter_map(|it| {
+                    Some((batch.header.base_offset.0, it.key?[0], it.value.map(|it| it[0])))
+                }));
+                offset = batch.header.next_offset().0;
+            }
+        }
+        Ok(found)
+    }
+
+    /// Returns the offset for a timestamp, or for one of the special values.
+    pub fn list_offset(&mut self, topic: &str, timestamp: i64) -> Checked<i64> {
+        let partitions = vec![ListOffsetsPartition { timestamp, ..Default::default() }];
+        let topics = vec![ListOffsetsTopic { name: topic.to_owned(), partitions }];
+        self.retry(
+            topic,
+            &ListOffsetsRequest { replica_id: -1, topics, ..Default::default() },
+            11,
+            |it| {
+                let found = &it.topics[0].partitions[0];
+                (found.error_code == 0).then_some(found.offset)
+            },
+        )
+    }
+
+    /// Checks a search by time. A record that may be deleted may also be skipped.
+    pub fn look_up(&mut self, timestamp: i64) -> Checked {
+        let found = self.list_offset(TIERED, timestamp)?;
+        let first_from = |offset: i64| {
+            let batch =
+                self.model.from(offset).iter().find(|it| it.header.max_timestamp >= timestamp);
+            batch.map_or(-1, |it| it.header.base_offset.0.max(offset))
+        };
+        let is_right = (0..=self.model.deletable).any(|start| first_from(start) == found);
+        is_right.then_some(()).ok_or_else(|| {
+            format!("timestamp {timestamp} is found at offset {found}, not {}", first_from(0))
+        })
+    }
+
+    /// Deletes the records below `offset`.
+    pub fn delete_records(&mut self, offset: i64) -> Checked {
+        self.allow_deletion(offset);
+        let partitions = vec![DeleteRecordsPartition { partition_index: 0, offset }];
+        let topics = vec![DeleteRecordsTopic { name: TIERED.to_owned(), partitions }];
+        self.retry(TIERED, &DeleteRecordsRequest { topics, timeout_ms: 1_000 }, 1, |it| {
+            (it.topics[0].partitions[0].error_code == 0).then_some(())
+        })
+    }
+}

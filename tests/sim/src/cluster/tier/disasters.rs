@@ -1,0 +1,171 @@
+//! Events that lose records on purpose, and the limits of what each may lose.
+
+use std::path::Path;
+
+use millrace_net::messages::delete_topics::DeleteTopicsRequest;
+use millrace_net::messages::elect_leaders::ElectLeadersRequest;
+use millrace_replication::controller::tier::Deletion;
+use millrace_tier::inspect::Catalog;
+use millrace_tier::restore;
+
+use super::model::latest_values;
+use super::{COMPACTED, Checked, Run, TIERED};
+use crate::cluster::SECOND;
+use crate::cluster::rules::Rules;
+use crate::setup::LOG_DIR;
+
+impl Run {
+    /// Kills a node, which returns after a second.
+    pub fn kill(&mut self, node: usize) -> Checked {
+        self.cluster.nodes[node].kill(self.cluster.now + SECOND);
+        self.pass(1_100)
+    }
+
+    /// Replaces a node's disk by an empty one or an older copy, if the other replicas are complete.
+    pub fn wipe(&mut self, node: usize) -> Checked {
+        self.cluster.replace_disk(node)
+    }
+
+    /// A single node loses power. It may lose acknowledged records, but none that are uploaded.
+    pub(super) fn lose_unsynced(&mut self) -> Checked {
+        // The log could restart inside a batch, which the model cannot express.
+        if self.model.deletable > 0 {
+            return Ok(());
+        }
+        self.cluster.nodes[0].lose_power(self.cluster.now);
+        self.continue_from_leaders(self.uploaded())
+    }
+
+    fn uploaded(&self) -> [i64; 2] {
+        self.seen.manifests.each_ref().map(|it| it.as_ref().map_or(0, |it| it.end.0))
+    }
+
+    /// Shortens the model to what the leaders have, which must reach `least` in both topics.
+    fn continue_from_leaders(&mut self, least: [i64; 2]) -> Checked {
+        let ends = [self.list_offset(TIERED, -1)?, self.list_offset(COMPACTED, -1)?];
+        if ends[0] < least[0] || ends[1] < least[1] {
+            return Err(format!("the logs end at {ends:?}, but {least:?} were uploaded"));
+        }
+        self.model.truncate(ends[0]);
+        self.model.keyed.retain(|it| it.0 < ends[1]);
+        self.catch_up()
+    }
+
+    /// Elects the one of two replicas that lacks records. It must continue at the end of the tier
+    /// if it can reach the store. Otherwise its history replaces the tier's.
+    pub fn elect_uncleanly(&mut self, is_store_down: bool) -> Checked {
+        self.heal();
+        self.produce(2)?;
+        self.wait_for_replicas()?;
+        self.configure(&[("unclean.leader.election.enable", "true")])?;
+        self.cluster.nodes[1].kill(u64::MAX);
+        self.produce(10)?;
+        self.end_transactions()?;
+        let pause_ms = self.rng().below(1_000);
+        self.pass(pause_ms)?;
+        self.cluster.nodes[2].kill(u64::MAX);
+        self.cluster.nodes[1].pause(0);
+        let least = if is_store_down { 0 } else { self.tier_end() };
+        (self.store.lock().faults.unavailable, self.seen.may_truncate) =
+            (1_000 * u32::from(is_store_down), true);
+        let request =
+            ElectLeadersRequest { election_type: 1, topic_partitions: None, timeout_ms: 1_000 };
+        self.until("the lagging replica is elected", |run| {
+            run.call(0, &request, 2)?;
+            Ok((run.leader(TIERED) == 1 && run.leader(COMPACTED) == 1).then_some(()))
+        })?;
+        self.continue_from_leaders([least, 0])?;
+        self.produce(3)?;
+        self.cluster.nodes[2].pause(0);
+        self.settle()?;
+        self.seen.may_truncate = false;
+        Ok(())
+    }
+
+    /// Runs `millrace tier restore`, and leaves the old cluster as it is.
+    pub fn take_over(&mut self) -> Checked {
+        let nodes = self.cluster.terms.nodes;
+        self.command(|io| async move {
+            let catalog = restore::take_over(&io, &Catalog::read(&io).await?).await?;
+            let mut restored = Vec::new();
+            for partition in catalog.partitions() {
+                restored
+                    .push(restore::partition(&io, &catalog, partition, Path::new(LOG_DIR)).await?);
+            }
+            restore::finish(&io, &catalog, &mut restored, nodes, Path::new(LOG_DIR)).await
+        })?;
+        self.check_store()
+    }
+
+    /// Loses all disks, and restores the cluster. Each log must be exactly what was uploaded.
+    pub fn restore(&mut self) -> Checked {
+        self.produce(1)?;
+        self.produce_keyed(1)?;
+        // The model cannot express a log that restarts inside a batch.
+        let is_trimmed = self.model.deletable > 0;
+        if is_trimmed {
+            self.end_transactions()?;
+        }
+        self.wait("both topics have a manifest", |run| {
+            (!is_trimmed || run.tier_end() > run.model.deletable)
+                && run
+                    .seen
+                    .manifests
+                    .iter()
+                    .all(|it| it.as_ref().is_some_and(|it| it.version.is_some()))
+        })?;
+        self.cluster.nodes.iter_mut().for_each(|node| node.lose_power(u64::MAX));
+        self.take_over()?;
+        let uploaded = self.uploaded();
+        self.heal();
+        self.pass(2_500)?;
+        for node in &mut self.cluster.nodes {
+            node.erase_disk(|_| false);
+            for (path, content) in std::mem::take(&mut self.seen.files) {
+                node.world.disk_mut().put(path, content.to_vec());
+            }
+            node.pause(0);
+        }
+        self.cluster.rules = Rules::default();
+        self.model.truncate(uploaded[0]);
+        self.continue_from_leaders(uploaded)?;
+        let found = self.read_keyed(uploaded[1])?;
+        if latest_values(&found) != latest_values(&self.model.keyed) {
+            return Err(format!("the compacted topic has {found:?} of {:?}", self.model.keyed));
+        }
+        self.wait_for_replicas()
+    }
+
+    /// Deletes the tier and starts a new one, whose uploads race the deletion.
+    pub fn disable_and_enable(&mut self) -> Checked {
+        self.allow_deletion(self.end());
+        self.configure(&[
+            ("remote.storage.enable", "false"),
+            ("remote.log.delete.on.disable", "true"),
+        ])?;
+        self.seen.manifests[0] = None;
+        self.configure(&[("remote.storage.enable", "true")])?;
+        self.produce(12)?;
+        self.settle()?;
+        self.read_all()
+    }
+
+    /// Deletes both topics during an upload, and restarts a node. Nothing of them may remain.
+    pub fn delete_topics(&mut self) -> Checked {
+        self.produce(6)?;
+        self.allow_deletion(self.end());
+        let request = DeleteTopicsRequest {
+            topic_names: vec![TIERED.to_owned(), COMPACTED.to_owned()],
+            timeout_ms: 1_000,
+            ..Default::default()
+        };
+        self.retry(TIERED, &request, 5, Some)?;
+        self.kill(0)?;
+        self.wait("the store has nothing of the deleted topics", |run| {
+            let bucket = run.store.lock();
+            let is_empty = bucket.uploads.is_empty()
+                && !bucket.objects.keys().any(|it| it.starts_with("topics/"));
+            is_empty && Deletion::all(run.cluster.image()).next().is_none()
+        })
+    }
+}

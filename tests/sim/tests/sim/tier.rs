@@ -1,0 +1,331 @@
+//! Tiered storage: a few seeds, and scripts for the bugs that other systems have published.
+//! `kafka#N` is a pull request of Apache Kafka, and `Aiven N` an issue of Aiven's plug-in.
+
+use millrace_engine::BatchIter;
+use millrace_net::ErrorCode;
+use millrace_sim::cluster::tier::{COMPACTED, Checked, Run, TIERED, play};
+use millrace_tier::format::{INDEX, LOG, Manifest};
+
+/// The time at which the simulation begins.
+const NOW_MS: i64 = 1_767_225_600_000;
+
+fn started(nodes: usize) -> Checked<Run> {
+    let mut run = Run::new(0, nodes, false);
+    run.begin(nodes).map(|()| run)
+}
+
+/// Returns a cluster whose log is mostly in the tier.
+fn filled(nodes: usize) -> Checked<Run> {
+    let mut run = started(nodes)?;
+    run.produce(60)?;
+    run.settle().map(|()| run)
+}
+
+fn manifest(run: &Run) -> Manifest {
+    run.manifest().expect("something is uploaded").clone()
+}
+
+fn set_store_down(run: &Run) {
+    run.store.lock().faults.unavailable = 1_000;
+}
+
+fn error_at(run: &mut Run, offset: i64) -> Checked<Option<ErrorCode>> {
+    let data = run.fetch(run.leader(TIERED), &[(TIERED, offset)], 1 << 20, false)?;
+    Ok(ErrorCode::from_code(data[0].error_code))
+}
+
+#[test]
+fn the_invariants_hold_for_some_seeds() {
+    for seed in 0..20 {
+        assert_eq!(
+            play(seed, None).violation,
+            None,
+            "millrace-sim --tier --seeds 1 --start {seed}"
+        );
+    }
+}
+
+/// kafka#22738 and kafka#16681, which counted local copies and failed uploads.
+#[test]
+fn size_retention_counts_no_byte_twice() -> Checked {
+    let mut run = filled(3)?;
+    let limit = (manifest(&run).size().1 + 3_000).to_string();
+    run.configure(&[("retention.bytes", &limit), ("local.retention.bytes", "-2")])?;
+    run.store.lock().faults.lost_response = 600;
+    run.produce(12)?;
+    run.kill(run.leader(TIERED))?;
+    run.pass(5_000)?;
+    run.configure(&[("local.retention.bytes", "300")])?;
+    run.settle()?;
+    assert_eq!(run.list_offset(TIERED, -2)?, 0);
+    Ok(())
+}
+
+/// kafka#15817, kafka#14004 and Aiven 562. Redpanda's #9920: ListOffsets then still responds.
+#[test]
+fn retention_frees_everything_after_replicas_have_rolled_differently() -> Checked {
+    let mut run = filled(3)?;
+    for node in [1, 2, 1] {
+        run.wipe(node)?;
+        run.produce(10)?;
+        run.settle()?;
+    }
+    let end = run.end();
+    run.allow_deletion(end);
+    run.configure(&[("retention.ms", "1")])?;
+    run.settle()?;
+    assert_eq!(manifest(&run).size(), (0, 0));
+    assert!(run.logs().all(|log| log.size_bytes() == 0));
+    for (timestamp, offset) in [(-2, end), (-4, end), (-5, -1), (-6, end), (0, -1)] {
+        assert_eq!(run.list_offset(TIERED, timestamp)?, offset, "{timestamp}");
+    }
+    Ok(())
+}
+
+/// kafka#14349 and kafka#15141.
+#[test]
+fn a_fetch_that_races_a_deletion_gets_records_or_the_new_start() -> Checked {
+    let mut run = filled(1)?;
+    run.store.lock().faults.latency_ms_max = 200;
+    for offset in (5..50).step_by(5) {
+        run.read(offset - 1)?;
+        run.delete_records(offset)?;
+        assert_eq!(error_at(&mut run, offset - 1)?, Some(ErrorCode::OffsetOutOfRange));
+        run.produce(3)?;
+        let local_start = run.list_offset(TIERED, -4)?;
+        assert_eq!(error_at(&mut run, local_start)?, Some(ErrorCode::None));
+    }
+    run.settle()
+}
+
+/// kafka#14340 and kafka#14330. Redpanda's #29831: the start crosses pages of the manifest.
+#[test]
+fn the_log_start_survives_an_election_and_a_restore() -> Checked {
+    let mut run = filled(3)?;
+    let first_page = manifest(&run).pages[0].clone();
+    let start = first_page.entries[first_page.entries.len() - 1].end.0 + 1;
+    run.delete_records(start)?;
+    run.kill(run.leader(TIERED))?;
+    run.settle()?;
+    assert!(!manifest(&run).pages.contains(&first_page));
+    assert_eq!(run.list_offset(TIERED, -2)?, start);
+    run.restore()?;
+    assert_eq!(run.list_offset(TIERED, -2)?, start);
+    run.read_all()
+}
+
+/// kafka#15060, and Redpanda's #16732.
+#[test]
+fn reads_continue_across_the_gaps_of_a_once_compacted_log() -> Checked {
+    let mut run = started(1)?;
+    run.produce_keyed(60)?;
+    run.pass(3_000)?;
+    let first_batches = |run: &mut Run| -> Checked<Vec<i64>> {
+        let base = |records: &[u8]| {
+            BatchIter::new(records).next().map_or(-1, |it| it.header.base_offset.0)
+        };
+        (0..60).map(|offset| Ok(base(&run.fetch_records(COMPACTED, offset)?))).collect()
+    };
+    run.configure_topic(COMPACTED, &[("cleanup.policy", "delete")])?;
+    let local = first_batches(&mut run)?;
+    assert!(local[0] > 0, "nothing was compacted");
+    run.configure_topic(
+        COMPACTED,
+        &[("remote.storage.enable", "true"), ("local.retention.bytes", "1")],
+    )?;
+    run.pass(3_000)?;
+    assert!(run.list_offset(COMPACTED, -4)? > local[0]);
+    assert_eq!(first_batches(&mut run)?, local);
+    Ok(())
+}
+
+/// kafka#20088, kafka#20706 and kafka#21211.
+#[test]
+fn local_and_remote_partitions_share_the_size_limit() -> Checked {
+    let mut run = filled(1)?;
+    run.produce_keyed(3)?;
+    run.fetch_records(TIERED, 0)?;
+    for order in [[(TIERED, 0), (COMPACTED, 0)], [(COMPACTED, 0), (TIERED, 0)]] {
+        for limit in [1_u16, 350] {
+            let records: Vec<_> = run
+                .fetch(0, &order, limit.into(), false)?
+                .into_iter()
+                .filter_map(|it| it.records)
+                .collect();
+            let records = records.concat();
+            let count = BatchIter::new(&records).count();
+            assert!(count == 1 || count > 1 && records.len() <= usize::from(limit));
+        }
+    }
+    Ok(())
+}
+
+/// kafka#17668.
+#[test]
+fn a_committed_read_makes_few_requests_however_far_the_marker_is() -> Checked {
+    let mut run = started(1)?;
+    (0..80).try_for_each(|_| run.produce_batch(1, NOW_MS))?;
+    run.pass(1_000)?;
+    assert_eq!(run.tier_end(), 0, "an open transaction is not uploaded");
+    run.settle()?;
+    let before = run.store.lock().requests;
+    let data = run.fetch(0, &[(TIERED, 0)], 1, true)?.remove(0);
+    assert_eq!(data.aborted_transactions.map(|it| it.len()), Some(1));
+    assert!(run.store.lock().requests - before <= 4);
+    Ok(())
+}
+
+/// Aiven 596 and 481.
+#[test]
+fn an_outage_stops_neither_produce_nor_tail_reads_and_deletes_nothing() -> Checked {
+    let mut run = filled(3)?;
+    let uploaded = run.end();
+    set_store_down(&run);
+    run.kill(run.leader(TIERED))?;
+    run.produce(40)?;
+    error_at(&mut run, 0)?;
+    run.pass(3_000)?;
+    assert!(run.list_offset(TIERED, -4)? <= uploaded);
+    assert_eq!(error_at(&mut run, 0)?, Some(ErrorCode::KafkaStorageError));
+    run.settle()?;
+    run.read_all()
+}
+
+/// Aiven 479.
+#[test]
+fn a_store_that_is_slower_than_the_fetch_still_gives_progress() -> Checked {
+    let mut run = filled(1)?;
+    run.store.lock().faults.latency_ms_max = 1_000;
+    run.read_all()
+}
+
+/// kafka#14128, kafka#22873 and kafka#20913.
+#[test]
+fn an_idle_segment_with_a_future_timestamp_leaves_the_disk() -> Checked {
+    let mut run = started(1)?;
+    run.configure(&[("local.retention.ms", "1000")])?;
+    run.produce_batch(0, NOW_MS + 3_000_000)?;
+    run.settle()?;
+    let end = run.end();
+    for (timestamp, offset) in [(-2, 0), (-3, 0), (-4, end), (-5, end - 1), (-6, end)] {
+        assert_eq!(run.list_offset(TIERED, timestamp)?, offset, "{timestamp}");
+    }
+    Ok(())
+}
+
+/// kafka#14905.
+#[test]
+fn deleting_records_frees_the_disk_even_if_they_are_not_uploaded() -> Checked {
+    let mut run = filled(1)?;
+    set_store_down(&run);
+    run.produce(40)?;
+    run.delete_records(run.end())?;
+    run.wait("the segments are deleted", |run| run.logs().all(|log| log.segment_count() == 1))?;
+    run.settle()
+}
+
+/// Apache Fluss's #2766, which discarded good uploads with a failed one.
+#[test]
+fn uploads_progress_although_many_fail() -> Checked {
+    let mut run = started(1)?;
+    run.store.lock().faults.rejected = 100;
+    run.produce(80)?;
+    run.end_transactions()?;
+    run.wait("everything is uploaded", |run| run.tier_end() == run.end())?;
+    run.settle()
+}
+
+/// Apache Fluss's #3822, in which an outdated writer replaced a newer manifest.
+#[test]
+fn a_cluster_whose_store_was_taken_over_changes_nothing_in_it() -> Checked {
+    let mut run = filled(1)?;
+    run.take_over()?;
+    let before = manifest(&run);
+    run.delete_records(run.end())?;
+    run.produce(20)?;
+    run.pass(3_000)?;
+    run.kill(0)?;
+    run.pass(3_000)?;
+    assert_eq!(manifest(&run), before);
+    Ok(())
+}
+
+#[test]
+fn a_store_that_ignores_conditions_is_not_used() -> Checked {
+    let mut run = Run::new(0, 1, false);
+    run.store.lock().faults.ignores_conditions = true;
+    run.begin(1)?;
+    run.produce(20)?;
+    run.pass(3_000)?;
+    assert_eq!(Vec::from_iter(run.store.lock().objects.keys()), ["probe"]);
+    Ok(())
+}
+
+#[test]
+fn a_missing_manifest_is_not_replaced() -> Checked {
+    let mut run = filled(1)?;
+    let key = manifest(&run).prefix.manifest();
+    let (key, removed) = run.store.lock().objects.remove_entry(&key).expect("it exists");
+    run.kill(0)?;
+    run.pass(3_000)?;
+    assert_eq!(error_at(&mut run, 0)?, Some(ErrorCode::KafkaStorageError));
+    assert_eq!(run.store.lock().objects.insert(key, removed), None);
+    run.read_all()
+}
+
+#[test]
+fn a_corrupt_object_fails_its_own_reads_only() -> Checked {
+    let mut run = filled(1)?;
+    let manifest = manifest(&run);
+    let entries: Vec<_> = manifest.entries().collect();
+    for (entry, suffix) in [(entries[0], LOG), (entries[entries.len() - 1], INDEX)] {
+        let key = manifest.prefix.object(entry.id, suffix);
+        // The batch's own checksum does not cover its first byte.
+        run.store
+            .lock()
+            .objects
+            .entry(key)
+            .and_modify(|it| it.0 = [&[1], &it.0[1..]].concat().into());
+    }
+    assert_eq!(error_at(&mut run, 0)?, Some(ErrorCode::KafkaStorageError));
+    run.fetch_records(TIERED, entries[0].end.0)?;
+    run.produce_batch(0, NOW_MS)?;
+    run.wait("uploads continue", |run| run.tier_end() == run.end())
+}
+
+#[test]
+fn a_read_only_tier_and_a_copy_lag_hold_uploads_back() -> Checked {
+    let mut run = filled(1)?;
+    let uploaded = run.end();
+    for settings in [
+        [("remote.log.copy.disable", "true"), ("local.retention.bytes", "-2")],
+        [("remote.log.copy.disable", "false"), ("remote.copy.lag.ms", "86400000")],
+    ] {
+        assert_eq!(run.configure(&settings)?, None);
+        run.produce(15)?;
+        run.end_transactions()?;
+        run.pass(2_000)?;
+        assert_eq!(run.tier_end(), uploaded, "{settings:?}");
+    }
+    run.configure(&[("remote.copy.lag.bytes", "1")])?;
+    run.wait("sealed segments are uploaded", |run| run.tier_end() > uploaded)?;
+    run.read_all()
+}
+
+#[test]
+fn settings_that_would_lose_data_are_rejected() -> Checked {
+    let mut run = started(1)?;
+    for (name, value, words) in [
+        ("remote.storage.enable", "false", "without deleting remote data"),
+        ("cleanup.policy", "compact", "only supports topics with cleanup.policy=delete"),
+        ("local.retention.ms", "-1", "must not be -1"),
+        ("retention.bytes", "100", "must not be more than retention.bytes"),
+        ("remote.log.copy.disable", "true", "identical value"),
+        ("remote.copy.lag.bytes", "301", "must not exceed local.retention.bytes"),
+        ("millrace.tier.id", "1", "Unknown topic config"),
+    ] {
+        let message = run.configure(&[(name, value)])?.unwrap_or_default();
+        assert!(message.contains(words), "{name}: {message}");
+    }
+    Ok(())
+}

@@ -112,11 +112,6 @@ impl Log {
         self.segments[0].path(&self.spec.dir, SNAPSHOT_SUFFIX)
     }
 
-    /// Returns the offset below which compaction may have removed records.
-    pub const fn compacted_end(&self) -> Offset {
-        self.cleaned_to
-    }
-
     /// Returns the largest local timestamp, or `None` while an index is loaded to find it.
     pub fn largest_timestamp<M>(&mut self, ops: &mut Vec<Op<M>>) -> Option<i64> {
         (0..self.segments.len()).try_fold(-1, |largest: i64, index| {

@@ -3,8 +3,8 @@
 //! Every store guarantees the following, as tested in `engine/store/tests`:
 //! - An object appears whole or not at all, and later reads and listings see it.
 //! - Of several writes with the same [`Condition`], at most one succeeds.
-//! - A request is attempted once. After [`StoreErrorKind::Unavailable`], it may have taken effect
-//!   or may still do so later.
+//! - A request that fails may have taken effect. After [`StoreErrorKind::Unavailable`], it may
+//!   even do so later.
 
 use std::ops::Range;
 

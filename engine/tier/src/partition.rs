@@ -231,7 +231,13 @@ impl Partition {
         task: impl FnOnce(Io) -> F,
     ) {
         let key = self.assignment.prefix.partition;
-        self.task = Some(env.spawn(task, move |result| Output::Partition(key, Box::new(result))));
+        self.task = Some(env.tasks.spawn(|io| {
+            let task = task(io.clone());
+            async move {
+                let result = Box::new(task.await);
+                Output::Partition { key, result, has_retried: io.has_retried() }
+            }
+        }));
     }
 
     pub(crate) fn on_done(&mut self, env: &mut Env, control: &mut Control, result: Result<Done>) {

@@ -18,7 +18,7 @@ use crate::{
 /// The result of any task.
 pub(crate) enum Output {
     Control(Result<control::Done>),
-    Partition(PartitionKey, Box<Result<partition::Done>>),
+    Partition { key: PartitionKey, result: Box<Result<partition::Done>>, has_retried: bool },
     Searched(PartitionKey, Result<Found>),
     Cached(cache::Key, Result<Content>),
 }
@@ -295,8 +295,11 @@ impl Tier {
                     self.wake_all();
                 }
             }
-            Some(Output::Partition(key, result)) => {
+            Some(Output::Partition { key, result, has_retried }) => {
                 if let Some(partition) = partitions.get_mut(&key) {
+                    if has_retried && partition.leader.is_some() {
+                        control.sweep_later(env, partition.assignment.prefix);
+                    }
                     partition.on_done(env, control, *result);
                 }
                 self.wake(now, key);

@@ -54,6 +54,7 @@ impl Call {
                     message: format!("cannot {} {key}: {}", action.name(), error.message),
                 });
             };
+            self.io.note_retry();
             self.io.sleep(ms - self.io.random() % (ms / 2)).await;
             self.attempt = self.io.submit(Request::Store(self.request.clone()));
         }

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
@@ -113,7 +114,8 @@ impl<T> Tasks<T> {
     ) -> TaskId {
         self.spawned += 1;
         let id = TaskId(self.spawned);
-        self.futures.insert(id, Box::pin(task(Io { task: id, shared: Arc::clone(&self.shared) })));
+        let io = Io { task: id, shared: Arc::clone(&self.shared), has_retried: Arc::default() };
+        self.futures.insert(id, Box::pin(task(io)));
         self.runnable.insert(id);
         id
     }
@@ -222,6 +224,7 @@ impl Shared {
 pub struct Io {
     task: TaskId,
     shared: Arc<Mutex<Shared>>,
+    has_retried: Arc<AtomicBool>,
 }
 
 /// An operation in flight. It runs whether or not it is awaited, so a task can overlap several.
@@ -269,6 +272,15 @@ impl Io {
 
     pub(crate) fn count(&self, update: impl FnOnce(&mut Traffic)) {
         update(&mut lock(&self.shared).traffic);
+    }
+
+    pub(crate) fn note_retry(&self) {
+        self.has_retried.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether the task has given up on an attempt, which may still take effect.
+    pub(crate) fn has_retried(&self) -> bool {
+        self.has_retried.load(Ordering::Relaxed)
     }
 
     pub(crate) async fn sleep(&self, ms: u64) {

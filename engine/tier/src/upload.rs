@@ -9,6 +9,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use millrace_engine::crc::crc32c;
+use millrace_engine::partition_metadata::PARTITION_METADATA_FILE;
 use millrace_engine::{
     AbortedTxn, BatchEnd, BatchIter, BatchView, Offset, ProducerState, UploadSource, end_txn_of,
     producer_snapshot,
@@ -32,7 +33,7 @@ pub(crate) async fn append(
     let mut writer = EntryWriter::new(io, settings, draft, source.end);
     let mut position = source.position;
     if !writer.continue_producers(io, draft).await? {
-        writer.scan.load_producers(&io.read_file(&source.snapshot).await?);
+        writer.scan.load_producers(&read_snapshot(io, &source.snapshot).await?);
         position = 0;
     }
     let (first_position, mut wanted) = (position, settings.chunk_bytes);
@@ -98,9 +99,20 @@ pub(crate) async fn skip_to(
     snapshot: &Path,
 ) -> Result<()> {
     let mut writer = EntryWriter::new(io, settings, draft, end);
-    writer.scan.load_producers(&io.read_file(snapshot).await?);
+    writer.scan.load_producers(&read_snapshot(io, snapshot).await?);
     writer.scan.end = end;
     writer.finish(io, draft, Vec::new()).await
+}
+
+/// Reads a producer snapshot, which is empty if the log has none. It fails if the whole directory
+/// is gone, because the log was then moved and its snapshot is elsewhere.
+async fn read_snapshot(io: &Io, path: &Path) -> Result<Bytes> {
+    let snapshot = io.read_file(path).await?;
+    if snapshot.is_empty() {
+        let sibling = path.with_file_name(PARTITION_METADATA_FILE);
+        io.file(&sibling, Request::ReadWhole(sibling.clone())).await?;
+    }
+    Ok(snapshot)
 }
 
 struct EntryWriter {

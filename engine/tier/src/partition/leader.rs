@@ -298,7 +298,7 @@ impl Partition {
         draft.epochs = log.epochs().clone();
         // A rewritten backup must have the records that superseded those it lacks.
         let commit_from = if rewrites {
-            current.end.max(log.compacted_end().min(log.last_stable_offset()))
+            current.end.max(log.compacted_offset().min(log.last_stable_offset()))
         } else {
             from
         };
@@ -332,7 +332,7 @@ fn may_copy(env: &Env, log: &Log, backlog: Backlog) -> bool {
 /// Returns whether a compacted log must be uploaded again as a whole: its backup is mostly
 /// superseded records, or compaction may have removed tombstones that the backup lacks.
 fn is_stale_backup(env: &Env, log: &Log, backup: &Manifest) -> bool {
-    let is_overtaken = backup.end < log.compacted_end().min(log.last_stable_offset());
+    let is_overtaken = backup.end < log.compacted_offset().min(log.last_stable_offset());
     is_overtaken || backup.size().1 > 2 * log.size_bytes() + u64::from(env.settings.chunk_bytes)
 }
 

@@ -44,8 +44,6 @@ pub struct UploadSource {
     pub position: u64,
     /// The segment's length in bytes.
     pub length: u64,
-    /// Whether the segment receives no more appends.
-    pub is_sealed: bool,
     /// The end of the range.
     pub end: Offset,
     /// The aborted transactions that overlap the range.
@@ -100,7 +98,6 @@ impl Log {
             file,
             position: segment.offsets.position_before(segment.relative(from)).into(),
             length: segment.bytes,
-            is_sealed: index + 1 < self.segments.len(),
             end: end.min(self.segment_end(index)),
             aborted: self.aborted.within(from..end),
             snapshot: segment.path(&self.spec.dir, SNAPSHOT_SUFFIX),

@@ -47,6 +47,29 @@ pub enum Op<M> {
         /// The data to write. The completion returns the vector for reuse.
         chunks: Vec<Bytes>,
     },
+    /// Like [`Op::Read`], for megabytes on their way to the object store. It never runs on the
+    /// shard's thread, and unlike [`Op::ReadBehind`] it keeps pace on a machine without idle time.
+    ReadBulk {
+        /// The token to return in the completion.
+        token: Token,
+        /// The file to read.
+        file: FileRef,
+        /// The start position, in bytes from the beginning of the file.
+        position: u64,
+        /// The number of bytes to read.
+        length: u32,
+    },
+    /// Like [`Op::Write`], for data from the object store. It runs like [`Op::ReadBulk`].
+    WriteBulk {
+        /// The token to return in the completion.
+        token: Token,
+        /// The file to write to.
+        file: FileRef,
+        /// The start position, in bytes from the beginning of the file.
+        position: u64,
+        /// The data to write.
+        chunks: Vec<Bytes>,
+    },
     /// Like [`Op::Read`], but runs in the background at low priority. [`Op::DropCache`] later
     /// evicts the pages that this read loaded, and leaves those that were already cached. Completes
     /// with [`crate::Completion::Read`].
@@ -309,10 +332,14 @@ impl<M> Op<M> {
     /// Converts a background read or write into a normal one, for drivers that ignore priorities.
     #[must_use]
     pub fn in_front(self) -> Self {
-        if let Self::ReadBehind { token, file, position, length } = self {
+        if let Self::ReadBehind { token, file, position, length }
+        | Self::ReadBulk { token, file, position, length } = self
+        {
             return Self::Read { token, file, position, length };
         }
-        if let Self::WriteBehind { token, file, position, chunks } = self {
+        if let Self::WriteBehind { token, file, position, chunks }
+        | Self::WriteBulk { token, file, position, chunks } = self
+        {
             return Self::Write { token, file, position, chunks };
         }
         self

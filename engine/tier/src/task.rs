@@ -71,7 +71,6 @@ pub(crate) enum Request {
     Read(FileRef, u64, u32),
     Write(FileRef, Bytes),
     Prefetch(FileRef, u64),
-    DropCache(FileRef, u64, u64),
     Compute(Work),
     Sleep(u64),
 }
@@ -198,16 +197,13 @@ impl Shared {
                 Request::ReadWhole(path) => Op::ReadWhole { token, path, length_max: 1 << 30 },
                 Request::WriteWhole(path, content) => Op::WriteWhole { token, path, content },
                 Request::Read(file, position, length) => {
-                    Op::ReadBehind { token, file, position, length }
+                    Op::ReadBulk { token, file, position, length }
                 }
                 Request::Write(file, bytes) => {
-                    Op::Write { token, file, position: 0, chunks: vec![bytes] }
+                    Op::WriteBulk { token, file, position: 0, chunks: vec![bytes] }
                 }
                 Request::Prefetch(file, length) => {
                     Op::Prefetch { token, file, position: 0, length }
-                }
-                Request::DropCache(file, position, length) => {
-                    Op::DropCache { file, position, length }
                 }
                 Request::Compute(work) => Op::ComputeAside { token, work },
                 Request::Sleep(ms) => {

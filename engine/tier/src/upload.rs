@@ -36,7 +36,7 @@ pub(crate) async fn append(
         writer.scan.load_producers(&read_snapshot(io, &source.snapshot).await?);
         position = 0;
     }
-    let (first_position, mut wanted) = (position, settings.chunk_bytes);
+    let mut wanted = settings.chunk_bytes;
     while !writer.scan.is_done && u64::from(writer.scan.bytes) < settings.object_bytes {
         let length = u32::try_from(source.length - position).unwrap_or(u32::MAX).min(wanted);
         if length == 0 {
@@ -60,9 +60,6 @@ pub(crate) async fn append(
             }
             Fed::TooShort(_) => return Err(writer.scan.corrupt("is incomplete")),
         }
-    }
-    if source.is_sealed {
-        io.submit(Request::DropCache(source.file, first_position, position - first_position));
     }
     writer.scan.producers.expire(io.now().wall, i64::try_from(expiration_ms).unwrap_or(i64::MAX));
     writer.finish(io, draft, source.aborted).await

@@ -399,9 +399,9 @@ impl<M: Send> Driver<M> {
                 shared.counters.other_calls.bump();
                 shared.helpers.helpers.aside(&shared.inbox, token, work);
             }
-            Op::Store { token, request } => {
+            Op::Store { .. } | Op::ReadBulk { .. } | Op::WriteBulk { .. } => {
                 let store = self.store.as_ref().expect("a store is set before it is used");
-                store.submit(&shared.inbox, token, *request);
+                store.submit(&shared.inbox, op);
             }
             Op::Receive { socket } => sockets.receive(socket, &shared.counters),
             Op::ReceiveStop { socket } => sockets.receive_stop(socket, &shared.counters),

@@ -1,30 +1,43 @@
-//! The threads that perform [`millrace_io::Op::Store`] with a blocking client.
+//! The threads of tiered storage: they run a blocking store client, and the bulk file operations.
 //!
-//! Reads have threads of their own, so that a consumer never queues behind an upload. The threads
-//! are not joined, because a shutdown must not wait for a store that does not respond.
+//! Downloads, uploads and files have separate threads, so that none queues behind another. The
+//! threads are not joined, because a shutdown must not wait for a store that does not respond.
 
+use std::os::fd::AsFd as _;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::{io, thread};
 
-use millrace_io::{StoreAction, StoreRequest, StoreResult, Token};
+use bytes::Bytes;
+use millrace_io::{FileRef, Op, StoreAction, StoreRequest, StoreResult, Token};
 
+use crate::files::{self, Cursor, handle};
 use crate::sys;
 use crate::waker::{FileDone, Inbox, Outcome};
 
 /// The nice value of the threads, which lets a busy shard keep 90 % of a shared CPU.
 const NICENESS: i32 = 10;
+const FILE_THREADS: usize = 2;
+/// The most bytes of one system call, which a waking shard may be unable to preempt.
+const PIECE_BYTES: usize = 64 << 10;
 
-/// A blocking client, which makes one attempt at a request.
+/// A blocking client.
 pub type StoreClient = Arc<dyn Fn(StoreRequest) -> StoreResult + Send + Sync>;
 
-type Job = (Arc<Inbox>, Token, StoreRequest);
+enum Task {
+    Store(Box<StoreRequest>),
+    Read(FileRef, u64, usize),
+    Write(FileRef, u64, Vec<Bytes>),
+}
+
+type Job = (Arc<Inbox>, Token, Task);
 
 /// A handle to the threads. They exit when the last clone is dropped.
 #[derive(Clone, Debug)]
 pub struct StorePool {
-    reads: Sender<Job>,
-    writes: Sender<Job>,
+    downloads: Sender<Job>,
+    uploads: Sender<Job>,
+    files: Sender<Job>,
 }
 
 impl StorePool {
@@ -39,13 +52,30 @@ impl StorePool {
             }
             io::Result::Ok(sender)
         };
-        Ok(Self { reads: start("millrace-get", readers)?, writes: start("millrace-put", writers)? })
+        Ok(Self {
+            downloads: start("millrace-get", readers)?,
+            uploads: start("millrace-put", writers)?,
+            files: start("millrace-bulk", FILE_THREADS)?,
+        })
     }
 
-    pub(crate) fn submit(&self, inbox: &Arc<Inbox>, token: Token, request: StoreRequest) {
-        let is_read = matches!(request.action, StoreAction::Get(_));
-        let queue = if is_read { &self.reads } else { &self.writes };
-        queue.send((Arc::clone(inbox), token, request)).expect("the threads outlive the pool");
+    #[cold]
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the driver passes no other operation")]
+    pub(crate) fn submit<M>(&self, inbox: &Arc<Inbox>, op: Op<M>) {
+        let (queue, token, task) = match op {
+            Op::Store { token, request } if matches!(request.action, StoreAction::Get(_)) => {
+                (&self.downloads, token, Task::Store(request))
+            }
+            Op::Store { token, request } => (&self.uploads, token, Task::Store(request)),
+            Op::ReadBulk { token, file, position, length } => {
+                (&self.files, token, Task::Read(file, position, length as usize))
+            }
+            Op::WriteBulk { token, file, position, chunks } => {
+                (&self.files, token, Task::Write(file, position, chunks))
+            }
+            _ => unreachable!("the operation is not one of tiered storage"),
+        };
+        queue.send((Arc::clone(inbox), token, task)).expect("the threads outlive the pool");
     }
 }
 
@@ -53,7 +83,44 @@ fn run(client: &StoreClient, jobs: &Mutex<Receiver<Job>>) {
     // If the priority cannot be lowered, the thread runs at normal priority.
     drop(sys::be_preemptible(NICENESS).or_else(|_| sys::be_nice(NICENESS)));
     let next = || jobs.lock().unwrap_or_else(PoisonError::into_inner).recv();
-    while let Ok((inbox, token, request)) = next() {
-        inbox.deliver(FileDone { token, outcome: Outcome::Stored(Box::new(client(request))) });
+    while let Ok((inbox, token, task)) = next() {
+        let outcome = match task {
+            Task::Store(request) => Outcome::Stored(Box::new(client(*request))),
+            Task::Read(file, position, length) => {
+                Outcome::Read(read(&file, position, length).map_err(|it| sys::io_error(&it)))
+            }
+            Task::Write(file, position, chunks) => {
+                let result = write(&file, position, &chunks);
+                Outcome::Wrote(chunks, result.map_err(|it| sys::io_error(&it)))
+            }
+        };
+        inbox.deliver(FileDone { token, outcome });
     }
+}
+
+fn read(file: &FileRef, position: u64, length: usize) -> io::Result<Bytes> {
+    let mut buffer = Vec::with_capacity(length);
+    loop {
+        let until = length.min(buffer.len() + PIECE_BYTES);
+        files::read_rest(handle(file).as_fd(), position, until, &mut buffer)?;
+        if buffer.len() < until || until == length {
+            return Ok(buffer.into());
+        }
+    }
+}
+
+fn write(file: &FileRef, mut position: u64, chunks: &[Bytes]) -> io::Result<()> {
+    for chunk in chunks {
+        for piece in chunk.chunks(PIECE_BYTES) {
+            files::write_all(
+                handle(file).as_fd(),
+                &[chunk.slice_ref(piece)],
+                Cursor::default(),
+                position,
+            )
+            .1?;
+            position += piece.len() as u64;
+        }
+    }
+    Ok(())
 }

@@ -123,6 +123,8 @@ impl<M> World<M> {
             | Op::List { .. }
             | Op::ReadBehind { .. }
             | Op::WriteBehind { .. }
+            | Op::ReadBulk { .. }
+            | Op::WriteBulk { .. }
             | Op::Receive { .. }
             | Op::ReceiveStop { .. }
             | Op::ReceiveInto { .. }
@@ -190,6 +192,8 @@ impl<M> World<M> {
             | Op::Write { .. }
             | Op::ReadBehind { .. }
             | Op::WriteBehind { .. }
+            | Op::ReadBulk { .. }
+            | Op::WriteBulk { .. }
             | Op::Sync { .. }
             | Op::Writeback { .. }
             | Op::DropCache { .. }
@@ -264,6 +268,8 @@ impl<M> World<M> {
             | Op::Write { .. }
             | Op::ReadBehind { .. }
             | Op::WriteBehind { .. }
+            | Op::ReadBulk { .. }
+            | Op::WriteBulk { .. }
             | Op::Sync { .. }
             | Op::Writeback { .. }
             | Op::DropCache { .. }

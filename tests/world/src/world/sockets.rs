@@ -73,6 +73,8 @@ impl<M> World<M> {
             | Op::Write { .. }
             | Op::ReadBehind { .. }
             | Op::WriteBehind { .. }
+            | Op::ReadBulk { .. }
+            | Op::WriteBulk { .. }
             | Op::Sync { .. }
             | Op::Writeback { .. }
             | Op::DropCache { .. }

@@ -15,7 +15,6 @@ MUTANTS = [
            " { it.begin_truncation(); let mark = it.log.high_watermark(); it.log.truncate_to(mark, &mut cx.ops);"
            " self.partitions.touch_id(id); }",
            BROKERS),
-    Mutant("KIP-101", "", FOLLOWING, "    fn begin_truncation(", "    pub(super) fn begin_truncation("),
     Mutant("KAFKA-6361", "an epoch that the leader has not got passes for one that it has",
            "src/shard/replicas/partitions/requests.rs",
            "epoch < request.last_fetched_epoch || end", "!@ && epoch < request.last_fetched_epoch || end", BROKERS),

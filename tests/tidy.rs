@@ -123,6 +123,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "millrace-io",
             "millrace-net",
             "millrace-sasl",
+            "millrace-store",
             "millrace-text",
             "millrace-uring",
             "millrace-wire",

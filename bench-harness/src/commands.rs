@@ -13,6 +13,7 @@ pub(crate) mod run;
 pub(crate) mod sessions;
 pub(crate) mod synced;
 mod target;
+pub(crate) mod tier;
 
 use std::path::{Path, PathBuf};
 

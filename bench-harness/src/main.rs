@@ -102,6 +102,8 @@ enum Command {
     Synced(SyncedArgs),
     /// Measure produce latency while a consumer reads a backlog from disk. This needs root.
     Backfill(commands::backfill::BackfillArgs),
+    /// Measure tiered storage, with a directory or the store in `--set millrace.tier.url`.
+    Tier(commands::tier::TierArgs),
     /// Measure acks=all with three replicas, compared with a server that only forwards.
     Replicas(ReplicasArgs),
     /// Measure topic creation on three nodes, and failover after one is killed.
@@ -892,6 +894,7 @@ fn main() -> Result<()> {
         Command::Groups(args) => groups(&args),
         Command::Transactions(args) => transactions(&args),
         Command::Backfill(args) => commands::backfill::backfill_command(&args),
+        Command::Tier(args) => commands::tier::tier_command(&args),
         Command::Synced(args) => commands::synced::synced_command(&args),
         Command::Replicas(args) => commands::cluster::replicas_command(&args),
         Command::Failover(args) => commands::cluster::failover_command(&args),

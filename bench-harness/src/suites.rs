@@ -15,6 +15,7 @@ mod sessions;
 mod shards;
 mod start;
 mod synced;
+mod tier;
 mod transactions;
 mod trio;
 
@@ -36,6 +37,7 @@ pub use sessions::{SessionsOptions, sessions};
 pub use shards::{ShardsOptions, shards};
 pub use start::{StartOptions, start};
 pub use synced::{SyncedOptions, synced};
+pub use tier::{TierOptions, tier};
 pub use transactions::{TransactionsOptions, transactions};
 pub(crate) use trio::has_nodes;
 

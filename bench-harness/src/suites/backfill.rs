@@ -39,17 +39,19 @@ pub struct BackfillOptions {
 }
 
 /// One phase of one round.
-struct Sample {
+pub(super) struct Sample {
     produced: Outcome,
     read_bytes: u64,
     disk_bytes: u64,
 }
 
 const PHASES: [&str; 3] = ["no consumer", "consumer from disk", "consumer from cache"];
+pub(super) const COLUMNS: [&str; 7] =
+    ["phase", "read MB/s", "from disk %", "p50 us", "p99 us", "sent late p99 us", "p99 ratio"];
 const BACKLOG: BatchShape = BatchShape { batch_bytes: 0, record_bytes: 1000, records_max: 16 };
 /// A fetch has about 1 MB, the default limit of Kafka's consumers for one partition.
 const FETCH_BATCHES: u32 = 64;
-const CACHED_FETCHES: u32 = 4;
+pub(super) const CACHED_FETCHES: u32 = 4;
 /// A run is invalid unless this share of the backlog came from disk.
 const DISK_SHARE_MIN: f64 = 0.66;
 
@@ -83,31 +85,21 @@ pub fn backfill(
                 cold.disk_share() * 100.0
             );
             let took = Duration::from_nanos(cold.produced.wall_ns);
-            let wait = || {
-                thread::sleep(took);
-                Ok(0)
-            };
+
             let repeat = || consume(&server, &cached, fetches, took / fetches);
-            phases[0].push(measure(&server, rate, wait)?);
+            phases[0].push(measure_alone(&server, rate, took)?);
             phases[1].push(cold);
             phases[2].push(measure(&server, rate, repeat)?);
             progress.inc(1);
         }
-        for (phase, samples) in PHASES.iter().zip(&phases) {
-            let name = format!("{}, {phase}", spec.name());
-            let runs: Vec<Outcome> = samples.iter().map(|it| it.produced.clone()).collect();
-            curves.push(result(name.clone(), f64::from(rate), &runs)?);
-            rows.push(row(name, samples, &phases[0]));
-        }
+        summarize(spec, rate, &PHASES, &phases, &mut rows, &mut curves)?;
     }
     progress.finish_and_clear();
     let title = format!(
         "{rate} produce requests/s of 1,000 B while a consumer reads three times the memory limit \
          of {memory_mb} MB, medians of {rounds} rounds"
     );
-    let columns =
-        ["phase", "read MB/s", "from disk %", "p50 us", "p99 us", "sent late p99 us", "p99 ratio"];
-    Ok((Figures { title, columns: columns.map(str::to_owned).to_vec(), rows }, curves))
+    Ok((Figures { title, columns: COLUMNS.map(str::to_owned).to_vec(), rows }, curves))
 }
 
 impl Sample {
@@ -117,8 +109,13 @@ impl Sample {
 }
 
 /// Creates a topic with data for this many fetches, and returns how to read it.
-fn fill(server: &Server, topic: &str, fetches: u32) -> Result<FetchShape> {
+pub(super) fn fill(server: &Server, topic: &str, fetches: u32) -> Result<FetchShape> {
     Client::connect(server.addr())?.create_topic(topic, 1, &[])?;
+    append(server, topic, fetches)
+}
+
+/// Like [`fill`], for a topic that exists.
+pub(super) fn append(server: &Server, topic: &str, fetches: u32) -> Result<FetchShape> {
     let shape = ProduceShape { topic: topic.to_owned(), partitions: 1, batch: BACKLOG, acks: 1 };
     let batches = fetches * FETCH_BATCHES;
     let run =
@@ -139,21 +136,28 @@ fn fill(server: &Server, topic: &str, fetches: u32) -> Result<FetchShape> {
 }
 
 /// Fetches from the start of a topic, on average once per `pause`. Returns the bytes read.
-fn consume(server: &Server, shape: &FetchShape, fetches: u32, pause: Duration) -> Result<u64> {
+pub(super) fn consume(
+    server: &Server,
+    shape: &FetchShape,
+    fetches: u32,
+    pause: Duration,
+) -> Result<u64> {
     let mut plan = FetchPlan::new(shape.clone())?;
     let mut connected = Connected::open(&Leader::of_all(server.addr(), 1), &plan, 1)?;
     let one = RunOptions { connections: 1, depth: 1, requests: 1, pace: Pace::Closed };
     let (begun, mut bytes) = (Instant::now(), 0);
-    for number in 0..fetches {
+    // A response ends where its segment does, so bytes are counted instead of requests.
+    while bytes < u64::from(fetches) * u64::from(shape.fetch_bytes) {
+        let due = pause.mul_f64(bytes as f64 / f64::from(shape.fetch_bytes));
         // An open loop would spin, on the CPU that the producer needs.
-        thread::sleep((pause * number).saturating_sub(begun.elapsed()));
+        thread::sleep(due.saturating_sub(begun.elapsed()));
         bytes += connected.run(&mut plan, one)?.record_bytes;
     }
     Ok(bytes)
 }
 
 /// Produces at a fixed rate until `consumer` returns the number of bytes that it has read.
-fn measure(
+pub(super) fn measure(
     server: &Server,
     rate: u32,
     consumer: impl FnOnce() -> Result<u64> + Send,
@@ -178,6 +182,32 @@ fn measure(
         let read_bytes = consumer.join().map_err(|_| anyhow!("the consumer has panicked"))??;
         Ok(Sample { produced, read_bytes, disk_bytes: disk_bytes()? - before })
     })
+}
+
+/// Produces for `time` without a consumer.
+pub(super) fn measure_alone(server: &Server, rate: u32, time: Duration) -> Result<Sample> {
+    measure(server, rate, || {
+        thread::sleep(time);
+        Ok(0)
+    })
+}
+
+/// Adds a row of [`COLUMNS`] and a curve for each phase. The ratios are to the first phase.
+pub(super) fn summarize(
+    spec: &Spec,
+    rate: u32,
+    names: &[&str],
+    phases: &[Vec<Sample>],
+    rows: &mut Vec<Vec<String>>,
+    curves: &mut Vec<LatencyResult>,
+) -> Result<()> {
+    for (phase, samples) in names.iter().zip(phases) {
+        let name = format!("{}, {phase}", spec.name());
+        let runs: Vec<Outcome> = samples.iter().map(|it| it.produced.clone()).collect();
+        curves.push(result(name.clone(), f64::from(rate), &runs)?);
+        rows.push(row(name, samples, &phases[0]));
+    }
+    Ok(())
 }
 
 fn row(name: String, samples: &[Sample], alone: &[Sample]) -> Vec<String> {

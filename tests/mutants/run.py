@@ -21,6 +21,7 @@ import operations
 import security
 import shares
 import storage
+import tier
 import transactions
 from mutant import Mutant
 
@@ -30,6 +31,7 @@ COPY = ROOT / "target/mutants"
 SEEDS = 1000
 MUTANTS = transactions.MUTANTS + security.MUTANTS + cluster.MUTANTS + operations.MUTANTS + inputs.MUTANTS + storage.MUTANTS + shares.MUTANTS
 MUTANTS += group_types.MUTANTS
+MUTANTS += tier.MUTANTS
 MUTANTS += moves.MUTANTS
 
 

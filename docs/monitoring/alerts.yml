@@ -136,3 +136,23 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: the ISR shrinks repeatedly"
           description: "Check the followers' disks and the network between the brokers."
+      - alert: MillraceUploadLag
+        # Keep the threshold above millrace.tier.upload.interval.ms.
+        expr: millrace_tier_upload_lag_seconds > 900
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has records that have waited {{ $value }} s for their upload"
+          description: "Its disks are filling, and a restore would lose them. Check the store, the upload quota and open transactions."
+      - alert: MillraceStoreFailing
+        expr: millrace_tier_failing > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot use the object store"
+          description: "The broker's log names the cause."
+      - alert: MillraceStoreCorrupt
+        expr: increase(millrace_tier_corruptions_total[15m]) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} found corrupt data in the object store or before an upload"
+          description: "The broker's log names it. Run `millrace tier verify`."

@@ -253,13 +253,7 @@ impl Log {
             Step::SwapTxnIndex(base) => {
                 self.on_swap_txn_index(&mut recovery, base, outcome.read(), ops)
             }
-            Step::Rebased => match outcome.done() {
-                Err(error) if error.kind == IoErrorKind::NoSpace => {
-                    recovery.restart_later();
-                    Ok(())
-                }
-                result => result.map_err(Failure::Io),
-            },
+            Step::Rebased => rebase::on_step(&mut recovery, outcome.done()),
             Step::Ended => outcome.done().map_err(Failure::Io),
         };
         self.phase = Phase::Opening(recovery);

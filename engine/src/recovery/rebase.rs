@@ -5,12 +5,12 @@
 //! remains. A crash therefore leaves either the end of the old log or the new one.
 
 use bytes::Bytes;
-use millrace_io::{DirEntry, Op};
+use millrace_io::{DirEntry, IoError, IoErrorKind, Op};
 
 use crate::checkpoint_file::{LEADER_EPOCH_FILE, write_epochs};
 use crate::log::Log;
 use crate::recovery::doubt::logs;
-use crate::recovery::state::{Recovery, Step};
+use crate::recovery::state::{Failure, Recovery, Step};
 use crate::segment::{SNAPSHOT_SUFFIX, file_name, log_name, parse_file_name};
 
 impl Log {
@@ -49,5 +49,16 @@ impl Log {
         recovery.rebase_steps += 1;
         recovery.lists_again = true;
         true
+    }
+}
+
+/// Handles the result of a step. A full disk only delays the log.
+pub(super) fn on_step(recovery: &mut Recovery, result: Result<(), IoError>) -> Result<(), Failure> {
+    match result {
+        Err(error) if error.kind == IoErrorKind::NoSpace => {
+            recovery.restart_later();
+            Ok(())
+        }
+        result => result.map_err(Failure::Io),
     }
 }

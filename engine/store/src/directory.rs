@@ -63,7 +63,7 @@ impl Directory {
                     .map(|()| StoreResponse::Tag(upload));
             }
             StoreAction::CompleteUpload(upload, _) => {
-                self.publish(&aside(&upload), &path, &Condition::None)?
+                self.publish(&aside(&upload), &path, &Condition::None)?;
             }
             StoreAction::AbortUpload(upload) => self.remove(&aside(&upload))?,
             StoreAction::ListUploads => {

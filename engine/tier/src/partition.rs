@@ -189,7 +189,7 @@ impl Partition {
                 Some(it) if it.end > log.log_end_offset() => return self.read_tier_end(env, it),
                 // The leader has yet to make its first commit.
                 None if self.manifest.as_ref().is_none_or(|it| it.end > log.log_end_offset()) => {
-                    self.is_outdated = true
+                    self.is_outdated = true;
                 }
                 _ => (self.skips_until, self.failures) = (Some(now), 0),
             }

@@ -153,7 +153,7 @@ async fn fence(io: &Io, catalog: &Catalog, prefix: Prefix) -> Result<Manifest> {
         let draft = Manifest { generation, writer: io.random(), ..current.clone() };
         match manifest::commit(io, &current, draft, usize::MAX).await {
             Err(error) if error.is(StoreErrorKind::ConditionFailed) => {
-                io.sleep(io.random() % 100).await
+                io.sleep(io.random() % 100).await;
             }
             result => return result,
         }

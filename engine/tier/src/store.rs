@@ -35,13 +35,13 @@ impl Call {
                 traffic.requests += 1;
                 match (&result, &self.request.action) {
                     (Ok(StoreResponse::Object(body, _)), _) => {
-                        traffic.bytes_read += body.len() as u64
+                        traffic.bytes_read += body.len() as u64;
                     }
                     (Ok(_), StoreAction::Put(body, _) | StoreAction::PutPart { body, .. }) => {
                         traffic.bytes_written += body.iter().map(|it| it.len() as u64).sum::<u64>();
                     }
                     (Err(error), _) if matches!(error.kind, Unavailable | Rejected) => {
-                        traffic.errors += 1
+                        traffic.errors += 1;
                     }
                     _ => {}
                 }

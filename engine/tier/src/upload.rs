@@ -51,12 +51,12 @@ pub(crate) async fn append(
         };
         match writer.feed(io, bytes).await? {
             Fed::Batches(count) => {
-                (position, wanted) = (position + count as u64, settings.chunk_bytes)
+                (position, wanted) = (position + count as u64, settings.chunk_bytes);
             }
             Fed::TooShort(needed)
                 if needed > wanted && position + u64::from(needed) <= source.length =>
             {
-                wanted = needed
+                wanted = needed;
             }
             Fed::TooShort(_) => return Err(writer.scan.corrupt("is incomplete")),
         }

@@ -73,7 +73,7 @@ fn conditions(store: &Client) {
             });
             writers.map(|writer| writer.join().expect("the writer ends"))
         });
-        let mut winners = Vec::from_iter(results.into_iter().filter(|it| it.0.is_ok()));
+        let mut winners: Vec<_> = results.into_iter().filter(|it| it.0.is_ok()).collect();
         assert_eq!(winners.len(), 1);
         let (version, text) = winners.remove(0);
         let version = tag(version);

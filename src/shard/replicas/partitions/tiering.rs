@@ -191,11 +191,11 @@ impl Replicas {
             match event {
                 Event::Readable(key) => self.wake_partition(cx, id_of(key)),
                 Event::Found(key, ticket, found) => {
-                    self.on_found(cx, id_of(key), Ticket::unpack(ticket), found)
+                    self.on_found(cx, id_of(key), Ticket::unpack(ticket), found);
                 }
                 Event::Rebase(key, end) => self.rebase(cx, id_of(key), end),
                 Event::Configure(name, value) => {
-                    cx.send(ShardId(0), ReplicaNotice::Configure(name, value))
+                    cx.send(ShardId(0), ReplicaNotice::Configure(name, value));
                 }
                 Event::Problem(key, message) => {
                     let partition = key.and_then(|key| self.partitions.get(id_of(key)));

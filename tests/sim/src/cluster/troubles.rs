@@ -31,7 +31,7 @@ impl Cluster {
                 Scenario::Mixed if self.rng.chance(300) => self.operational_trouble(until)?,
                 Scenario::Restore => return self.restore_after_crash(),
                 Scenario::Mixed | Scenario::TroubledStart | Scenario::Tiered => {
-                    self.any_trouble(until)
+                    self.any_trouble(until);
                 }
                 Scenario::Failovers => {
                     self.depose(until)?;

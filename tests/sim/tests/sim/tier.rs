@@ -257,7 +257,7 @@ fn a_store_that_ignores_conditions_is_not_used() -> Checked {
     run.begin(1)?;
     run.produce(20)?;
     run.pass(3_000)?;
-    assert_eq!(Vec::from_iter(run.store.lock().objects.keys()), ["probe"]);
+    assert_eq!(run.store.lock().objects.keys().collect::<Vec<_>>(), ["probe"]);
     Ok(())
 }
 

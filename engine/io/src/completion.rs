@@ -47,7 +47,7 @@ pub enum Completion<M> {
         result: Result<Vec<DirEntry>, IoError>,
     },
 
-    /// An [`crate::Op::Compute`] or [`crate::Op::ComputeAside`] operation finished.
+    /// An [`crate::Op::Compute`] operation, or a variant of it, finished.
     Computed {
         /// The token of the operation that completed.
         token: Token,

@@ -70,6 +70,13 @@ pub enum Op<M> {
         /// The data to write.
         chunks: Vec<Bytes>,
     },
+    /// Like [`Op::Compute`], for data to or from the object store. It runs like [`Op::ReadBulk`].
+    ComputeBulk {
+        /// The token to return in the completion.
+        token: Token,
+        /// The function to run, with its input.
+        work: Work,
+    },
     /// Like [`Op::Read`], but runs in the background at low priority. [`Op::DropCache`] later
     /// evicts the pages that this read loaded, and leaves those that were already cached. Completes
     /// with [`crate::Completion::Read`].

@@ -205,7 +205,7 @@ impl Shared {
                 Request::Prefetch(file, length) => {
                     Op::Prefetch { token, file, position: 0, length }
                 }
-                Request::Compute(work) => Op::ComputeAside { token, work },
+                Request::Compute(work) => Op::ComputeBulk { token, work },
                 Request::Sleep(ms) => {
                     self.timers.add(self.now.mono.plus_ms(ms.max(1)), seq);
                     continue;

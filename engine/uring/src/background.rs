@@ -35,6 +35,8 @@ use crate::{containment, sys};
 /// The nice value of the nice thread. A busy shard keeps 90 % of a shared CPU, and background work
 /// still progresses on a machine without idle time.
 const NICENESS: i32 = 10;
+/// The time slice of the aside thread, which is several times the default.
+const SLICE_NS: u64 = 20_000_000;
 /// The idle thread counts as starved if a computation takes this much longer than its CPU time.
 const STARVED_NS: u64 = 25_000_000;
 /// How long the nice thread works before the idle thread is tried again.
@@ -215,7 +217,9 @@ impl Shared {
         match lane {
             Lane::Idle => drop(sys::become_idle().or_else(|_| sys::be_nice(NICENESS))),
             Lane::Nice => drop(sys::be_nice(NICENESS)),
-            Lane::Aside => drop(sys::be_preemptible(NICENESS).or_else(|_| sys::be_nice(NICENESS))),
+            Lane::Aside => {
+                drop(sys::be_preemptible(NICENESS, SLICE_NS).or_else(|_| sys::be_nice(NICENESS)));
+            }
         }
         let mut queue = self.lock();
         loop {

@@ -399,7 +399,10 @@ impl<M: Send> Driver<M> {
                 shared.counters.other_calls.bump();
                 shared.helpers.helpers.aside(&shared.inbox, token, work);
             }
-            Op::Store { .. } | Op::ReadBulk { .. } | Op::WriteBulk { .. } => {
+            Op::Store { .. }
+            | Op::ReadBulk { .. }
+            | Op::WriteBulk { .. }
+            | Op::ComputeBulk { .. } => {
                 let store = self.store.as_ref().expect("a store is set before it is used");
                 store.submit(&shared.inbox, op);
             }

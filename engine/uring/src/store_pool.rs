@@ -1,7 +1,7 @@
-//! The threads of tiered storage: they run a blocking store client, and the bulk file operations.
+//! The threads of tiered storage: they run a blocking store client, and the bulk operations.
 //!
-//! Downloads, uploads and files have separate threads, so that none queues behind another. The
-//! threads are not joined, because a shutdown must not wait for a store that does not respond.
+//! Downloads, uploads and bulk work have separate threads, so that none queues behind another.
+//! The threads are not joined, because a shutdown must not wait for a store that does not respond.
 
 use std::os::fd::AsFd as _;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -9,15 +9,17 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::{io, thread};
 
 use bytes::Bytes;
-use millrace_io::{FileRef, Op, StoreAction, StoreRequest, StoreResult, Token};
+use millrace_io::{FileRef, Op, StoreAction, StoreRequest, StoreResult, Token, Work};
 
 use crate::files::{self, Cursor, handle};
 use crate::sys;
 use crate::waker::{FileDone, Inbox, Outcome};
 
-/// The nice value of the threads, which lets a busy shard keep 90 % of a shared CPU.
-const NICENESS: i32 = 10;
-const FILE_THREADS: usize = 2;
+/// The nice value of the threads, which still lets uploads keep pace with a busy shard.
+const NICENESS: i32 = 5;
+/// Just above the default time slice. On a busy machine, a longer one delays every wake-up.
+const SLICE_NS: u64 = 4_000_000;
+const BULK_THREADS: usize = 4;
 /// The most bytes of one system call, which a waking shard may be unable to preempt.
 const PIECE_BYTES: usize = 64 << 10;
 
@@ -28,6 +30,7 @@ enum Task {
     Store(Box<StoreRequest>),
     Read(FileRef, u64, usize),
     Write(FileRef, u64, Vec<Bytes>),
+    Compute(Work),
 }
 
 type Job = (Arc<Inbox>, Token, Task);
@@ -37,7 +40,7 @@ type Job = (Arc<Inbox>, Token, Task);
 pub struct StorePool {
     downloads: Sender<Job>,
     uploads: Sender<Job>,
-    files: Sender<Job>,
+    bulk: Sender<Job>,
 }
 
 impl StorePool {
@@ -55,7 +58,7 @@ impl StorePool {
         Ok(Self {
             downloads: start("millrace-get", readers)?,
             uploads: start("millrace-put", writers)?,
-            files: start("millrace-bulk", FILE_THREADS)?,
+            bulk: start("millrace-bulk", BULK_THREADS)?,
         })
     }
 
@@ -68,11 +71,12 @@ impl StorePool {
             }
             Op::Store { token, request } => (&self.uploads, token, Task::Store(request)),
             Op::ReadBulk { token, file, position, length } => {
-                (&self.files, token, Task::Read(file, position, length as usize))
+                (&self.bulk, token, Task::Read(file, position, length as usize))
             }
             Op::WriteBulk { token, file, position, chunks } => {
-                (&self.files, token, Task::Write(file, position, chunks))
+                (&self.bulk, token, Task::Write(file, position, chunks))
             }
+            Op::ComputeBulk { token, work } => (&self.bulk, token, Task::Compute(work)),
             _ => unreachable!("the operation is not one of tiered storage"),
         };
         queue.send((Arc::clone(inbox), token, task)).expect("the threads outlive the pool");
@@ -81,7 +85,7 @@ impl StorePool {
 
 fn run(client: &StoreClient, jobs: &Mutex<Receiver<Job>>) {
     // If the priority cannot be lowered, the thread runs at normal priority.
-    drop(sys::be_preemptible(NICENESS).or_else(|_| sys::be_nice(NICENESS)));
+    drop(sys::be_preemptible(NICENESS, SLICE_NS).or_else(|_| sys::be_nice(NICENESS)));
     let next = || jobs.lock().unwrap_or_else(PoisonError::into_inner).recv();
     while let Ok((inbox, token, task)) = next() {
         let outcome = match task {
@@ -89,6 +93,7 @@ fn run(client: &StoreClient, jobs: &Mutex<Receiver<Job>>) {
             Task::Read(file, position, length) => {
                 Outcome::Read(read(&file, position, length).map_err(|it| sys::io_error(&it)))
             }
+            Task::Compute(work) => Outcome::Computed(Ok(work.run())),
             Task::Write(file, position, chunks) => {
                 let result = write(&file, position, &chunks);
                 Outcome::Wrote(chunks, result.map_err(|it| sys::io_error(&it)))

@@ -60,16 +60,14 @@ pub(crate) fn be_nice(niceness: i32) -> io::Result<()> {
 /// ignore the slice.
 ///
 /// See sched_setattr(2) and the kernel's Documentation/scheduler/sched-eevdf.rst.
-pub(crate) fn be_preemptible(niceness: i32) -> io::Result<()> {
-    /// This is several times the default time slice.
-    const SLICE_NS: u64 = 20_000_000;
+pub(crate) fn be_preemptible(niceness: i32, slice_ns: u64) -> io::Result<()> {
     let attributes = libc::sched_attr {
         size: u32::try_from(size_of::<libc::sched_attr>()).expect("a few bytes"),
         sched_policy: libc::SCHED_OTHER.cast_unsigned(),
         sched_flags: 0,
         sched_nice: niceness,
         sched_priority: 0,
-        sched_runtime: SLICE_NS,
+        sched_runtime: slice_ns,
         sched_deadline: 0,
         sched_period: 0,
     };

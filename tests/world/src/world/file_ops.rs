@@ -107,7 +107,9 @@ impl<M> World<M> {
                 let result = self.store.lock().serve(self.time, &mut self.rng, *request);
                 Completion::Stored { token, result: Box::new(result) }
             }
-            Op::Compute { token, work } | Op::ComputeAside { token, work } => {
+            Op::Compute { token, work }
+            | Op::ComputeAside { token, work }
+            | Op::ComputeBulk { token, work } => {
                 let result =
                     if self.rng.chance(self.faults.work_dies) { Err(EIO) } else { Ok(work.run()) };
                 Completion::Computed { token, result }
@@ -202,6 +204,7 @@ impl<M> World<M> {
             | Op::Truncate { .. }
             | Op::Compute { .. }
             | Op::ComputeAside { .. }
+            | Op::ComputeBulk { .. }
             | Op::Store { .. }
             | Op::Receive { .. }
             | Op::ReceiveStop { .. }
@@ -278,6 +281,7 @@ impl<M> World<M> {
             | Op::Truncate { .. }
             | Op::Compute { .. }
             | Op::ComputeAside { .. }
+            | Op::ComputeBulk { .. }
             | Op::Store { .. }
             | Op::Receive { .. }
             | Op::ReceiveStop { .. }

@@ -56,6 +56,7 @@ impl<M> World<M> {
             | Op::List { .. }
             | Op::Compute { .. }
             | Op::ComputeAside { .. }
+            | Op::ComputeBulk { .. }
             | Op::Store { .. }
             | Op::Receive { .. }
             | Op::ReceiveStop { .. }
@@ -143,6 +144,7 @@ fn describe_op<M>(op: &Op<M>) -> String {
             format!("store {token:?} {} {}", request.action.name(), request.key)
         }
         Op::Compute { token, .. } => format!("compute {token:?}"),
+        Op::ComputeBulk { token, .. } => format!("compute bulk {token:?}"),
         Op::ComputeAside { token, .. } => format!("compute aside {token:?}"),
         Op::Receive { socket } => format!("receive {}", name(*socket)),
         Op::ReceiveStop { socket } => format!("receive stop {}", name(*socket)),

@@ -90,6 +90,7 @@ impl<M> World<M> {
             | Op::SyncDir { .. }
             | Op::Compute { .. }
             | Op::ComputeAside { .. }
+            | Op::ComputeBulk { .. }
             | Op::Store { .. }
             | Op::List { .. }
             | Op::MessageBatch { .. } => return Err(op),

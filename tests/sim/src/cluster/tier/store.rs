@@ -49,7 +49,7 @@ impl Run {
                         token,
                         result: Box::new(self.store.lock().execute(*request)),
                     },
-                    Op::ComputeAside { token, work } => {
+                    Op::ComputeBulk { token, work } => {
                         Completion::Computed { token, result: Ok(work.run()) }
                     }
                     Op::WriteWhole { token, path, content } => {

@@ -17,6 +17,10 @@ use crate::http::{Http, Response};
 /// Credentials are renewed after half their lifetime, within these limits.
 const RENEWAL: (Duration, Duration) = (Duration::from_secs(1), Duration::from_mins(15));
 
+/// The entries of a profile that select an identity which this client cannot assume.
+const UNSUPPORTED: [&str; 5] =
+    ["role_arn", "credential_process", "sso_session", "sso_start_url", "login_session"];
+
 enum Source {
     Static(Credentials),
     WebIdentity {
@@ -106,11 +110,7 @@ impl Source {
         ] {
             match (lookup(key), lookup(secret)) {
                 (Some(key), Some(secret)) => {
-                    return Ok(Self::Static(Credentials::new_with_token(
-                        key,
-                        secret,
-                        token.unwrap_or_default(),
-                    )));
+                    return Ok(Self::Static(credentials(&key, &secret, token.as_deref())));
                 }
                 (None, None) => {}
                 _ => return Err(format!("{key} and {secret} must be set together")),
@@ -127,9 +127,13 @@ impl Source {
             return Ok(Self::WebIdentity { endpoint, role, session, token_file });
         }
         let files = profile_files(variable);
-        if variable("AWS_PROFILE").is_some()
-            || read_profile(&files)?.contains_key("aws_access_key_id")
-        {
+        let profile = read_profile(&files)?;
+        if let Some(name) = UNSUPPORTED.iter().find(|name| profile.contains_key(**name)) {
+            return Err(format!(
+                "the AWS profile uses {name}, which is not supported; use keys, a web identity or the machine's role"
+            ));
+        }
+        if variable("AWS_PROFILE").is_some() || profile.contains_key("aws_access_key_id") {
             return Ok(Self::Profile(files));
         }
         let relative = variable("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI")
@@ -238,12 +242,16 @@ fn parse<'a>(
     field: impl Fn(&'static str) -> Option<&'a str>,
 ) -> Fetched {
     let required = |name| field(name).ok_or_else(|| format!("{name} is missing"));
-    let credentials = Credentials::new_with_token(
-        required(key)?,
-        required(secret)?,
-        field(token).unwrap_or_default(),
-    );
+    let credentials = credentials(required(key)?, required(secret)?, field(token));
     Ok((credentials, field("Expiration").and_then(|it| it.parse().ok())))
+}
+
+/// An empty token is left out, because the library would sign and send it.
+fn credentials(key: &str, secret: &str, token: Option<&str>) -> Credentials {
+    token.filter(|it| !it.is_empty()).map_or_else(
+        || Credentials::new(key, secret),
+        |token| Credentials::new_with_token(key, secret, token),
+    )
 }
 
 /// Returns the region of the selected profile.

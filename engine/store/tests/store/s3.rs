@@ -56,7 +56,7 @@ fn settings_come_before_the_environment() {
     );
     let own =
         [("millrace.tier.s3.access.key.id", "OWN"), ("millrace.tier.s3.secret.access.key", "s")];
-    assert!(!assert_signs_with(&[&own[..], &KEYS].concat(), &["OWN"]).contains("TOKEN"));
+    assert!(!assert_signs_with(&[&own[..], &KEYS].concat(), &["OWN"]).contains("Security-Token"));
 }
 
 #[test]
@@ -71,6 +71,20 @@ fn a_profile_is_read_as_people_save_it() {
         ("AWS_CONFIG_FILE", &config),
     ];
     assert!(assert_signs_with(&values, &["WORK"]).contains("eu-west-1"));
+}
+
+#[test]
+fn an_unsupported_profile_does_not_fall_back_to_another_identity() {
+    for name in ["role_arn", "credential_process", "sso_session"] {
+        let (_config, path) = file(&format!("[default]\n{name} = x\n"));
+        let s3 = Mock::start(|_| ("200 OK", String::new()));
+        let opened = open(&[
+            (URL, "s3://bucket"),
+            ("AWS_ENDPOINT_URL", &s3.url),
+            ("AWS_CONFIG_FILE", &path),
+        ]);
+        assert!(opened.is_err_and(|error| error.contains(name)));
+    }
 }
 
 #[test]
@@ -189,6 +203,9 @@ fn an_invalid_url_is_rejected_without_being_quoted() {
         "s3://user:SECRET@bucket",
         "s3://bucket/../a",
         "s3://bucket//a",
+        "s3://bucket/a b",
+        "s3://bucket/a+b",
+        "s3://bucket/é",
     ] {
         let error = millrace_store::Location::parse(url).unwrap_err();
         assert!(error.contains("must be") && !error.contains("SECRET"), "{url}");

@@ -55,7 +55,10 @@ impl Catalog {
     pub async fn manifest(&self, io: &Io, prefix: Prefix) -> Result<Manifest> {
         let topic = self.image.topic_by_id(prefix.partition.0);
         let policy = topic.and_then(|it| self.image.topic_config(&it.name)?.get("cleanup.policy"));
-        if prefix.tier.is_none() && policy.is_some_and(|it| !split_list(it).contains(&"compact")) {
+        let is_compacted = policy.is_none_or(|it| split_list(it).contains(&"compact"));
+        if prefix.tier.is_none()
+            && topic.is_some_and(|it| !crate::is_backed_up(&it.name, is_compacted))
+        {
             return Ok(Manifest::absent(prefix));
         }
         let manifest = manifest::load(io, prefix, &[]).await?;

@@ -72,3 +72,13 @@ pub enum Found {
     /// The tier cannot be read now.
     Unavailable,
 }
+
+/// Returns whether a topic that is not tiered has a backup in the store.
+pub fn is_backed_up(topic: &str, is_compacted: bool) -> bool {
+    match topic {
+        // A restore ends all open transactions, so it must not bring their coordinator's state back.
+        "__transaction_state" => false,
+        "__share_group_state" => true,
+        _ => is_compacted,
+    }
+}

@@ -20,6 +20,7 @@ from typing import Any
 
 from broker import INTEROP, Process, java, run
 from confluent_kafka import KafkaError, Producer, TopicPartition
+from confluent_kafka.admin import ConfigResource
 from nodes import MILLRACE, Cluster, Node, numbers, play
 from ports import free_port
 
@@ -318,6 +319,38 @@ def restore_after_losing_all_disks(cluster: Cluster) -> None:
         await_upload(cluster, [BACKLOG + 1, BACKLOG])
 
 
+def restore_of_a_share_group(cluster: Cluster) -> None:
+    """The group reads from the tier, and its coordinator prunes the state's log before the disk is lost."""
+    cluster.settings |= SETTINGS | {
+        "millrace.tier.url": Path(cluster.folder, "store").as_uri(),
+        "share.coordinator.state.topic.num.partitions": 1,
+        "share.coordinator.state.topic.prune.interval.ms": 500,
+    }
+
+    def work() -> list[bytes]:
+        return cluster.tool("consume", "t", "--share", "workers", "--max", 5)[1].encode().split()
+
+    def backup() -> tuple[int, int]:
+        state = tier(cluster, "status", "__share_group_state")["partitions"]
+        return (state[0]["start_offset"], state[0]["end_offset"]) if state else (0, 0)
+
+    node = cluster.add()
+    cluster.topic([node], remote_storage_enable="true", local_retention_ms=1)
+    cluster.do("group", "reset", "workers", "--share", "--topic", "t", "--to-earliest", "--execute")
+    cluster.write(numbers(0, 10))
+    cluster.wait("everything leaves the disk", lambda: local_start(node) == 10)
+    cluster.checks.equal("the first records", work(), numbers(0, 5))
+    consumer = cluster.consumer()
+    _, end = consumer.get_watermark_offsets(TopicPartition("__share_group_state", 0), 30)
+    consumer.close()
+    cluster.wait("the pruned state is uploaded", lambda: (it := backup())[0] > 0 and it[1] >= end)
+    node.kill()
+    node.wipe()
+    tier(cluster, "restore", "--data-dir", node.data, "--take-over")
+    cluster.start(node)
+    cluster.checks.equal("the other records", work(), numbers(5, 10))
+
+
 def wrong_stores(cluster: Cluster) -> None:
     """Each mistake is named and loses nothing. The segment is large enough for a multipart upload."""
     with Minio(cluster) as store:
@@ -370,6 +403,11 @@ def corruption_and_download(cluster: Cluster) -> None:
     first.write_bytes(content)
     cluster.holds(values(BACKLOG))
 
+    # AlterConfigs removes every setting that it does not name, but must keep the topic's hidden tier id.
+    admin, settings = cluster.admin(), {name.replace("_", "."): str(it) for name, it in TIERED.items()}
+    for result in admin.alter_configs([ConfigResource("topic", "t", settings)]).values():
+        result.result(30)
+
     fails(cluster, "stop it first", "download", "--data-dir", node.data)
     backups = set(objects.glob("metadata/*.checkpoint"))
     cluster.do("topic", "alter", "t", "--set", "remote.log.copy.disable=true", "--unset", "local.retention.bytes")
@@ -392,6 +430,7 @@ def corruption_and_download(cluster: Cluster) -> None:
 
 SITUATIONS = [
     kills_on_three_nodes, restore_after_losing_all_disks, corruption_and_download, kills_on_one_node, wrong_stores,
+    restore_of_a_share_group,
 ]
 
 if __name__ == "__main__":

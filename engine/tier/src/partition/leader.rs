@@ -47,6 +47,8 @@ pub(crate) struct Leader {
     goal: Option<Offset>,
     /// The entries so far of a backup that will replace the current one.
     staged: Option<Manifest>,
+    /// The offset that those entries must reach first.
+    staged_goal: Offset,
 }
 
 impl Leader {
@@ -59,6 +61,7 @@ impl Leader {
             lag_bytes: 0,
             goal: None,
             staged: None,
+            staged_goal: Offset(0),
         }
     }
 
@@ -178,14 +181,17 @@ impl Partition {
         }
         let (settings, snapshot, start) =
             (Arc::clone(&env.settings), log.first_snapshot(), log.log_start_offset());
+        let may_trim = !is_pruned(log);
         self.spawn(env, |io| async move {
             if current.version.is_none() {
                 identity.confirm(&io).await?;
             }
             let keys = manifest::list_current(&io, &current).await?;
             upload::truncate(&io, &settings, &mut draft, kept).await?;
-            draft.trim(start);
-            if draft.end < local_start {
+            if may_trim {
+                draft.trim(start);
+            }
+            if may_trim && draft.end < local_start {
                 upload::skip_to(&io, &settings, &mut draft, local_start, &snapshot).await?;
             }
             let claimed = manifest::commit(&io, &current, draft, settings.page_entries).await?;
@@ -255,7 +261,7 @@ impl Partition {
         if start < current.start {
             return env.end_upload(key);
         }
-        if start > current.start && leader.staged.is_none() {
+        if start > current.start && leader.staged.is_none() && !is_pruned(log) {
             let mut draft = (*current).clone();
             draft.trim(start);
             if start > current.end {
@@ -294,11 +300,12 @@ impl Partition {
         let mut draft = leader.staged.take().unwrap_or_else(|| (*current).clone());
         if rewrites && from == start {
             draft.reset(start);
+            // A rewritten backup must have the records that superseded those it lacks.
+            leader.staged_goal = current.end.max(log.last_stable_offset());
         }
         draft.epochs = log.epochs().clone();
-        // A rewritten backup must have the records that superseded those it lacks.
         let commit_from = if rewrites {
-            current.end.max(log.compacted_offset().min(log.last_stable_offset()))
+            leader.staged_goal.max(log.compacted_offset().min(log.last_stable_offset()))
         } else {
             from
         };
@@ -329,11 +336,20 @@ fn may_copy(env: &Env, log: &Log, backlog: Backlog) -> bool {
         })
 }
 
-/// Returns whether a compacted log must be uploaded again as a whole: its backup is mostly
+/// Returns whether a backed-up log is kept short by its coordinator, which writes its state again
+/// and then advances the log start. Trimming its backup could remove the only copy of that state.
+fn is_pruned(log: &Log) -> bool {
+    let config = &log.spec().config;
+    config.tier.is_none() && !config.cleanup_compact
+}
+
+/// Returns whether a backed-up log must be uploaded again as a whole: its backup is mostly
 /// superseded records, or compaction may have removed tombstones that the backup lacks.
 fn is_stale_backup(env: &Env, log: &Log, backup: &Manifest) -> bool {
     let is_overtaken = backup.end < log.compacted_offset().min(log.last_stable_offset());
-    is_overtaken || backup.size().1 > 2 * log.size_bytes() + u64::from(env.settings.chunk_bytes)
+    is_overtaken
+        || is_pruned(log) && backup.start < log.log_start_offset()
+        || backup.size().1 > 2 * log.size_bytes() + u64::from(env.settings.chunk_bytes)
 }
 
 /// Returns the log start offset that `retention.ms` and `retention.bytes` ask for.

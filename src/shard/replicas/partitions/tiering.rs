@@ -65,10 +65,8 @@ impl Partition {
     /// Returns the replica's assignment, if it is tiered or backed up.
     fn assignment(&self, cx: &mut Context, is_lost: bool) -> Option<Assignment> {
         let config = &self.log.spec().config;
-        // A restore ends all open transactions, so it must not bring their coordinator's state back.
-        let is_backed_up = config.cleanup_compact
-            && !config.is_copy_disabled
-            && &*self.topic != "__transaction_state";
+        let is_backed_up = !config.is_copy_disabled
+            && millrace_tier::is_backed_up(&self.topic, config.cleanup_compact);
         if !self.is_open() || config.tier.is_none() && !is_backed_up {
             return None;
         }

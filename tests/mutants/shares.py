@@ -22,7 +22,7 @@ MUTANTS = [
            "|_, until| until <= now);", "|_, until| !@ && until <= now); if @ { self.expiry = None; }",
            test=("share", "a_lock_times_out")),
     Mutant("share-unfenced-leader", "a deposed leader can write", f"{CORE}/coordinator.rs",
-           "if epoch != -1 &&", "if !@ && epoch != -1 &&", SHARE),
+           "if epoch != -1 &&", "if !@ && epoch != -1 &&", test=("share", "a_read_fences")),
     Mutant("share-pruned-snapshots", "pruning deletes the new snapshots too", f"{CORE}/coordinator.rs",
            "take().map(Effect::Prune)", "take().map(|it| Effect::Prune(if @ { self.end_offset } else { it }))", SHARE),
     Mutant("KAFKA-19808", "a response lacks the batch of its last acquired offset", f"{HOST}/extent.rs",

@@ -1,6 +1,6 @@
 """Share consumers of real clients, on one node and on three, and while workers and brokers are killed.
 
-usage: queues.py [one_node] [three_nodes] [kills]     QUEUE_KILLS is the number of kills (default 10).
+usage: queues.py [one_node] [three_nodes] [kills] [tiered]     QUEUE_KILLS is the number of kills (default 10).
 
 A record's value is KIND-NUMBER. Every worker rejects `reject`, always releases `poison`, releases `retry` on its first
 delivery and accepts the rest. It prints `confirmed VALUE DELIVERY_COUNT` when the broker has confirmed that.
@@ -133,6 +133,19 @@ def three_nodes(it: Cluster) -> None:
     clients(it, 3, "batch_optimized")
 
 
+def tiered(it: Cluster) -> None:
+    """A group works through a backlog that only the remote tier has."""
+    it.settings.update(SETTINGS | {"millrace.tier.url": f"file://{it.folder}/store", "log.segment.delete.delay.ms": 0,
+                                   "remote.log.manager.task.interval.ms": 200})
+    os.mkdir(f"{it.folder}/store")
+    it.topic(it.grow(1), remote_storage_enable="true", segment_bytes=1 << 20, local_retention_bytes=1)
+    values = [value_of(number).ljust(8000, ".") for number in range(500)]
+    it.write(values, batch_size=100_000)
+    it.wait("the first segment has left the disk", lambda: not os.path.exists(f"{it.nodes[0].data}/t-0/{0:020}.log"))
+    configure(it, "g", {"share.auto.offset.reset": "earliest"})
+    check_worker(it, launch(it, "worker", [*LIBRDKAFKA, it.nodes[0].address, "g", "t"]), values)
+
+
 def produce(it: Cluster, written: list[str], stop: threading.Event) -> None:
     producer, number = Producer(it.config(enable_idempotence=True, linger_ms=30)), 0
     while not stop.wait(0.01):
@@ -200,7 +213,7 @@ def kills(it: Cluster) -> None:
 
 def main(folder: str) -> None:
     try:
-        play([one_node, three_nodes, kills], folder)
+        play([one_node, three_nodes, kills, tiered], folder)
     finally:
         for worker in STARTED:
             worker.end(signal.SIGKILL)

@@ -75,6 +75,19 @@ impl Rig {
     }
 }
 
+#[test]
+fn a_read_fences_the_previous_leader_at_the_next_coordinator_too() {
+    let mut rig = Rig::load(&[]);
+    rig.send(1, INITIALIZE);
+    rig.call(1, StateOperation::Read { leader_epoch: 1 }).unwrap();
+    for operation in [READ, StateOperation::Write(state(1, &[]))] {
+        assert_eq!(
+            Rig::load(&rig.log).call(1, operation),
+            Err(ErrorCode::FencedLeaderEpoch.into())
+        );
+    }
+}
+
 /// #21426.
 #[test]
 fn a_snapshot_follows_exactly_the_configured_number_of_updates() {

@@ -225,8 +225,13 @@ mod tests {
     #[test]
     fn a_setting_is_marked_as_used_exactly_if_the_code_reads_it() {
         let mut code = String::new();
-        // The group coordinator reads the settings of groups itself.
-        for directory in ["src", "replication/coordinator/src"] {
+        // The group coordinator and tiered storage read some of their settings themselves.
+        for directory in [
+            "src",
+            "replication/coordinator/src",
+            "replication/src/controller/tier.rs",
+            "engine/store/src",
+        ] {
             read_code(&std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join(directory), &mut code);
         }
         let is_named = |name: &str| code.contains(&format!("\"{name}\""));

@@ -47,14 +47,14 @@ impl S3 {
         variable: Lookup<'_>,
     ) -> Result<Self, String> {
         let first = |name: &str, variables: &[&str]| {
-            setting(&format!("millrace.tier.s3.{name}"))
-                .or_else(|| variables.iter().find_map(|it| variable(it)))
+            setting(name).or_else(|| variables.iter().find_map(|it| variable(it)))
         };
-        let region = first("region", &["AWS_REGION", "AWS_DEFAULT_REGION"])
+        let region = first("millrace.tier.s3.region", &["AWS_REGION", "AWS_DEFAULT_REGION"])
             .or_else(|| profile_region(variable));
         let region = region.unwrap_or_else(|| "us-east-1".to_owned());
-        let endpoint = first("endpoint", &["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]);
-        let style = match first("addressing", &[]).as_deref() {
+        let endpoint =
+            first("millrace.tier.s3.endpoint", &["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]);
+        let style = match first("millrace.tier.s3.addressing", &[]).as_deref() {
             Some("virtual") => UrlStyle::VirtualHost,
             // A name with dots does not match Amazon's wildcard certificate.
             None | Some("auto") if endpoint.is_none() && !name.contains('.') => {
@@ -75,9 +75,9 @@ impl S3 {
                  virtual-host addressing needs a host name",
             )?,
             prefix: if prefix.is_empty() { String::new() } else { format!("{prefix}/") },
-            has_checksums: first("checksums", &[])
+            has_checksums: first("millrace.tier.s3.checksums", &[])
                 .is_none_or(|it| !it.eq_ignore_ascii_case("false")),
-            http: Http::new(first("ca.location", &["AWS_CA_BUNDLE"]).as_deref())?,
+            http: Http::new(first("millrace.tier.s3.ca.location", &["AWS_CA_BUNDLE"]).as_deref())?,
             credentials: Provider::new(setting, variable, &region)?,
             skew: AtomicI64::new(0),
         })

@@ -622,7 +622,7 @@ pub const BROKER: &[ConfigKey] = keys! {
         "Prefix of the settings of the remote storage manager.";
     "remote.log.storage.system.enable" Boolean Some("false"), Any, ReadOnly, Used,
         "Whether tiered storage is enabled on the broker. Setting millrace.tier.url is sufficient.";
-    "replica.alter.log.dirs.io.max.bytes.per.second" Long Some("9223372036854775807"), AtLeast(0), ClusterWide, Internal,
+    "replica.alter.log.dirs.io.max.bytes.per.second" Long Some("9223372036854775807"), AtLeast(0), ClusterWide, InternalUsed,
         "Maximum number of bytes per second moved between log directories.";
     "replica.fetch.backoff.ms" Int Some("1000"), AtLeast(0), ReadOnly, Used,
         "Backoff of a follower after a failed fetch, in milliseconds.";

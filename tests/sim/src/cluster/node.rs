@@ -174,9 +174,9 @@ impl Node {
             ..setup::setup(self.world.shard_count(), self.boot_id, &settings, 4 << 20)
         };
         (setup.replicas.wait_ms_max, setup.replicas.lag_ms_max) = (400, 600);
-        setup
-            .log_dirs
-            .extend(self.terms.has_moves.then(|| LogDir::at(moves::LOG_DIRS[1], self.boot_id)));
+        // A node uses a wiped disk again only if it is a mount point.
+        let second = LogDir { is_mount: true, ..LogDir::at(moves::LOG_DIRS[1], self.boot_id) };
+        setup.log_dirs.extend(self.terms.has_moves.then_some(second));
         setup
     }
 

@@ -96,7 +96,9 @@ impl Run {
     }
 
     fn play(&mut self) -> Checked {
-        let has_unclean = self.cluster.terms.nodes > 1 && self.rng().chance(300);
+        // The election stops two nodes, which a quorum that is still forming may not survive.
+        let Terms { nodes, control, .. } = self.cluster.terms;
+        let has_unclean = nodes > 1 && self.rng().chance(300) && control == Control::First;
         self.begin(if has_unclean { 2 } else { 3 })?;
         if self.rng().chance(200) {
             self.configure(&[("retention.bytes", "2500")])?;

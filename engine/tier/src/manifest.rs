@@ -79,7 +79,10 @@ pub(crate) async fn list_current(io: &Io, manifest: &Manifest) -> Result<Vec<Str
 pub(crate) async fn sweep(io: &Io, manifest: &Manifest, mut keys: Vec<String>) -> Result<()> {
     keys.retain(|key| manifest.is_garbage(key));
     io.delete(&keys).await?;
-    let is_dead =
-        |key: &str| ObjectId::of_key(key).is_some_and(|id| id.sequence <= manifest.sequence);
+    // A directory store lists an interrupted write of the manifest too. A live writer just retries.
+    let is_dead = |key: &str| {
+        ObjectId::of_key(key).is_some_and(|id| id.sequence <= manifest.sequence)
+            || key == manifest.prefix.manifest()
+    };
     io.abort_uploads(&manifest.prefix.to_string(), is_dead).await
 }

@@ -88,12 +88,13 @@ impl Telemetry {
     ) -> Result<Subscription, ErrorCode> {
         let mut state = self.state();
         let session = &mut state.visit(now, identity, false).session;
-        if now < session.next_get && !session.must_get {
+        if now >= session.next_get {
+            session.next_get = now.plus_ms(session.subscription.interval_ms);
+            // The first push may come early, because clients add jitter to it.
+            session.next_push = Mono(0);
+        } else if !session.must_get {
             return Err(ErrorCode::ThrottlingQuotaExceeded);
         }
-        // The first push may come early, because clients add jitter to it.
-        (session.next_get, session.next_push) =
-            (now.plus_ms(session.subscription.interval_ms), Mono(0));
         session.must_get = false;
         Ok(session.subscription.clone())
     }

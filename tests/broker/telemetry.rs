@@ -128,6 +128,14 @@ fn a_client_gets_the_union_of_the_subscriptions_that_match_it() {
 }
 
 #[test]
+fn the_subscription_id_is_the_one_that_kafka_returns() {
+    let mut rig = Rig::start("app");
+    rig.subscribe("x", "org.apache.kafka.producer.,zz,org.apache.kafka.consumer.,a", "60000", "");
+    let id = rig.get(Uuid(0x0304_0506_0708_090a_0b0c_0d0e_0f10_1112)).subscription_id;
+    assert_eq!(id.cast_unsigned(), 0xea42_077f);
+}
+
+#[test]
 fn pushes_get_kafkas_errors() {
     let mut rig = Rig::start("app");
     rig.subscribe("all", "*", "300000", "");
@@ -135,14 +143,16 @@ fn pushes_get_kafkas_errors() {
     let valid = rig.first_push(Codec::None, &data);
     let reserved = PushTelemetryRequest { client_instance_id: Uuid(1), ..valid.clone() };
     assert_eq!(rig.push(&reserved), ErrorCode::InvalidRequest);
-    let stale = PushTelemetryRequest { subscription_id: !valid.subscription_id, ..valid.clone() };
-    let unknown = PushTelemetryRequest { compression_type: 9, ..valid.clone() };
+    let stale = PushTelemetryRequest { client_instance_id: Uuid(7), ..valid.clone() };
+    let unknown =
+        PushTelemetryRequest { compression_type: 9, ..rig.first_push(Codec::None, &data) };
     for (push, error) in [
         (stale, ErrorCode::UnknownSubscriptionId),
         (unknown, ErrorCode::UnsupportedCompressionType),
     ] {
         assert_eq!(rig.push(&push), error);
-        assert_eq!(rig.get(valid.client_instance_id).error_code, 0);
+        assert_eq!(rig.get(push.client_instance_id).error_code, 0);
+        assert_eq!(rig.push(&push), ErrorCode::ThrottlingQuotaExceeded);
     }
     assert_eq!(rig.push(&valid), ErrorCode::None);
     assert_eq!(rig.push(&valid), ErrorCode::ThrottlingQuotaExceeded);

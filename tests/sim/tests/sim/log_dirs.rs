@@ -43,6 +43,7 @@ pub(crate) fn call<R: Request>(machine: &mut Machine, request: &R, version: i16)
         if let Some(frame) = link.receive(&mut machine.world) {
             return link.take::<R>(&frame).expect("readable");
         }
+        assert!(!machine.has_finished(), "the broker has exited: {:?}", machine.failure());
         assert!(machine.world.time() < end, "no response within half a minute");
     }
 }

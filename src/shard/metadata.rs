@@ -60,6 +60,8 @@ enum Timer {
     Observers,
     /// The controller checks the sessions of brokers.
     Sessions,
+    /// Requests to a remote controller time out.
+    Forwarding,
 }
 
 #[derive(Debug)]
@@ -238,6 +240,7 @@ impl MetadataMut<'_> {
             Timer::Probes => self.on_probes_due(),
             Timer::Heartbeat => self.on_heartbeat_due(),
             Timer::Observers => self.on_observers_due(),
+            Timer::Forwarding => self.on_forwarding_due(),
             Timer::Sessions => self.on_sessions_due(),
         }
     }

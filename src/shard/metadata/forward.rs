@@ -21,7 +21,7 @@ use millrace_replication::controller::{
 use millrace_wire::Writer;
 
 use crate::shard::context::{AdminRequest, AdminResponse, Context, Forwarded};
-use crate::shard::metadata::{MetadataMut, MetadataReply};
+use crate::shard::metadata::{MetadataMut, MetadataReply, Timer};
 use crate::shard::network::{Channel, Network, Sent};
 
 /// How long a request is retried. It matches the `request.timeout.ms` of Kafka's brokers.
@@ -68,14 +68,30 @@ impl MetadataMut<'_> {
         member.requests_begun += 1;
         let request = ForwardedRequest { ticket, what, until, is_sent: false };
         member.requests.insert(member.requests_begun, request);
-        // Clients retry implicit topic creation for as long as there is no controller.
-        let expired = member.requests.extract_if(.., |_, request| {
-            matches!(request.what, What::Topics(..)) && request.until <= self.cx.now.mono
-        });
-        for (_, request) in expired.collect::<Vec<_>>() {
-            self.cx.respond_admin(request.ticket, AdminResponse::Elsewhere, 0);
-        }
+        let at = member.requests_due.or(Some(until));
+        self.state.deadlines.reset(&mut member.requests_due, at, Timer::Forwarding);
         self.forward_unsent();
+    }
+
+    /// Drops the requests that have timed out. A controller that returns much later must not apply
+    /// a change that its client has seen fail. A request for producer ids waits indefinitely.
+    pub(super) fn on_forwarding_due(&mut self) {
+        let Some(member) = &mut self.state.member else { return };
+        let now = self.cx.now.mono;
+        let expired = member.requests.extract_if(.., |_, request| {
+            matches!(request.what, What::Client(_) | What::Topics(..)) && request.until <= now
+        });
+        for (_, ForwardedRequest { ticket, what, .. }) in expired {
+            if matches!(what, What::Client(_)) {
+                self.cx.send(ticket.origin, MetadataReply::Forwarded(ticket, None));
+            } else {
+                self.cx.respond_admin(ticket, AdminResponse::Elsewhere, 0);
+            }
+        }
+        let next = member.requests.values().map(|it| it.until).filter(|at| *at > now).min();
+        member.requests_due = None;
+        self.state.deadlines.reset(&mut member.requests_due, next, Timer::Forwarding);
+        self.settle_controller_requests();
     }
 
     /// Resends all unanswered requests after a reconnect to the controller.

@@ -54,6 +54,8 @@ pub(crate) struct Member {
     pub(super) refused_for: Option<ErrorCode>,
     pub(super) requests: BTreeMap<u64, forward::ForwardedRequest>,
     pub(super) requests_begun: u64,
+    /// When the oldest of the requests times out.
+    pub(super) requests_due: Option<Mono>,
     pub(super) proposals: proposals::Proposals,
 }
 

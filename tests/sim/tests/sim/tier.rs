@@ -3,6 +3,7 @@
 
 use millrace_engine::BatchIter;
 use millrace_net::ErrorCode;
+use millrace_net::messages::delete_topics::DeleteTopicsRequest;
 use millrace_sim::cluster::tier::{COMPACTED, Checked, Run, TIERED, play};
 use millrace_tier::format::{INDEX, LOG, Manifest};
 
@@ -328,4 +329,14 @@ fn settings_that_would_lose_data_are_rejected() -> Checked {
         assert!(message.contains(words), "{name}: {message}");
     }
     Ok(())
+}
+
+#[test]
+fn a_deletion_that_timed_out_is_not_applied_when_the_controller_returns() -> Checked {
+    let mut run = filled(3)?;
+    let request =
+        DeleteTopicsRequest { topic_names: vec![TIERED.to_owned()], ..Default::default() };
+    assert_eq!(run.without(0, |run| run.call(1, &request, 5))?, None);
+    run.pass(20_000)?;
+    run.read_all()
 }

@@ -37,7 +37,7 @@ impl Run {
     /// Sends a request on a new connection. Returns `None` if the node dies first.
     ///
     /// It has no timeout, because a marker that arrived late would end another transaction.
-    pub(super) fn call<R: Request>(
+    pub fn call<R: Request>(
         &mut self,
         node: usize,
         request: &R,

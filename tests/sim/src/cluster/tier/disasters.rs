@@ -15,6 +15,14 @@ use crate::cluster::rules::Rules;
 use crate::setup::LOG_DIR;
 
 impl Run {
+    /// Kills a node, and restarts it only after `meanwhile`.
+    pub fn without<T>(&mut self, node: usize, meanwhile: impl FnOnce(&mut Self) -> T) -> T {
+        self.cluster.nodes[node].kill(u64::MAX);
+        let result = meanwhile(self);
+        self.cluster.nodes[node].pause(0);
+        result
+    }
+
     /// Kills a node, which returns after a second.
     pub fn kill(&mut self, node: usize) -> Checked {
         self.cluster.nodes[node].kill(self.cluster.now + SECOND);

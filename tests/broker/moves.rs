@@ -381,3 +381,44 @@ fn the_controller_of_a_cluster_learns_of_moves_and_cordons() {
         std::fs::read_to_string(first.dirs.path("a/placed-0/leader-epoch-checkpoint")).unwrap();
     assert!(epochs.ends_with(" 10\n"), "{epochs}");
 }
+
+#[test]
+fn a_copy_drops_what_the_replica_truncates_during_the_move() {
+    let settings = [
+        "--set=broker.session.timeout.ms=3000",
+        "--set=broker.heartbeat.interval.ms=300",
+        "--set=unclean.leader.election.enable=true",
+    ];
+    let mut first = Node::start(Dirs::new(), &settings);
+    let (address, seed) = (first.broker.address, first.broker.address.to_string());
+    let [mut mover, other] =
+        [(); 2].map(|()| Node::start(Dirs::new(), &[&["--join", &seed], &settings[..]].concat()));
+    first.broker.wait_for_log("quorum voters: 1, 2, 3");
+    wait_until("all serve", || first.client.metadata().unwrap().brokers.len() == 3);
+    mover.move_to("a", replicas::TOPIC);
+    replicas::create(address, &[2, 3]);
+    first.throttle(Some("10000"));
+    other.broker.signal("STOP");
+    replicas::await_state(address, 2, 1);
+    replicas::produce(mover.broker.address, &batch(ProducerStamp::default(), ["lost"]));
+
+    // This file is copied last, and keeps the first pass from ending.
+    std::fs::write(mover.dirs.path("a/placed-0/zeros"), vec![0; 2_000_000]).unwrap();
+    assert_eq!(mover.move_to("b", replicas::TOPIC), ErrorCode::None);
+    mover.await_copy_in("b");
+    let copy = mover.dirs.path(&mover.directories()[1]);
+    wait_until("the segment is copied", || copy.join("zeros").exists());
+    mover.broker.signal("STOP");
+    // The leader must stop before the other replica can fetch from it.
+    std::thread::sleep(std::time::Duration::from_millis(200));
+    other.broker.signal("CONT");
+    replicas::await_state(address, 3, 1);
+    replicas::produce(other.broker.address, &batch(ProducerStamp::default(), ["kept"]));
+    mover.broker.signal("CONT");
+    replicas::await_state(address, 3, 2);
+
+    first.throttle(None);
+    mover.await_only("b/placed-0");
+    let segment = std::fs::read(mover.dirs.path("b/placed-0/00000000000000000000.log")).unwrap();
+    assert!(segment.ends_with(b"kept\0"), "{}", segment.escape_ascii());
+}

@@ -22,7 +22,7 @@ MUTANTS = [
            "if let Some(held) = &mut self.held {", "if let Some(held) = self.held.as_mut().filter(|_| !@) {",
            kind=MOVES),
     Mutant("move-truncated", "the copy keeps what a follower has truncated", ACTIVE,
-           "self.copy.invalidate_from(log, offset);", "if !@ { self.copy.invalidate_from(log, offset); }", kind=MOVES),
+           "self.rewritten.take()", "self.rewritten.take().filter(|_| !@)", test=("broker", "a_copy_drops_what")),
     Mutant("move-forgotten", "startup does not complete a committed move", STARTUP,
            "if committed.contains(&unique)", "if !@ && committed.contains(&unique)", test=CRASHES),
     Mutant("move-partial", "startup serves an unfinished copy", STARTUP,

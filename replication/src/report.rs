@@ -84,6 +84,10 @@ impl LogSummary {
 
     /// The offset up to which both logs are known to be identical.
     fn shared_end(&self, other: &Self) -> i64 {
+        // A log without records, such as one that was reset to its leader's start, contradicts none.
+        if self.epochs.is_empty() || other.epochs.is_empty() {
+            return self.end.min(other.end);
+        }
         let shared = |(epoch, _): &(i32, i64)| self.end_of(*epoch).min(other.end_of(*epoch));
         self.epochs.iter().rev().find_map(shared).unwrap_or(0)
     }
@@ -105,6 +109,14 @@ mod tests {
     #[track_caller]
     fn assert_better(better: &LogSummary, worse: &LogSummary) {
         assert!(better.supersedes(worse) && !worse.supersedes(better));
+    }
+
+    #[test]
+    fn records_beat_an_empty_log_that_ends_where_they_start() {
+        for high_watermark in [0, 5, 20] {
+            assert_better(&log(&[(0, 5)], high_watermark, 20), &log(&[], 5, 5));
+        }
+        assert_better(&log(&[], 5, 5), &log(&[(0, 0)], 3, 3));
     }
 
     #[test]

@@ -92,14 +92,6 @@ pub async fn partition(
 ) -> Result<Restored> {
     let (topic_id, index) = prefix.partition;
     let manifest = fence(io, catalog, prefix).await?;
-    // The leader of an empty backed-up log makes no request, so it would not sweep. An orphan is no
-    // reason to fail a restore.
-    if manifest.version.is_some()
-        && manifest.end == Offset(0)
-        && let Ok(keys) = manifest::list_current(io, &manifest).await
-    {
-        drop(manifest::sweep(io, &manifest, keys).await);
-    }
     let directory = root.join(format!("{topic}-{index}"));
     io.file(&directory, Request::MakeDir(directory.clone())).await?;
     io.write_file(directory.join(PARTITION_METADATA_FILE), write_partition_metadata(topic_id))

@@ -47,6 +47,8 @@ pub(crate) struct Leader {
     goal: Option<Offset>,
     /// The entries so far of a backup that will replace the current one.
     staged: Option<Manifest>,
+    /// Whether a sweep was scheduled although the log is empty and nothing is claimed.
+    has_swept_empty: bool,
     /// The offset that those entries must reach first.
     staged_goal: Offset,
 }
@@ -61,6 +63,7 @@ impl Leader {
             lag_bytes: 0,
             goal: None,
             staged: None,
+            has_swept_empty: false,
             staged_goal: Offset(0),
         }
     }
@@ -104,7 +107,15 @@ impl Partition {
     ) -> Result<()> {
         let is_backup = self.assignment.prefix.tier.is_none();
         match (self.leader.as_ref().map(|it| it.stage), self.manifest.clone()) {
-            _ if is_backup && log.log_end_offset() == Offset(0) => {}
+            _ if is_backup && log.log_end_offset() == Offset(0) => {
+                // The cluster before a restore may have had the first upload in flight.
+                if let Some(leader) = &mut self.leader
+                    && control.identity.as_ref().is_some_and(|it| it.generation > 0)
+                    && !std::mem::replace(&mut leader.has_swept_empty, true)
+                {
+                    control.sweep_later(env, self.assignment.prefix);
+                }
+            }
             (Some(Stage::Read), Some(current)) => return self.claim(env, control, log, current),
             (Some(Stage::Claimed), Some(current)) => {
                 let start =

@@ -278,6 +278,10 @@ impl Node {
     /// All is well from here on.
     pub(super) fn heal(&mut self) {
         self.world.set_faults(Faults::none());
+        // A log that could not replay the write-ahead log on a full disk needs a restart.
+        if self.was_full && self.shards.iter().flat_map(Shard::logs).any(|it| it.2.has_failed()) {
+            self.kill(self.world.time());
+        }
     }
 
     /// When something happens here next.

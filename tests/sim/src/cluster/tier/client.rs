@@ -176,6 +176,7 @@ impl Run {
             if self.model.open_transaction(producer).is_some() && self.rng().chance(700) {
                 self.end_transaction(producer)?;
             } else {
+                let producer = if self.model.may_forget(producer) { 0 } else { producer };
                 self.produce_batch(producer, timestamp)?;
             }
         }

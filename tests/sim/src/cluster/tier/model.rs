@@ -53,6 +53,13 @@ impl Model {
             .map_or(0, |it| it.header.last_sequence() + 1)
     }
 
+    /// Returns whether a replica may have a producer's marker but none of its batches. As in Kafka,
+    /// it then expects sequence 0, and a real producer would start a new epoch.
+    pub(super) fn may_forget(&self, producer: i64) -> bool {
+        let last = self.of(producer).find(|it| !it.header.is_control());
+        last.is_some_and(|it| it.header.base_offset.0 < self.deletable)
+    }
+
     pub(super) fn open_transaction(&self, producer: i64) -> Option<i64> {
         self.of(producer).next()?.transaction
     }

@@ -5,7 +5,7 @@ use millrace_engine::BatchIter;
 use millrace_net::ErrorCode;
 use millrace_net::messages::delete_topics::DeleteTopicsRequest;
 use millrace_sim::cluster::tier::{COMPACTED, Checked, Run, TIERED, play};
-use millrace_tier::format::{INDEX, LOG, Manifest};
+use millrace_tier::format::{INDEX, LOG, Manifest, ObjectId};
 
 /// The time at which the simulation begins.
 const NOW_MS: i64 = 1_767_225_600_000;
@@ -339,4 +339,23 @@ fn a_deletion_that_timed_out_is_not_applied_when_the_controller_returns() -> Che
     assert_eq!(run.without(0, |run| run.call(1, &request, 5))?, None);
     run.pass(20_000)?;
     run.read_all()
+}
+
+#[test]
+fn records_are_synced_before_their_upload() -> Checked {
+    let mut run = started(1)?;
+    run.produce_batch(0, NOW_MS)?;
+    run.wait("the batch is uploaded", |run| run.tier_end() > 0)?;
+    assert_eq!(run.logs().next().unwrap().durable_offset().0, run.tier_end());
+    Ok(())
+}
+
+#[test]
+fn a_sweep_keeps_the_objects_of_the_next_commit() -> Checked {
+    let manifest = manifest(&filled(1)?);
+    let key =
+        |sequence| manifest.prefix.object(ObjectId { base: manifest.end, sequence, nonce: 1 }, LOG);
+    assert!(manifest.is_garbage(&key(manifest.sequence)));
+    assert!(!manifest.is_garbage(&key(manifest.sequence + 1)));
+    Ok(())
 }

@@ -49,7 +49,8 @@ pub enum Effect {
         key: Vec<u8>,
         /// The record's value, or `None` for a tombstone.
         value: Option<Vec<u8>>,
-        /// The record must be fsynced, because the records that it replaces will be deleted.
+        /// The record must be fsynced, because the share partition has no other: it is the first,
+        /// or those that it replaces will be deleted.
         needs_sync: bool,
     },
     /// Respond to a request.
@@ -172,7 +173,9 @@ impl ShareCoordinator {
         }
         match self.decide(now, self.stored.get(of), job.operation.as_ref()) {
             Ok(Some(record)) => {
-                let ((key, value), needs_sync) = (record.encode(of), job.operation.is_none());
+                let (key, value) = record.encode(of);
+                let needs_sync =
+                    matches!(job.operation, None | Some(StateOperation::Initialize { .. }));
                 self.effects.push_back(Effect::Append { of: of.clone(), key, value, needs_sync });
                 self.busy.insert(of.clone(), Busy { record, job, queued: VecDeque::new() });
             }

@@ -24,6 +24,8 @@ const SKIPPED: [&str; 3] = [DELETED_SUFFIX, ".new", ".tmp"];
 const TIMESTAMP_RESOLUTION_MS: i64 = 1_100;
 /// A file is synced after this many bytes, so that other fsyncs on the disk never wait for more.
 const SYNC_BYTES: u64 = 16 << 20;
+/// This many passes run at background priority.
+const BACKGROUND_PASSES: u32 = 2;
 /// EISDIR, the error for a subdirectory.
 const IS_DIRECTORY: IoError = IoError { kind: IoErrorKind::Other, errno: 21 };
 
@@ -38,6 +40,7 @@ pub struct DirectoryCopy {
     listing: Vec<DirEntry>,
     listed_ms: i64,
     is_last: bool,
+    completed_passes: u32,
     obsolete: Vec<String>,
     /// The files that this pass has yet to copy. The first one is being copied.
     queue: VecDeque<Task>,
@@ -95,6 +98,7 @@ impl DirectoryCopy {
             listing: Vec::new(),
             listed_ms: 0,
             is_last: false,
+            completed_passes: 0,
             obsolete: Vec::new(),
             queue: VecDeque::new(),
             step: Step::List,
@@ -103,6 +107,7 @@ impl DirectoryCopy {
 
     /// Starts another pass and abandons the current one. No operation may be in flight.
     pub fn begin_pass(&mut self, is_last: bool) {
+        self.completed_passes += u32::from(matches!(self.step, Step::Done));
         (self.step, self.is_last) = (Step::List, is_last);
         self.queue.clear();
     }
@@ -162,8 +167,9 @@ impl DirectoryCopy {
             Step::SyncDir => Op::SyncDir { token, path: self.to.clone() },
             Step::Done => return false,
         };
-        // Clients wait for the last pass.
-        ops.push(if self.is_last { op.in_front() } else { op });
+        // Clients wait for the last pass. On a busy machine, a background copy may never catch up.
+        let is_urgent = self.is_last || self.completed_passes >= BACKGROUND_PASSES;
+        ops.push(if is_urgent { op.in_front() } else { op });
         true
     }
 

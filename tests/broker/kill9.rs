@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::log_dirs::Dirs;
 use crate::moves::move_request;
@@ -151,12 +151,20 @@ fn run(backend: &str, has_moves: bool) {
             // The next round reads some of these records again, to check that they stay.
             *checked = end.saturating_sub(1000).max(0);
         }
+        let (address, moves) = (broker.address, "millrace_log_dir_moves_total");
         if round == kills() {
-            broker.kill();
+            std::thread::scope(|scope| {
+                if has_moves {
+                    scope.spawn(|| keep_moving(address, &dirs));
+                }
+                scope.spawn(move || {
+                    wait_until("moves end", || !has_moves || broker.metric(moves) >= 4);
+                    broker.kill();
+                });
+            });
             break;
         }
         let stop = Arc::new(AtomicBool::new(false));
-        let address = broker.address;
         let waits_for_held = round % 2 == 1 && millrace_uring::keeps_reservations(&dirs.path("a"));
         std::thread::scope(|scope| {
             for producer in &mut producers {
@@ -168,8 +176,10 @@ fn run(backend: &str, has_moves: bool) {
             }
             let ms = 20 + random.u64() % 180;
             scope.spawn(move || {
+                // The producers are not throttled, so a copy does not always catch up with them.
+                let until = Instant::now() + Duration::from_secs(1);
                 wait_until("a move ends", || {
-                    !has_moves || broker.metric("millrace_log_dir_moves_total") > 0
+                    !has_moves || broker.metric(moves) > 0 || Instant::now() > until
                 });
                 wait_until("segments follow the write-ahead log", || {
                     !waits_for_held || broker.metric("millrace_wal_writes_held_total") > 0

@@ -115,6 +115,9 @@ pub struct Log {
     pub(crate) snapshot_retry: SnapshotRetry,
     /// The offset of the newest producer snapshot that is not at a segment's base offset.
     pub(crate) loose_snapshot: Option<Offset>,
+    /// A snapshot that was written in place of a segment's own, which failed. It stays as long as its
+    /// segment, because a truncation removes all later snapshots.
+    pub(crate) substitute_snapshot: Option<Offset>,
     /// A pending truncation, which starts once no operation is in flight.
     pub(crate) cutting: Option<Cutting>,
     pub(crate) moving: Moving,
@@ -219,6 +222,7 @@ impl Log {
             producers_stored: Offset(0),
             snapshot_retry: SnapshotRetry::None,
             loose_snapshot: None,
+            substitute_snapshot: None,
             cutting: None,
             moving: Moving::No,
             has_sync_failed: false,

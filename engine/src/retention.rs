@@ -213,6 +213,10 @@ impl Log {
             let how = if segment.bytes > 0 { Doom::Rename } else { Doom::RenameEmpty };
             self.janitor.leaving.push_back((segment.base_offset, how));
         }
+        let first = self.segments[0].base_offset;
+        if let Some(offset) = self.substitute_snapshot.take_if(|it| *it < first) {
+            self.remove_loose_snapshot(offset, ops);
+        }
         self.doom_next(ops);
         self.on_front_dropped(ops);
         self.drive_jobs(ops);

@@ -180,11 +180,12 @@ impl Log {
         if result.is_ok()
             && let Some(old) = self.loose_snapshot.replace(offset)
             && old != offset
-            && self.segment_mut(old).is_none()
+            && Some(old) != self.substitute_snapshot
         {
-            let path = self.spec.dir.join(file_name(old, SNAPSHOT_SUFFIX));
-            let token = self.wires.token(Pending::Housekeeping);
-            ops.push(Op::Remove { token, path });
+            self.remove_loose_snapshot(old, ops);
+        }
+        if result.is_ok() && matches!(self.snapshot_retry, SnapshotRetry::InFlight) {
+            self.substitute_snapshot.get_or_insert(offset);
         }
         // A failed snapshot does not block deletion, which must be able to free a full disk.
         self.producers_stored = self.producers_stored.max(offset);
@@ -196,6 +197,15 @@ impl Log {
             self.snapshot_retry = SnapshotRetry::Due;
         }
         self.on_small_file(result);
+    }
+
+    /// Removes the snapshot at `offset`, unless a segment starts there.
+    pub(crate) fn remove_loose_snapshot<M>(&mut self, offset: Offset, ops: &mut Vec<Op<M>>) {
+        if self.segment_mut(offset).is_none() {
+            let path = self.spec.dir.join(file_name(offset, SNAPSHOT_SUFFIX));
+            let token = self.wires.token(Pending::Housekeeping);
+            ops.push(Op::Remove { token, path });
+        }
     }
 
     /// Writes the epoch file, transaction index and producer snapshot for a clean shutdown.

@@ -14,8 +14,8 @@ use std::task::{Context, Poll, Waker};
 use bytes::Bytes;
 use millrace_io::deadlines::Deadlines;
 use millrace_io::{
-    Completion, Computed, FileRef, IoError, IoErrorKind, Mono, Now, Op, OpenMode, StoreRequest,
-    StoreResult, Token, Work,
+    Completion, Computed, Details, FileRef, IoError, IoErrorKind, Mono, Now, Op, OpenMode,
+    StoreRequest, StoreResult, Token, Work,
 };
 use millrace_replication::random::Random;
 
@@ -66,6 +66,8 @@ pub(crate) enum Request {
     Create(PathBuf),
     Remove(PathBuf),
     MakeDir(PathBuf),
+    /// Fails unless the directory exists.
+    CheckDir(PathBuf),
     ReadWhole(PathBuf),
     WriteWhole(PathBuf, Bytes),
     Read(FileRef, u64, u32),
@@ -130,6 +132,7 @@ impl<T> Tasks<T> {
         let (token, reply) = match completion {
             Completion::Stored { token, result } => (token, Ok(Value::Stored(*result))),
             Completion::Opened { token, result } => (token, result.map(|it| Value::File(it.0))),
+            Completion::Listed { token, result } => (token, result.map(|_| Value::None)),
             Completion::Read { token, result } => (token, result.map(Value::Bytes)),
             Completion::Computed { token, result } => (token, result.map(Value::Computed)),
             Completion::Wrote { token, result, .. } | Completion::Done { token, result } => {
@@ -194,6 +197,7 @@ impl Shared {
                 Request::Create(path) => Op::Open { token, path, mode: OpenMode::Create },
                 Request::Remove(path) => Op::Remove { token, path },
                 Request::MakeDir(path) => Op::MakeDir { token, path, is_new: false },
+                Request::CheckDir(path) => Op::List { token, path, details: Details::None },
                 Request::ReadWhole(path) => Op::ReadWhole { token, path, length_max: 1 << 30 },
                 Request::WriteWhole(path, content) => Op::WriteWhole { token, path, content },
                 Request::Read(file, position, length) => {

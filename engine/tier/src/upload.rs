@@ -9,7 +9,6 @@ use std::path::Path;
 
 use bytes::Bytes;
 use millrace_engine::crc::crc32c;
-use millrace_engine::partition_metadata::PARTITION_METADATA_FILE;
 use millrace_engine::{
     AbortedTxn, BatchEnd, BatchIter, BatchView, Offset, ProducerState, UploadSource, end_txn_of,
     producer_snapshot,
@@ -105,9 +104,8 @@ pub(crate) async fn skip_to(
 /// is gone, because the log was then moved and its snapshot is elsewhere.
 async fn read_snapshot(io: &Io, path: &Path) -> Result<Bytes> {
     let snapshot = io.read_file(path).await?;
-    if snapshot.is_empty() {
-        let sibling = path.with_file_name(PARTITION_METADATA_FILE);
-        io.file(&sibling, Request::ReadWhole(sibling.clone())).await?;
+    if let Some(directory) = path.parent().filter(|_| snapshot.is_empty()) {
+        io.file(directory, Request::CheckDir(directory.to_owned())).await?;
     }
     Ok(snapshot)
 }

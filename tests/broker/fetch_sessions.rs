@@ -185,7 +185,11 @@ fn an_idle_session_sees_deleted_records_and_a_recreated_topic() {
     }
     admin.create_topic(TOPIC, 2, &[]);
     assert_eq!(errors(&session.fetch(0)), [ErrorCode::OffsetOutOfRange, ErrorCode::None]);
-    produce(&mut admin, 1);
+    // The error is retriable until the deleted topic's directory has been renamed.
+    let records = batch(ProducerStamp::default(), ["new"]);
+    wait_until("the new topic takes records", || {
+        admin.produce(TOPIC, 1, records.clone()).unwrap().error_code == 0
+    });
     assert_eq!(served(&session.seek(0, 0).fetch(FOREVER_MS)), [1]);
 }
 

@@ -130,7 +130,6 @@ const SHOWN_ELSEWHERE: &[(&str, &str)] = &[
     ("remote.log.manager.fetch.max.bytes.per.second", "read anew with each metadata change"),
     ("remote.log.reader.threads", "read at startup"),
     ("remote.storage.enable", "tests/interop/python/tiered.py"),
-    ("replica.alter.log.dirs.io.max.bytes.per.second", "tests/broker/moves.rs"),
     ("sasl.enabled.mechanisms", "tests/broker/logins.rs"),
     ("sasl.jaas.config", "tests/broker/logins.rs"),
     ("sasl.mechanism.inter.broker.protocol", "how it reaches others, from the next start on"),

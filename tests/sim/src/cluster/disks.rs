@@ -28,6 +28,8 @@ impl Cluster {
         };
         let is_spare = !self.image().topics().flat_map(|it| it.partitions()).any(is_needed);
         if is_spare && !self.nodes[index].is_up() && self.can_lose_disk(index) {
+            // An ISR expansion from before the kill may not be committed yet.
+            self.rules.excuse(index);
             self.nodes[index].restore_disk(&copy);
         }
         Ok(())

@@ -34,8 +34,8 @@ pub(super) struct Rules {
     committed: BTreeMap<i32, (i64, Vec<u8>)>,
     /// Of each replica: its process and leader epoch, and its high watermark then.
     marks: BTreeMap<(usize, i32), ((u64, i32), i64)>,
-    /// The registration of a node that has lost records, of which nobody can know before its next.
-    excused: Option<(usize, i64)>,
+    /// The registrations of nodes that have lost records. Nobody can know that before the next one.
+    excused: Vec<Option<(usize, i64)>>,
     /// A node whose disk was restored, and which may lead until a follower has objected.
     stale: Option<usize>,
 }
@@ -51,7 +51,7 @@ impl Default for Rules {
             seen: BTreeMap::new(),
             committed: (0..PARTITIONS).map(|index| (index, (0, Vec::new()))).collect(),
             marks: BTreeMap::new(),
-            excused: None,
+            excused: Vec::new(),
             stale: None,
         }
     }
@@ -65,7 +65,7 @@ impl Rules {
 
     /// A node loses what it had not synced.
     pub(super) fn excuse(&mut self, index: usize) {
-        self.excused = self.registration(index);
+        self.excused.push(self.registration(index));
     }
 
     pub(super) const fn set_stale(&mut self, index: Option<usize>) {
@@ -198,7 +198,7 @@ impl Rules {
             let (end, mark) = (log.committed_offset().0, self.committed[&index].0);
             if end < mark
                 && partitions_of(&self.newest).any(|it| it.index == index && it.isr.contains(&id))
-                && self.excused != self.registration(node.index)
+                && !self.excused.contains(&self.registration(node.index))
                 && !self.is_stale(node.index)
             {
                 return Err(format!(

@@ -1,5 +1,6 @@
 // A worker of a share group with KafkaShareConsumer. python/queues.py describes what it does. It also renews the lock of
-// each "slow" record once.
+// each "slow" record once if BOOTSTRAP names one broker. With several, the 4.3.1 client can lose a renewal and stop
+// returning records (docs/SHARE_GROUPS.md).
 //
 // usage: QueueWorker BOOTSTRAP GROUP TOPIC ACQUIRE_MODE
 
@@ -17,6 +18,7 @@ public class QueueWorker {
         Map<String, Object> config = Map.of("bootstrap.servers", arguments[0], "group.id", arguments[1],
             "share.acknowledgement.mode", "explicit", "share.acquire.mode", arguments[3], "max.poll.records", 50,
             "fetch.max.wait.ms", 50);
+        boolean renews = !arguments[0].contains(",");
         var renewed = new HashSet<String>();
         try (var consumer = new KafkaShareConsumer<>(config, new StringDeserializer(), new StringDeserializer())) {
             consumer.subscribe(List.of(arguments[2]));
@@ -28,7 +30,7 @@ public class QueueWorker {
                         case "reject" -> AcknowledgeType.REJECT;
                         case "poison" -> AcknowledgeType.RELEASE;
                         case "retry" -> count == 1 ? AcknowledgeType.RELEASE : AcknowledgeType.ACCEPT;
-                        case "slow" -> renewed.add(record.value()) ? AcknowledgeType.RENEW : AcknowledgeType.ACCEPT;
+                        case "slow" -> renews && renewed.add(record.value()) ? AcknowledgeType.RENEW : AcknowledgeType.ACCEPT;
                         default -> AcknowledgeType.ACCEPT;
                     };
                     consumer.acknowledge(record, type);

@@ -64,7 +64,8 @@ fn exchange(config: &DriverConfig, count: u64) {
                     );
                     posted += 1;
                 }
-                let deadline = if posted < count { sys::mono() } else { end };
+                // A turn that sends must not wait, because everything may have been received already.
+                let deadline = if ops.is_empty() { end } else { sys::mono() };
                 let now = driver.turn(&mut ops, Some(deadline), &mut completions);
                 assert!(now.mono < end, "shard {} has {next:?}", own.0);
                 for completion in completions.drain(..) {

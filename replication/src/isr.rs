@@ -27,8 +27,8 @@ use crate::types::BrokerId;
 struct Follower {
     /// The follower's log end offset, or -1 before its first fetch.
     end: i64,
-    /// The leader's log end offset at the follower's last fetch. `fetched_ms` is the time of that
-    /// fetch.
+    /// The leader's log end offset at an earlier fetch, whose time is `fetched_ms`. A follower that
+    /// reaches this offset was caught up as of that time.
     end_then: i64,
     fetched_ms: u64,
     /// The last time at which the follower was fully caught up, in ms.
@@ -156,7 +156,16 @@ impl Leading {
         }
         follower.end = fetched.offset;
         (follower.broker_epoch, follower.log_start) = (fetched.broker_epoch, fetched.log_start);
-        (follower.end_then, follower.fetched_ms) = (end, now_ms);
+
+        // Producers may keep more in flight than one fetch returns. A member of the ISR then never
+        // reaches the end that its previous fetch saw, however briefly each record waits for it.
+        let is_on_its_way = follower.fetched_ms > 0
+            && fetched.offset < follower.end_then.min(end)
+            && self.isr.contains(&fetched.broker);
+        if !is_on_its_way {
+            follower.end_then = end;
+            follower.fetched_ms = now_ms;
+        }
         true
     }
 
@@ -417,6 +426,18 @@ mod tests {
 
     fn ids(proposal: &Proposal) -> Vec<i32> {
         proposal.isr.iter().map(|(id, _)| id.0).collect()
+    }
+
+    #[test]
+    fn a_follower_that_stays_a_few_fetches_behind_is_in_sync_and_a_slower_one_is_not() {
+        let mut leading = Leading::new(ME, &partition(&[1, 2, 3], 0), 0, 1);
+        for (step, now) in (1..=100).zip((10..).step_by(10)) {
+            fetch(&mut leading, 2, step * 10, step * 10 + 30, now);
+            fetch(&mut leading, 3, step * 5, step * 10 + 30, now);
+        }
+
+        let proposal = leading.propose(&image(&[]), (1030, 500), (1000, LAG));
+        assert_eq!(proposal.as_ref().map(ids), Some(vec![1, 2]));
     }
 
     #[test]

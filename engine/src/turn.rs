@@ -98,6 +98,7 @@ impl Log {
             Pending::Rebuild { base } => self.on_rebuild_read(base, outcome.read(), ops),
             Pending::TxnIndex(step) => self.on_txn_index(now, step, outcome, ops),
             Pending::JobRead { job } => self.on_job_read(job, outcome.read(), ops),
+            Pending::JobSearched { job } => self.on_job_searched(job, outcome.computed(), ops),
             Pending::JobPrefetched { job, bytes } => {
                 self.on_job_prefetched(job, bytes, outcome.done(), ops);
             }

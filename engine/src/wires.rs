@@ -86,6 +86,9 @@ pub(crate) enum Pending {
     JobRead {
         job: u32,
     },
+    JobSearched {
+        job: u32,
+    },
     JobPrefetched {
         job: u32,
         bytes: u64,

@@ -5,14 +5,15 @@
 //! that is unnecessary, because all records of a batch share one timestamp. Source: Kafka's
 //! `fetchOffsetByTimestamp`.
 
-use millrace_io::{Now, Op};
+use millrace_io::{Computed, IoError, Now, Op, Work};
 
 use crate::Offset;
 use crate::batch::walk::BatchView;
 use crate::batch::{BatchHeader, TimestampType};
+use crate::compression::CompressionError;
 use crate::legacy::is_header_truncated;
 use crate::log::{Log, Phase};
-use crate::open_batch::OpenBatch;
+use crate::open_batch::{OpenBatch, OpenError};
 use crate::read::jobs::{Goal, Job, Search, Step, Walk};
 use crate::read::request::{ReadError, TimestampOutcome, TimestampedOffset};
 use crate::segment::MaxTimestamp;
@@ -20,6 +21,8 @@ use crate::wires::Pending;
 
 /// The maximum decompressed size in bytes of a batch that is searched.
 const BATCH_PLAIN_BYTES_MAX: usize = 256 << 20;
+/// A batch that decompresses to more is not searched on the shard's thread.
+const INLINE_BYTES_MAX: usize = 1 << 20;
 
 impl Log {
     /// Finds the first record whose timestamp is at least `timestamp`, in Unix milliseconds.
@@ -164,8 +167,13 @@ impl Log {
                     job.walk = Some(walk);
                     return self.read_batch(job, walk, total, ops);
                 }
-                if let Some(found) = find_timestamp(&header, rest, target, self.log_start) {
-                    return Step::Timestamp(TimestampOutcome::Found(found));
+                match find_within(&header, rest, target, self.log_start, INLINE_BYTES_MAX) {
+                    Ok(Some(found)) => return Step::Timestamp(TimestampOutcome::Found(found)),
+                    Ok(None) => {}
+                    Err(TooLarge) => {
+                        job.walk = Some(Walk { position: walk.position + total as u64, ..walk });
+                        return self.offload_search(job, header, &rest[..total], target, ops);
+                    }
                 }
             }
             at += total;
@@ -179,6 +187,47 @@ impl Log {
             ));
         }
         self.walk_on(job, walk, ops)
+    }
+
+    /// Searches a batch on the worker thread, because decompressing it would stall the shard.
+    fn offload_search<M>(
+        &mut self,
+        job: &mut Job,
+        header: BatchHeader,
+        batch: &[u8],
+        target: i64,
+        ops: &mut Vec<Op<M>>,
+    ) -> Step {
+        let input = (header, batch.to_vec(), target, self.log_start);
+        let work = Work::new(input, |(header, batch, target, log_start)| {
+            find_timestamp(&header, &batch, target, log_start)
+        });
+
+        job.is_waiting = true;
+        let token = self.wires.token(Pending::JobSearched { job: job.id });
+        ops.push(Op::ComputeAside { token, work });
+        Step::Wait
+    }
+
+    /// Completes a lookup with the worker thread's match, or continues with the next batch.
+    pub(crate) fn on_job_searched<M>(
+        &mut self,
+        id: u32,
+        result: Result<Computed, IoError>,
+        ops: &mut Vec<Op<M>>,
+    ) {
+        let Some(index) = self.reader.jobs.iter().position(|job| job.id == id) else { return };
+        let mut job = self.reader.jobs.swap_remove(index);
+        job.is_waiting = false;
+
+        let step = match result.map(|computed| computed.take::<Option<_>>().flatten()) {
+            Ok(Some(found)) if !self.has_lost_segment(&job) => {
+                Step::Timestamp(TimestampOutcome::Found(found))
+            }
+            Ok(_) => self.drive(&mut job, ops),
+            Err(error) => job.goal.failed(ReadError::Io(error)),
+        };
+        self.end_step(job, step);
     }
 
     /// Reads the whole batch at the scan's position, so that its records can be searched.
@@ -216,14 +265,36 @@ pub fn find_timestamp(
     target: i64,
     log_start: Offset,
 ) -> Option<TimestampedOffset> {
-    let leader_epoch = header.leader_epoch;
+    find_within(header, bytes, target, log_start, BATCH_PLAIN_BYTES_MAX).ok().flatten()
+}
+
+/// A batch decompresses to more than the limit of [`find_within`].
+struct TooLarge;
+
+fn find_within(
+    header: &BatchHeader,
+    bytes: &[u8],
+    target: i64,
+    log_start: Offset,
+    limit_bytes: usize,
+) -> Result<Option<TimestampedOffset>, TooLarge> {
+    let at = |offset, timestamp| TimestampedOffset {
+        offset,
+        timestamp,
+        leader_epoch: header.leader_epoch,
+    };
     if !must_open(header) {
-        let offset = header.base_offset.max(log_start);
-        return Some(TimestampedOffset { offset, timestamp: header.max_timestamp, leader_epoch });
+        return Ok(Some(at(header.base_offset.max(log_start), header.max_timestamp)));
     }
-    let view = BatchView::stored(bytes).ok()?;
-    let open = OpenBatch::open(&view, BATCH_PLAIN_BYTES_MAX).ok()?;
+
+    let Ok(view) = BatchView::stored(bytes) else { return Ok(None) };
+    let open = match OpenBatch::open(&view, limit_bytes) {
+        Ok(open) => open,
+        Err(OpenError::Compression(CompressionError::TooLarge { .. })) => return Err(TooLarge),
+        Err(_) => return Ok(None),
+    };
+
     let mut records = open.records().map_while(Result::ok);
-    let found = records.find(|it| it.timestamp >= target && it.offset >= log_start)?;
-    Some(TimestampedOffset { offset: found.offset, timestamp: found.timestamp, leader_epoch })
+    let found = records.find(|record| record.timestamp >= target && record.offset >= log_start);
+    Ok(found.map(|record| at(record.offset, record.timestamp)))
 }

@@ -14,6 +14,7 @@ mod snappy;
 
 use std::io::{self, Read, Write};
 
+use output::{DOUBLED_BYTES_MAX, LARGE_BYTES};
 pub(crate) use reuse::with_decompressed;
 
 /// The compression ratio for which the output is allocated up front, so that it is seldom copied to
@@ -174,10 +175,15 @@ fn read_bounded(
     limit_bytes: usize,
 ) -> Result<Vec<u8>, CompressionError> {
     let mut plain = Vec::with_capacity(packed_bytes.saturating_mul(USUAL_RATIO).min(limit_bytes));
-    decoder
-        .take((limit_bytes as u64).saturating_add(1))
-        .read_to_end(&mut plain)
-        .map_err(|error| CompressionError::Corrupt { codec, reason: error.to_string() })?;
+    let corrupt = |error: io::Error| CompressionError::Corrupt { codec, reason: error.to_string() };
+    let mut decoder = decoder.take((limit_bytes as u64).saturating_add(1));
+
+    decoder.by_ref().take(DOUBLED_BYTES_MAX as u64).read_to_end(&mut plain).map_err(corrupt)?;
+    if plain.len() == DOUBLED_BYTES_MAX {
+        plain.reserve_exact(LARGE_BYTES - DOUBLED_BYTES_MAX);
+        decoder.read_to_end(&mut plain).map_err(corrupt)?;
+    }
+
     if plain.len() > limit_bytes {
         return Err(CompressionError::TooLarge { limit_bytes });
     }

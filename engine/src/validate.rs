@@ -21,6 +21,7 @@
 
 #![expect(clippy::inline_always, reason = "the header stays in registers on the common path")]
 
+mod effort;
 mod error;
 
 use bytes::Bytes;
@@ -38,6 +39,7 @@ use crate::ids::{LeaderEpoch, Offset};
 use crate::open_batch::timestamp_of;
 use crate::record::{Record, RecordIter, Summary};
 
+pub use effort::Effort;
 pub use error::{ProduceError, REJECTIONS_MAX, Rejection, RejectionReason};
 
 /// The maximum decompressed size of a batch, about 100 times the default `max.message.bytes`. Kafka
@@ -226,10 +228,21 @@ pub fn validate(
     rules: &ValidationRules,
     now: WallMs,
 ) -> Result<ValidatedBatch, ProduceError> {
+    validate_within(records, origin, rules, now, &mut Effort::unlimited(UNPACKED_BYTES_MAX))
+}
+
+/// Like [`validate`], but limits and counts the work of the codecs. See [`Effort::is_exceeded_by`].
+pub fn validate_within(
+    records: &Bytes,
+    origin: Origin,
+    rules: &ValidationRules,
+    now: WallMs,
+    effort: &mut Effort,
+) -> Result<ValidatedBatch, ProduceError> {
     if is_ordinary(records, rules, now) {
         return Ok(ValidatedBatch::own(records.clone(), ProducerRules::Numbered));
     }
-    validate_in_order(records, origin, rules, now)
+    validate_in_order(records, origin, rules, now, effort)
 }
 
 /// Returns whether `records` is exactly one valid uncompressed batch that is stored unchanged, under
@@ -258,6 +271,7 @@ fn validate_in_order(
     origin: Origin,
     rules: &ValidationRules,
     now: WallMs,
+    effort: &mut Effort,
 ) -> Result<ValidatedBatch, ProduceError> {
     let view = single_batch(records, origin)?;
     let header = view.header;
@@ -291,12 +305,19 @@ fn validate_in_order(
         });
     }
     if codec == Codec::None {
-        return open(records, &view, view.records(), target, rules, now);
+        return open(records, &view, view.records(), target, rules, now, effort);
     }
-    compression::with_decompressed(codec, view.records(), UNPACKED_BYTES_MAX, move |body| {
-        open(records, &view, body, target, rules, now)
-    })
-    .map_err(ProduceError::Compression)?
+
+    let limit_bytes = effort.decompressed_bytes_max(codec);
+    let opened = compression::with_decompressed(codec, view.records(), limit_bytes, |body| {
+        effort.add_decompression(codec, body.len());
+        open(records, &view, body, target, rules, now, effort)
+    });
+    opened.map_err(|error| {
+        // The decoder may have failed at its last byte.
+        effort.add_decompression(codec, limit_bytes);
+        ProduceError::Compression(error)
+    })?
 }
 
 /// Returns the batch in `records`, which must hold exactly one.
@@ -405,6 +426,7 @@ fn open(
     target: (Codec, Level),
     rules: &ValidationRules,
     now: WallMs,
+    effort: &mut Effort,
 ) -> Result<ValidatedBatch, ProduceError> {
     let header = view.header;
     let found = match accept_records(&header, body, rules, now) {
@@ -428,6 +450,7 @@ fn open(
         let producer_rules = ProducerRules::Numbered;
         return Ok(ValidatedBatch { header, bytes, timestamps, producer_rules });
     }
+    effort.add_compression(target.0, target.1, body.len())?;
     let bytes = rebuild(&header, body, target)?;
     check_size(bytes.len(), rules)?;
     let header = BatchHeader::parse(&bytes).map_err(ProduceError::Corrupt)?;

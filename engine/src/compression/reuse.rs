@@ -25,13 +25,19 @@ pub(crate) fn with_decompressed<T>(
     read: impl FnOnce(&[u8]) -> T,
 ) -> Result<T, CompressionError> {
     DECOMPRESSOR.with_borrow_mut(|decompressor| {
-        let result = match decompressor.decompress(codec, packed, limit_bytes) {
-            Some(plain) => Ok(read(plain)),
-            None => Err(read),
+        // One byte more shows that the data is too large, without decoding it a second time.
+        let result = match decompressor.decompress(codec, packed, limit_bytes.saturating_add(1)) {
+            Some(plain) if plain.len() <= limit_bytes => Ok(read(plain)),
+            Some(_) | None => Err(read),
         };
+        let is_too_large = decompressor.output.length > limit_bytes;
+
         // A large buffer is freed before the general decoder allocates its own.
         if decompressor.output.capacity() > RETAINED_BYTES_MAX {
             decompressor.output = Output::default();
+        }
+        if is_too_large {
+            return Err(CompressionError::TooLarge { limit_bytes });
         }
         result.or_else(|read| Ok(read(&decompress_produced(codec, packed, limit_bytes)?)))
     })

@@ -543,7 +543,13 @@ fn the_path_for_ordinary_batches_changes_no_result() {
             for bytes in [patched(&batch, 0, &damaged), damaged.into()] {
                 assert_eq!(
                     validate(&bytes, CLIENT, &rules, NOW),
-                    validate_in_order(&bytes, CLIENT, &rules, NOW),
+                    validate_in_order(
+                        &bytes,
+                        CLIENT,
+                        &rules,
+                        NOW,
+                        &mut Effort::unlimited(UNPACKED_BYTES_MAX)
+                    ),
                     "bit {bit}"
                 );
             }

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use millrace_uring::cgroup::Hierarchy;
 use serde::{Deserialize, Serialize};
 
 use crate::meter::tree_of;
@@ -56,11 +57,11 @@ impl CpuUsage {
 impl Cgroup {
     /// Creates an empty group that measures CPU time and has no quota yet.
     pub fn cpu() -> Result<Self> {
-        let cpu = Hierarchy::of("cpu")?;
-        let accounting = if cpu.is_v2 { cpu.clone() } else { Hierarchy::of("cpuacct")? };
-        let mut members = vec![cpu.create("cpu")?];
+        let cpu = hierarchy_of("cpu")?;
+        let accounting = if cpu.is_v2 { cpu.clone() } else { hierarchy_of("cpuacct")? };
+        let mut members = vec![Member::create(&cpu, "cpu")?];
         if accounting != cpu {
-            members.push(accounting.create("cpuacct")?);
+            members.push(Member::create(&accounting, "cpuacct")?);
         }
         Ok(Self { members })
     }
@@ -68,7 +69,7 @@ impl Cgroup {
     /// Creates an empty group whose memory, including the page cache, is limited to `bytes`. Pages
     /// that a process has touched before it is added are not charged to the group.
     pub fn memory(bytes: u64) -> Result<Self> {
-        let member = Hierarchy::of("memory")?.create("memory")?;
+        let member = Member::create(&hierarchy_of("memory")?, "memory")?;
         let file = if member.hierarchy.is_v2 { "memory.max" } else { "memory.limit_in_bytes" };
         member.write(file, &bytes.to_string())?;
         Ok(Self { members: vec![member] })
@@ -134,60 +135,9 @@ pub fn check_quota(cores: f64) -> Result<f64> {
     Ok(cores)
 }
 
-/// A mounted hierarchy, and the group of this process in it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct Hierarchy {
-    is_v2: bool,
-    mount: PathBuf,
-    own: PathBuf,
-}
-
-impl Hierarchy {
-    fn of(controller: &str) -> Result<Self> {
-        let mounts = fs::read("/proc/self/mountinfo")?;
-        let groups = fs::read_to_string("/proc/self/cgroup")?;
-        Self::find(controller, &String::from_utf8_lossy(&mounts), &groups)
-            .with_context(|| format!("no cgroup filesystem has the {controller} controller"))
-    }
-
-    /// Prefers v1, because a controller that is bound to a v1 hierarchy is absent from v2.
-    fn find(controller: &str, mountinfo: &str, groups: &str) -> Option<Self> {
-        let has = |list: &str| list.split(',').any(|name| name == controller);
-        let groups = || groups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
-        let (controllers, path) =
-            groups().find(|it| has(it.0)).or_else(|| groups().find(|it| it.0.is_empty()))?;
-        let is_v2 = controllers.is_empty();
-        mountinfo.lines().find_map(|line| {
-            let (front, back) = line.split_once(" - ")?;
-            let (mut front, mut back) = (front.split(' '), back.split(' '));
-            let (root, mount) = (front.nth(3)?, PathBuf::from(front.next()?));
-            let (kind, options) = (back.next()?, back.nth(1)?);
-            let own = mount.join(Path::new(path).strip_prefix(root).ok()?);
-            let matches = if is_v2 { kind == "cgroup2" } else { kind == "cgroup" && has(options) };
-            matches.then_some(Self { is_v2, mount, own })
-        })
-    }
-
-    /// Creates a group below that of this process. In v2, a group with processes cannot give
-    /// controllers to its children, so the parent is the nearest ancestor that does.
-    fn create(&self, controller: &str) -> Result<Member> {
-        let delegates = |group: &Path| {
-            let enabled = fs::read_to_string(group.join("cgroup.subtree_control"));
-            enabled.is_ok_and(|list| list.split_whitespace().any(|name| name == controller))
-        };
-        let mut groups = self.own.ancestors().take_while(|group| group.starts_with(&self.mount));
-        let parent = groups.find(|group| !self.is_v2 || delegates(group)).with_context(|| {
-            format!(
-                "the {controller} controller is not enabled; as root, run `echo +{controller} \
-                 >{}/cgroup.subtree_control`",
-                self.mount.display()
-            )
-        })?;
-        // The name is random, because containers can share a hierarchy and have equal process IDs.
-        let created = tempfile::Builder::new().prefix("millrace-bench-").tempdir_in(parent);
-        let path = created.with_context(|| format!("cannot create a cgroup; {PERMISSION}"))?.keep();
-        Ok(Member { hierarchy: self.clone(), path })
-    }
+fn hierarchy_of(controller: &str) -> Result<Hierarchy> {
+    Hierarchy::of(controller)
+        .with_context(|| format!("no cgroup filesystem has the {controller} controller"))
 }
 
 /// The directory of a group in one hierarchy.
@@ -198,6 +148,29 @@ struct Member {
 }
 
 impl Member {
+    /// Creates a group below that of this process. In v2, a group with processes cannot give
+    /// controllers to its children, so the parent is the nearest ancestor that does.
+    fn create(hierarchy: &Hierarchy, controller: &str) -> Result<Self> {
+        let delegates = |group: &Path| {
+            let enabled = fs::read_to_string(group.join("cgroup.subtree_control"));
+            enabled.is_ok_and(|list| list.split_whitespace().any(|name| name == controller))
+        };
+        let parent = hierarchy
+            .groups()
+            .find(|group| !hierarchy.is_v2 || delegates(group))
+            .with_context(|| {
+                format!(
+                    "the {controller} controller is not enabled; as root, run `echo +{controller} \
+                 >{}/cgroup.subtree_control`",
+                    hierarchy.mount.display()
+                )
+            })?;
+        // The name is random, because containers can share a hierarchy and have equal process IDs.
+        let created = tempfile::Builder::new().prefix("millrace-bench-").tempdir_in(parent);
+        let path = created.with_context(|| format!("cannot create a cgroup; {PERMISSION}"))?.keep();
+        Ok(Self { hierarchy: hierarchy.clone(), path })
+    }
+
     fn read(&self, file: &str) -> Result<String> {
         let path = self.path.join(file);
         fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))
@@ -231,18 +204,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_v1_controller_is_found_in_a_container_with_both_versions() {
-        let mounts = "1 0 0:1 / /c/unified rw - cgroup2 cgroup2 rw\n\
-            2 0 0:2 /box /c/cpuset rw - cgroup cgroup rw,cpuset\n\
-            3 0 0:3 /box /c/cpu,cpuacct rw shared:9 - cgroup cgroup rw,cpu,cpuacct\n";
-        let groups = "3:cpuset:/box\n2:cpu,cpuacct:/box/job\n0::/\n";
-        let cpu = Hierarchy::find("cpu", mounts, groups).unwrap();
-        assert_eq!((cpu.is_v2, cpu.own.to_str()), (false, Some("/c/cpu,cpuacct/job")));
-        assert_eq!(Hierarchy::find("cpuacct", mounts, groups), Some(cpu));
-        assert_eq!(Hierarchy::find("cpu", "", groups), None);
-    }
-
-    #[test]
     fn a_v2_group_is_created_below_the_nearest_ancestor_with_the_controller() {
         let root = tempfile::tempdir().unwrap();
         let slice = root.path().join("slice");
@@ -250,9 +211,11 @@ mod tests {
         fs::write(slice.join("cgroup.subtree_control"), "cpuset cpu\n").unwrap();
         let mounts = format!("1 0 0:1 / {} rw - cgroup2 cgroup2 rw", root.path().display());
         let hierarchy = Hierarchy::find("cpu", &mounts, "0::/slice/scope\n").unwrap();
-        assert!(hierarchy.create("memory").unwrap_err().to_string().contains("echo +memory"));
+        assert!(
+            Member::create(&hierarchy, "memory").unwrap_err().to_string().contains("echo +memory")
+        );
 
-        let group = Cgroup { members: vec![hierarchy.create("cpu").unwrap()] };
+        let group = Cgroup { members: vec![Member::create(&hierarchy, "cpu").unwrap()] };
         let member = &group.members[0];
         assert_eq!(member.path.parent(), Some(slice.as_path()));
         for (cores, text) in [(Some(0.25), "25000 100000"), (None, "max 100000")] {

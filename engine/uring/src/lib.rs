@@ -21,6 +21,7 @@ mod alarm;
 mod append_probe;
 mod append_way;
 mod background;
+pub mod cgroup;
 mod clock;
 mod config;
 mod connect;

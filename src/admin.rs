@@ -19,6 +19,7 @@ mod http;
 mod lag;
 mod markdown;
 mod metrics;
+mod overload;
 mod page;
 mod peers;
 mod process;

@@ -7,6 +7,7 @@ pub mod config;
 pub mod decoders;
 mod error_map;
 pub mod logging;
+pub mod memory;
 pub mod metrics;
 pub mod secured;
 pub mod server;

@@ -3,6 +3,7 @@
 //! Each value has one writer, its shard, and any number of readers. A reader never blocks a shard
 //! for long.
 
+pub mod backpressure;
 pub mod cluster;
 pub mod counters;
 pub mod group_lag;

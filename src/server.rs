@@ -7,6 +7,7 @@ mod addresses;
 mod cpus;
 mod directories;
 pub(crate) mod keystores;
+mod memory;
 mod store;
 mod token_keys;
 mod turns;
@@ -30,6 +31,7 @@ use self::turns::ShardSlots;
 use crate::admin::MetricSources;
 use crate::config::{AdvertisedHost, BrokerConfig, Loaded, TABLES, View};
 use crate::logging::{self, target};
+use crate::memory::Memory;
 use crate::metrics::counters::Counters;
 use crate::setup::{BoundListener, Setup};
 use crate::shard::{MessageBatch, Shard};
@@ -69,6 +71,14 @@ pub struct Bound {
 }
 
 impl Bound {
+    fn new(bound: &[(&Wanted, SocketAddr)], setup: Setup) -> Self {
+        let configured = bound.iter().filter(|(wanted, _)| wanted.shard.is_none());
+        Self {
+            addresses: configured.map(|(_, address)| *address).collect(),
+            setup: Arc::new(setup),
+        }
+    }
+
     /// Returns the advertised broker id, the listener name and the port of each per-shard listener.
     pub fn shards(&self) -> Vec<(i32, &str, u16)> {
         let listeners = self.setup.listeners.iter();
@@ -97,7 +107,8 @@ impl Server {
         let (directories, locks) = Directories::lock(&loaded, machine)?;
         directories.probe();
         let cpus = PinnedCpus::claim(shards, machine.cpus);
-        let driver = driver_config(&loaded, shards, &cpus);
+        let memory = Arc::new(memory::budgets(&loaded, shards));
+        let driver = driver_config(&loaded, shards, &cpus, &memory);
         let ready: Arc<OnceLock<Result<Bound, String>>> = Arc::default();
         let barrier = Arc::new(Barrier::new(usize::from(shards) + 1));
         let counters: Vec<Arc<OnceLock<Arc<Counters>>>> =
@@ -113,18 +124,20 @@ impl Server {
                 (Arc::clone(&loaded), machine.clone(), directories.clone());
             let (wanted, secured) = (Arc::clone(&wanted), Arc::clone(&secured));
             let (token_keys, store) = (Arc::clone(&token_keys), store.clone());
+            let memory = Arc::clone(&memory);
             move |mut driver: Driver<MessageBatch>| {
                 if id == ShardId(0) {
                     let bound = addresses::bind(&mut driver, &wanted).map(|addresses| {
                         let bound: Vec<_> = wanted.iter().zip(addresses).collect();
-                        let setup =
-                            setup(&loaded, &machine, &bound, directories, (&secured, &token_keys));
-                        let own = bound.iter().filter(|(wanted, _)| wanted.shard.is_none());
-                        let addresses = own.map(|(_, address)| *address).collect();
-                        Bound {
-                            addresses,
-                            setup: Arc::new(Setup { shard_counters: counters.clone(), ..setup }),
-                        }
+                        let setup = setup(
+                            &loaded,
+                            &machine,
+                            &bound,
+                            directories,
+                            memory,
+                            (&secured, &token_keys),
+                        );
+                        Bound::new(&bound, Setup { shard_counters: counters.clone(), ..setup })
                     });
                     // This is the only place that sets the cell, so it cannot fail.
                     let _ = ready.set(bound);
@@ -187,7 +200,7 @@ impl Server {
     }
 }
 
-fn driver_config(loaded: &Loaded, shards: u16, cpus: &PinnedCpus) -> DriverConfig {
+fn driver_config(loaded: &Loaded, shards: u16, cpus: &PinnedCpus, memory: &Memory) -> DriverConfig {
     let (config, view) = (&loaded.config, View::of(&loaded.statics));
     let defaults = DriverConfig::default();
     // Kafka's default of 100 KiB more than doubles the cost per byte, so the kernel chooses the
@@ -202,6 +215,7 @@ fn driver_config(loaded: &Loaded, shards: u16, cpus: &PinnedCpus) -> DriverConfi
         Some(_) => u16::try_from(config.connections.backlog).unwrap_or(u16::MAX),
         None => defaults.backlog,
     };
+    let buffers = memory.shard.received / defaults.receive_buffer_bytes as usize;
     DriverConfig {
         shards,
         backend: match view.text_not_empty("millrace.io.backend").as_deref() {
@@ -222,6 +236,13 @@ fn driver_config(loaded: &Loaded, shards: u16, cpus: &PinnedCpus) -> DriverConfi
             .number("millrace.io.buffer.bytes")
             .try_into()
             .unwrap_or(defaults.receive_buffer_bytes),
+        receive_buffer_count: defaults
+            .receive_buffer_count
+            .min(1 << buffers.max(4).ilog2().min(15)),
+        receive_memory_bytes: memory.shard.received,
+        read_pool_class_bytes: defaults
+            .read_pool_class_bytes
+            .min(memory.shard.free_per_class * usize::from(shards)),
         pin_cpus: cpus.cpus(),
         helper_threads: helper_threads(shards, config.log_dirs.len()),
         stop_on_signals: true,
@@ -297,6 +318,7 @@ fn setup(
     machine: &Machine,
     bound: &[(&Wanted, SocketAddr)],
     directories: Directories,
+    memory: Arc<Memory>,
     (secured, token_keys): (&keystores::Listeners, &token_keys::Listeners),
 ) -> Setup {
     let config = &loaded.config;
@@ -310,7 +332,6 @@ fn setup(
     let count = |name| usize::try_from(view.number(name)).unwrap_or(0);
     let time = |name| u64::try_from(view.number(name)).unwrap_or(u64::MAX);
     let names = || bound.iter().map(|(it, _)| &it.listener.name);
-    let queued_bytes = Some(count("queued.max.request.bytes")).filter(|bytes| *bytes > 0);
     Setup {
         node_id: config.node_id,
         shards,
@@ -334,7 +355,7 @@ fn setup(
         replicas: config.replicas,
         inter_broker: config.listeners.inter_broker.clone(),
         rack: config.rack.clone(),
-        tier: crate::config::tier::settings(&view, shards),
+        tier: crate::config::tier::settings(&view, shards, &memory),
         replication_use: Arc::default(),
         share_sessions: Arc::default(),
         telemetry: Arc::default(),
@@ -349,10 +370,9 @@ fn setup(
         delete_topics: view.flag("delete.topic.enable"),
         request_bytes_max: count("socket.request.max.bytes"),
         small_request_bytes_max: count("millrace.small.request.max.bytes"),
-        request_bytes_in_flight_max: queued_bytes.unwrap_or(QUEUED_BYTES_MAX) / usize::from(shards),
+        memory,
         fetch_bytes_max: u32::try_from(view.int("fetch.max.bytes")).unwrap_or(0),
         fetch_sessions_max: count("max.incremental.fetch.session.cache.slots"),
-        pool_class_bytes_max: POOL_CLASS_BYTES_MAX,
         hosts: config.connections.per_ip_overrides.keys().map(|host| addresses_of(host)).collect(),
         connections_max_idle_ms: u64::try_from(config.connections.idle_ms_max).ok(),
         retention_check_ms: time("log.retention.check.interval.ms"),
@@ -395,10 +415,6 @@ fn addresses_of(host: &str) -> (String, Vec<IpAddr>) {
 
 /// A limit on open files below this value causes a warning.
 const OPEN_FILES_WARN: u64 = 10_000;
-/// The default of `queued.max.request.bytes`.
-const QUEUED_BYTES_MAX: usize = 512 << 20;
-/// The total size of the free receive buffers that a shard keeps per size class.
-const POOL_CLASS_BYTES_MAX: usize = 32 << 20;
 /// A group coordinator takes no snapshot until its log has grown by this many bytes. Replaying that
 /// much takes about 0.1 s.
 const GROUP_SNAPSHOT_BYTES: u64 = 4 << 20;

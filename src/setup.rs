@@ -17,6 +17,7 @@ use millrace_replication::image::{Endpoint, FeatureRange};
 use crate::config::{
     ControllerRole, DelegationConfig, ListenerSecurity, Membership, PeerConfig, Replicas,
 };
+use crate::memory::Memory;
 use crate::metrics::counters::Counters;
 use crate::shard::ReplicationUse;
 use crate::{secured, token_keys};
@@ -166,14 +167,12 @@ pub struct Setup {
     pub request_bytes_max: usize,
     /// `millrace.small.request.max.bytes`: the maximum size of a request other than Produce.
     pub small_request_bytes_max: usize,
-    /// A shard stops receiving when it holds this many bytes of requests.
-    pub request_bytes_in_flight_max: usize,
+    /// The memory budgets.
+    pub memory: Arc<Memory>,
     /// `fetch.max.bytes`.
     pub fetch_bytes_max: u32,
     /// `max.incremental.fetch.session.cache.slots`: the total for all shards.
     pub fetch_sessions_max: usize,
-    /// The total size of the free receive buffers that a shard keeps per size class.
-    pub pool_class_bytes_max: usize,
     /// The resolved addresses of the hosts in `max.connections.per.ip.overrides`.
     pub hosts: BTreeMap<String, Vec<IpAddr>>,
     /// `connections.max.idle.ms`. `None` means that idle connections stay open.

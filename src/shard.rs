@@ -14,7 +14,7 @@
 //! ```
 //!
 //! An operation is emitted in the turn that decides it. Everything that waits has a deadline or
-//! an event that wakes it, so nothing is polled.
+//! an event that wakes it.
 
 pub(crate) mod api;
 pub(crate) mod context;
@@ -39,6 +39,7 @@ use millrace_replication::Image;
 use crate::metrics::counters::Counters;
 use crate::setup::Setup;
 use crate::shard::api::{Api, Handler};
+use crate::shard::context::tokens::VALIDATION_OWNER;
 use crate::shard::context::{
     AdminResponse, CERTIFICATES_OWNER, CHANNEL_OWNER, COMPACTION_OWNER, CONTROLLER_OWNER, Context,
     FetchMessage, GROUP_TASKS_OWNER, GROUPS_OWNER, LIFECYCLE_OWNER, LOG_OWNER_BASE, LOGINS_OWNER,
@@ -121,6 +122,7 @@ impl Shard {
     ) {
         self.cx.now = now;
         std::mem::swap(&mut self.cx.ops, ops);
+        self.network.begin_turn(&mut self.cx);
         self.replicas.begin_turn();
         self.supervisor().begin_lifecycle();
         for completion in completions.drain(..) {
@@ -194,8 +196,8 @@ impl Shard {
                 self.network.on_filled(&mut self.cx, socket, buffer);
             }
             Completion::Sent { socket } => self.network.on_sent(&mut self.cx, socket),
-            Completion::Closed { socket, reason: _ } => {
-                self.network.on_closed(&mut self.cx, socket);
+            Completion::Closed { socket, reason } => {
+                self.network.on_closed(&mut self.cx, socket, reason);
             }
             Completion::MessageBatch { from, message_batch: MessageBatch { mut messages, .. } } => {
                 for message in messages.drain(..) {
@@ -240,6 +242,7 @@ impl Shard {
             MOVE_OWNER => self.replicas.on_move_completion(&mut self.cx, completion),
             REPORT_OWNER => self.handler().on_report_built(token, completion),
             TELEMETRY_OWNER => self.handler().on_push_decoded(token, completion),
+            VALIDATION_OWNER => self.handler().on_offloaded_validation(completion),
             COMPACTION_OWNER => self.replicas.on_cleaner_completion(&mut self.cx, completion),
             owner => self.replicas.on_log_completion(
                 &mut self.cx,
@@ -440,7 +443,8 @@ impl Shard {
             if !self.replicas.holds_replies() {
                 self.network.flush_clients(&mut self.cx);
             }
-            if self.network.is_settled() && !self.network.has_events() {
+            let has_woken = network::wake_granted(&mut self.cx);
+            if self.network.is_settled() && !self.network.has_events() && !has_woken {
                 break;
             }
         }
@@ -457,7 +461,7 @@ impl Shard {
                 self.on_response(ticket, response);
                 self.deliver_events();
             }
-            while let Some(client) = self.network.next_runnable() {
+            while let Some(client) = self.network.next_runnable(&mut self.cx) {
                 let mut handler = self.handler();
                 while let Some((frame, received)) = handler.network.next_frame(handler.cx, client) {
                     handler.dispatch(client, frame, received);
@@ -538,6 +542,11 @@ impl Shard {
     /// Reports how long the last turn took.
     pub fn note_step_time(&mut self, ns: u64) {
         self.network.note_step_time(ns);
+    }
+
+    /// The capacity of the shard's receive and TLS buffers that are in use.
+    pub fn buffer_bytes(&self) -> usize {
+        self.cx.pool.bytes_in_use()
     }
 
     /// The committed metadata on shard 0. The shards may not have applied it yet.

@@ -9,23 +9,27 @@
 //! length, so a stream of large frames bypasses the pool entirely.
 //!
 //! ```text
-//!            Received               partial, larger than BULK_BYTES_MIN
-//!  Pooled ───────────────▶ Pooled ───────────────────────────────────▶ Bulk
-//!     ▲                                                                 │ Filled
-//!     └───────────── next length unknown, or small ─────────────────────┤
-//!                                                    next length large ─┴─▶ Bulk
+//!           partial, larger than BULK_BYTES_MIN               admitted
+//!  Pooled ──────────────────────────────────────▶ Announced ───────────▶ Bulk
+//!     ▲                                               ▲                   │ Filled
+//!     │                                               └─ next is large ───┤
+//!     └───────────────────── next length unknown, or small ───────────────┘
 //! ```
+//!
+//! The owner of a *metered* connection admits each large frame with a memory reservation. Any other
+//! connection admits its frames itself unless it is paused.
 //!
 //! Each request that needs a reply reserves a slot, in order. The longest prefix of ready slots
 //! goes out in one send, and only one send is in flight at a time.
 //!
 //! Frames are delivered in arrival order, and replies are sent in slot order. A partial frame never
-//! holds more memory than its length, and one above [`BULK_STEP_BYTES`] holds at most twice what
-//! has arrived.
+//! holds more memory than its length, and one above [`BULK_STEP_BYTES`] without a reservation holds
+//! at most twice what has arrived.
 
 mod replies;
 
 use bytes::{Buf as _, Bytes};
+use millrace_io::budget::Reservation;
 use millrace_io::{BufferPool, Chunk, Op, PooledBuffer, SocketId};
 use millrace_wire::Writer;
 
@@ -82,9 +86,10 @@ enum Receiving {
     /// Data comes from the pool. The buffer holds the start of an incomplete frame, with its
     /// prefix.
     Pooled(Option<PooledBuffer>),
-    /// Data goes into a dedicated buffer, which the driver holds. `frame_bytes` is the frame's
-    /// length.
-    Bulk { frame_bytes: usize },
+    /// A large frame has begun with `head`, and has no buffer yet.
+    Announced { frame_bytes: usize, head: Bytes },
+    /// Data goes into a dedicated buffer, which the driver holds and returns after each piece.
+    Bulk { frame_bytes: usize, piece_bytes: usize },
 }
 
 /// The state of one connection. Its owner passes in received data and submits the resulting
@@ -99,8 +104,10 @@ pub struct Connection {
     paused: bool,
     /// Whether the peer has completed a large frame, so that its length prefixes are credible.
     is_proven: bool,
-    /// The buffer of a bulk receive that is deferred until the pause ends.
-    held_back: Option<PooledBuffer>,
+    /// Whether large frames wait for [`Self::admit`].
+    is_metered: bool,
+    /// The reservation of the frame that is being received.
+    reservation: Option<Reservation>,
     replies: Replies,
     sending: bool,
     /// The in-memory bytes of the send in flight.
@@ -117,12 +124,20 @@ impl Connection {
             armed: false,
             paused: false,
             is_proven: false,
-            held_back: None,
+            is_metered: false,
+            reservation: None,
             replies: Replies::default(),
             sending: false,
             sending_bytes: 0,
             frame_bytes_max,
         }
+    }
+
+    /// Makes each large frame wait for [`Self::admit`].
+    #[must_use]
+    pub const fn metered(mut self) -> Self {
+        self.is_metered = true;
+        self
     }
 
     /// Returns the ID of the connection's socket.
@@ -179,6 +194,12 @@ impl Connection {
     ) -> Result<(), FrameError> {
         let partial = match &mut self.receiving {
             Receiving::Pooled(partial) => partial.take(),
+            Receiving::Announced { frame_bytes, head } => {
+                let prefix = u32::try_from(*frame_bytes).expect("it was parsed from four bytes");
+                let joined = [&prefix.to_be_bytes()[..], head, &data].concat();
+                self.receiving = Receiving::Pooled(None);
+                return self.cut(joined.into(), pool, frames, ops);
+            }
             Receiving::Bulk { .. } => unreachable!("pooled bytes arrive during a bulk receive"),
         };
         let rest = match partial {
@@ -213,7 +234,7 @@ impl Connection {
                     frames.push(data.split_to(length));
                     return Ok(Some(data));
                 }
-                self.receive_bulk(&data, length, pool, ops);
+                self.announce(data, length, pool, ops);
                 return Ok(None);
             }
             if partial.as_mut_vec().capacity() < whole {
@@ -253,7 +274,8 @@ impl Connection {
         }
         let length = self.frame_length(&data)?;
         if let Some(length) = length.filter(|length| *length > BULK_BYTES_MIN) {
-            self.receive_bulk(&data[PREFIX_BYTES..], length, pool, ops);
+            data.advance(PREFIX_BYTES);
+            self.announce(data, length, pool, ops);
             return Ok(());
         }
         // Allocate for the whole frame if its size is known, so that the rest needs no
@@ -267,30 +289,35 @@ impl Connection {
     /// Handles a filled bulk buffer, and appends the frame to `frames` if it is complete.
     pub fn on_filled<M>(
         &mut self,
-        buffer: PooledBuffer,
+        mut buffer: PooledBuffer,
         pool: &BufferPool,
         frames: &mut Vec<Bytes>,
         ops: &mut Vec<Op<M>>,
     ) -> Result<(), FrameError> {
-        let Receiving::Bulk { frame_bytes } = self.receiving else {
+        let Receiving::Bulk { frame_bytes, piece_bytes } = self.receiving else {
             unreachable!("a bulk buffer arrives without a bulk receive")
         };
         if buffer.len() < frame_bytes {
-            // A very large frame's buffer grows to twice the data that has arrived.
-            let mut larger = pool.take((buffer.len() * 2).min(frame_bytes + PREFIX_BYTES));
-            larger.as_mut_vec().extend_from_slice(&buffer);
-            drop(buffer);
-            self.receive_rest(larger, frame_bytes, ops);
+            if buffer.len() == buffer.as_mut_vec().capacity() {
+                // A very large frame's buffer grows to twice the data that has arrived.
+                let mut larger = pool.take((buffer.len() * 2).min(frame_bytes + PREFIX_BYTES));
+                larger.as_mut_vec().extend_from_slice(&buffer);
+                buffer = larger;
+            }
+            self.receive_piece(buffer, frame_bytes, piece_bytes, ops);
             return Ok(());
         }
         self.is_proven = true;
-        let whole = buffer.freeze();
+        let whole = match self.reservation.take() {
+            Some(reservation) => reservation.attach(buffer),
+            None => buffer.freeze(),
+        };
         let next = whole.slice(frame_bytes..);
         frames.push(whole.slice(..frame_bytes));
         self.receiving = Receiving::Pooled(None);
         match self.frame_length(&next)? {
             Some(length) if length > BULK_BYTES_MIN => {
-                self.receive_bulk(&[], length, pool, ops);
+                self.announce(Bytes::new(), length, pool, ops);
             }
             _ => {
                 if !next.is_empty() {
@@ -304,41 +331,78 @@ impl Connection {
         Ok(())
     }
 
-    /// Starts receiving a frame of `frame_bytes` into its own buffer. `head` has already arrived.
-    fn receive_bulk<M>(
+    /// Begins a large frame, of which `head` has arrived.
+    fn announce<M>(
         &mut self,
-        head: &[u8],
+        head: Bytes,
         frame_bytes: usize,
         pool: &BufferPool,
         ops: &mut Vec<Op<M>>,
     ) {
-        let step = if self.is_proven { BULK_STEP_BYTES } else { BULK_STEP_BYTES_UNPROVEN };
-        let step = frame_bytes.min(step.max(2 * head.len()));
-        let mut buffer = pool.take(step + PREFIX_BYTES);
-        buffer.as_mut_vec().extend_from_slice(head);
-        self.receive_rest(buffer, frame_bytes, ops);
-    }
-
-    /// Continues receiving a frame into `buffer`, up to the buffer's capacity or the frame's end.
-    fn receive_rest<M>(&mut self, buffer: PooledBuffer, frame_bytes: usize, ops: &mut Vec<Op<M>>) {
-        self.receiving = Receiving::Bulk { frame_bytes };
-        self.armed = false;
-        if self.paused {
-            self.held_back = Some(buffer);
-        } else {
-            self.emit_bulk(buffer, frame_bytes, ops);
+        self.receiving = Receiving::Announced { frame_bytes, head };
+        if !self.is_metered && !self.paused {
+            self.admit(None, usize::MAX, pool, ops);
         }
     }
 
-    fn emit_bulk<M>(&self, mut buffer: PooledBuffer, frame_bytes: usize, ops: &mut Vec<Op<M>>) {
+    /// Returns the size of the buffer for the frame that waits for [`Self::admit`]. The owner must
+    /// then admit the frame or pause the connection.
+    ///
+    /// A peer's first large frame waits only once a part of it has arrived, so that a length prefix
+    /// alone reserves nothing.
+    #[inline]
+    pub fn wanted_bytes(&self) -> Option<usize> {
+        let Receiving::Announced { frame_bytes, head } = &self.receiving else { return None };
+        let is_credible = self.is_proven || head.len() >= BULK_BYTES_MIN;
+        is_credible.then(|| (frame_bytes + PREFIX_BYTES).next_power_of_two())
+    }
+
+    /// Returns the reservation of the frame that is being received.
+    pub const fn reservation(&self) -> Option<&Reservation> {
+        self.reservation.as_ref()
+    }
+
+    /// Starts receiving the announced frame into its own buffer, which keeps `reservation` until the
+    /// frame's last slice is dropped. The driver reports progress about every `piece_bytes`.
+    pub fn admit<M>(
+        &mut self,
+        reservation: Option<Reservation>,
+        piece_bytes: usize,
+        pool: &BufferPool,
+        ops: &mut Vec<Op<M>>,
+    ) {
+        let Receiving::Announced { frame_bytes, ref head } = self.receiving else {
+            unreachable!("a frame is admitted before it is announced")
+        };
+
+        let step = match reservation {
+            Some(_) => frame_bytes,
+            None if self.is_proven => BULK_STEP_BYTES,
+            None => BULK_STEP_BYTES_UNPROVEN,
+        };
+        let mut buffer = pool.take(frame_bytes.min(step.max(2 * head.len())) + PREFIX_BYTES);
+        buffer.as_mut_vec().extend_from_slice(head);
+
+        self.reservation = reservation;
+        self.receive_piece(buffer, frame_bytes, piece_bytes, ops);
+    }
+
+    /// Continues receiving a frame into `buffer`, up to the buffer's capacity or the frame's end.
+    fn receive_piece<M>(
+        &mut self,
+        mut buffer: PooledBuffer,
+        frame_bytes: usize,
+        piece_bytes: usize,
+        ops: &mut Vec<Op<M>>,
+    ) {
+        self.receiving = Receiving::Bulk { frame_bytes, piece_bytes };
+        self.armed = false;
+
         let arrived = buffer.len();
         let room = buffer.as_mut_vec().capacity() - arrived;
         let missing = frame_bytes - arrived;
-        let (bytes_min, bytes_max) = if missing > room {
-            (room, room)
-        } else {
-            (missing, (missing + PREFIX_BYTES).min(room))
-        };
+        let bytes_min = missing.min(room).min(piece_bytes);
+        let bytes_max = (missing + PREFIX_BYTES).min(room);
         ops.push(Op::ReceiveInto { socket: self.socket, buffer, bytes_min, bytes_max });
     }
 
@@ -349,7 +413,8 @@ impl Connection {
         }
     }
 
-    /// Pauses receiving. Data that is already in flight may still arrive.
+    /// Pauses receiving. Data that is already in flight may still arrive, and an admitted frame is
+    /// received to its end.
     pub fn pause<M>(&mut self, ops: &mut Vec<Op<M>>) {
         if !self.paused {
             self.paused = true;
@@ -361,17 +426,17 @@ impl Connection {
     }
 
     /// Resumes receiving after [`Self::pause`].
-    pub fn resume<M>(&mut self, ops: &mut Vec<Op<M>>) {
+    pub fn resume<M>(&mut self, pool: &BufferPool, ops: &mut Vec<Op<M>>) {
         if !self.paused {
             return;
         }
         self.paused = false;
-        match (&self.receiving, self.held_back.take()) {
-            (Receiving::Bulk { frame_bytes }, Some(buffer)) => {
-                self.emit_bulk(buffer, *frame_bytes, ops);
+        match self.receiving {
+            Receiving::Announced { .. } if !self.is_metered => {
+                self.admit(None, usize::MAX, pool, ops);
             }
-            (Receiving::Bulk { .. }, None) => {}
-            (Receiving::Pooled(_), _) => self.rearm(ops),
+            Receiving::Announced { .. } | Receiving::Pooled(_) => self.rearm(ops),
+            Receiving::Bulk { .. } => {}
         }
     }
 
@@ -531,6 +596,37 @@ mod tests {
         }
     }
 
+    #[test]
+    fn a_metered_frame_is_received_only_with_a_reservation_and_keeps_it() {
+        let pool = BufferPool::new(1 << 20);
+        let budget = millrace_io::budget::Budget::new(1 << 20);
+        let mut connection = Connection::new(SOCKET, 1 << 20).metered();
+        let mut ops: Vec<Op<()>> = Vec::new();
+        let mut frames = Vec::new();
+        let mut stream = Bytes::from([frame(100_000, 1), frame(50_000, 2)].concat());
+
+        for wanted in [None, Some(131_072), Some(131_072)] {
+            connection.on_received(stream.split_to(10_000), &pool, &mut frames, &mut ops).unwrap();
+            assert_eq!(connection.wanted_bytes(), wanted);
+            assert!(ops.is_empty());
+        }
+
+        connection.admit(Some(budget.reserve(131_072, None)), 40_000, &pool, &mut ops);
+        for (expected, delivered) in [(40_000, 40_000), (30_004, 30_008)] {
+            let Some(Op::ReceiveInto { mut buffer, bytes_min, .. }) = ops.pop() else {
+                panic!("no bulk receive")
+            };
+            assert_eq!(bytes_min, expected);
+            buffer.as_mut_vec().extend_from_slice(&stream.split_to(delivered));
+            connection.on_filled(buffer, &pool, &mut frames, &mut ops).unwrap();
+        }
+        assert_eq!(frames, [vec![1; 100_000]]);
+        assert_eq!((connection.wanted_bytes(), budget.used()), (Some(65_536), 131_072));
+
+        frames.clear();
+        assert_eq!(budget.used(), 0, "the next frame must not keep the previous one's buffer");
+    }
+
     fn text(text: &'static str) -> Vec<Chunk> {
         vec![Chunk::Bytes(Bytes::from_static(text.as_bytes()))]
     }
@@ -598,7 +694,7 @@ mod tests {
         let head = Bytes::copy_from_slice(&frame(100_000, 1)[..1000]);
         connection.on_received(head, &pool, &mut Vec::new(), &mut ops).unwrap();
         assert!(ops.is_empty());
-        connection.resume(&mut ops);
+        connection.resume(&pool, &mut ops);
         assert!(matches!(ops.pop(), Some(Op::ReceiveInto { bytes_min: 99_004, .. })));
     }
 }

@@ -9,6 +9,7 @@ use super::metrics::{
     COUNTER, DEPRECATED, Family, broker_families, driver_families, latency_family,
     process_families, stage_family,
 };
+use super::overload::overload_families;
 use super::quotas::quota_families;
 use super::resources::resource_families;
 
@@ -63,6 +64,7 @@ To find throttled clients, use `rate(millrace_quota_throttle_seconds_total[5m]) 
 fn metrics_md() -> String {
     let mut out = HEAD.to_owned();
     table(&mut out, "Broker", &broker_families());
+    table(&mut out, "Backpressure and memory", &overload_families());
     let replacements = DEPRECATED.map(|(_, name, help)| Family::new(name, COUNTER, help));
     table(&mut out, "Replacements for deprecated names", &replacements);
     out.push_str(

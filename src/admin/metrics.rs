@@ -152,6 +152,7 @@ pub(super) fn text(sources: &MetricSources, query: &str) -> String {
     }
     latencies(&mut out, &shards);
     stages(&mut out, &shards);
+    super::overload::text(&mut out, sources);
     super::resources::text(&mut out, sources);
     super::groups::text(&mut out, &super::lag::of_own_groups(sources));
     super::quotas::text(&mut out, &shards);

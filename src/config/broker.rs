@@ -293,6 +293,12 @@ fn check_requests(view: &View<'_>) -> Result<(), ConfigError> {
             &format!("at least socket.request.max.bytes, {frame_bytes_max}"),
         ));
     }
+
+    const MEMORY: &str = "millrace.memory.bytes";
+    const MEMORY_BYTES_MIN: i64 = 32 << 20;
+    if (0..MEMORY_BYTES_MIN).contains(&view.number(MEMORY)) {
+        return Err(view.statics.refuse(MEMORY, &format!("-1, or at least {MEMORY_BYTES_MIN}")));
+    }
     Ok(())
 }
 

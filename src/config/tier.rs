@@ -7,6 +7,7 @@ use millrace_tier::{Quota, Settings};
 
 use super::layers::any_key;
 use super::view::View;
+use crate::memory::Memory;
 use crate::setup::Setup;
 
 /// Checks the settings that enable tiered storage.
@@ -25,7 +26,7 @@ pub(super) fn check(view: &View<'_>) -> Result<(), String> {
 }
 
 /// Returns the settings of each of `shards` shards, if a store is configured.
-pub fn settings(view: &View<'_>, shards: u16) -> Option<Settings> {
+pub fn settings(view: &View<'_>, shards: u16, memory: &Memory) -> Option<Settings> {
     view.text_not_empty(URL)?;
     let uploads =
         view.unsigned("remote.log.manager.copier.thread.pool.size").div_ceil(2 * u64::from(shards));
@@ -46,6 +47,8 @@ pub fn settings(view: &View<'_>, shards: u16) -> Option<Settings> {
         lookup_timeout_ms: view.unsigned("remote.list.offsets.request.timeout.ms"),
         upload_quota: Quota::default(),
         fetch_quota: Quota::default(),
+        upload_memory: memory.tier_uploads.clone(),
+        download_memory: memory.tier_downloads.clone(),
     })
 }
 

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use millrace_net::ApiKey;
 
+use crate::metrics::backpressure::Resource;
 use crate::metrics::cluster::ClusterView;
 use crate::metrics::group_lag::GroupLags;
 use crate::metrics::published::Published;
@@ -138,6 +139,8 @@ macro_rules! counters {
             $($(#[doc = $help])+ pub $name: Counter,)*
             apis: [Latency; API_KEYS],
             stages: [Latency; STAGES.len()],
+            /// How often each [`Resource`] has slowed a client down.
+            pub backpressure: [Counter; Resource::ALL.len()],
             /// The slowest recent requests.
             pub slowest: Slowest,
             /// The lag of the groups that this shard coordinates.
@@ -160,6 +163,7 @@ macro_rules! counters {
                     $($name: Counter::default(),)*
                     apis: std::array::from_fn(|_| Latency::default()),
                     stages: std::array::from_fn(|_| Latency::default()),
+                    backpressure: Default::default(),
                     slowest: Slowest::default(),
                     group_lags: Published::default(),
                     quota_use: Published::default(),
@@ -207,6 +211,8 @@ counters! {
     Counter connections_idle_closed,
     /// Times that a connection was paused because its shard held too many request bytes.
     Counter connections_paused,
+    /// Connections closed because they held memory that others needed, and made no progress.
+    Counter connections_stalled_closed,
     /// Connections that exceeded `connection_creation_rate` and were delayed, then closed.
     Counter connections_throttled,
     /// Frames that were not valid requests. Each closed its connection.

@@ -17,6 +17,7 @@ use millrace_io::ticket::REQUESTS_MAX;
 use crate::shard::api::handlers::fetch::Fetches;
 use crate::shard::api::handlers::node_report::NodeReports;
 use crate::shard::api::handlers::produce::Spares;
+use crate::shard::api::handlers::produce::deferred::DeferredRequests;
 use crate::shard::api::handlers::telemetry::Pushes;
 use crate::shard::api::requests::Pending;
 use crate::shard::api::uncreated::Uncreated;
@@ -35,6 +36,7 @@ pub(crate) struct Api {
     waiting: Vec<Request>,
     fetches: Fetches,
     produce_spares: Spares,
+    deferred_produces: DeferredRequests,
     /// The unused ids in this shard's block for idempotent producers.
     producer_ids: Range<i64>,
     uncreated: Uncreated,
@@ -50,6 +52,7 @@ impl Api {
             waiting: Vec::new(),
             fetches: Fetches::new(cx),
             produce_spares: Spares::default(),
+            deferred_produces: DeferredRequests::default(),
             producer_ids: 0..0,
             uncreated: Uncreated::default(),
             pushes: Pushes::default(),

@@ -5,6 +5,7 @@
 //! exchange with each other and with other shards.
 
 mod admin;
+mod backpressure;
 mod known;
 pub(crate) mod messages;
 mod metadata_log;
@@ -116,6 +117,9 @@ pub(crate) struct Context {
     pub now: Now,
     /// The operations of this turn.
     pub ops: Vec<Op<MessageBatch>>,
+    /// The estimated CPU time of this turn's requests. See `network/scheduler.rs`.
+    pub work_ns: usize,
+    backpressure_log: backpressure::BackpressureLog,
     pub pool: BufferPool,
     pub random: Random,
     pub counters: Arc<Counters>,
@@ -156,7 +160,9 @@ impl Context {
             access_version: 0,
             now: Now { mono: Mono(0), wall: WallMs(0) },
             ops: Vec::new(),
-            pool: BufferPool::new(setup.pool_class_bytes_max),
+            work_ns: 0,
+            backpressure_log: backpressure::BackpressureLog::default(),
+            pool: BufferPool::new(setup.memory.shard.free_per_class),
             random: Random::new(seed ^ u64::from(id.0).wrapping_mul(0x9e37_79b9_7f4a_7c15)),
             counters: Arc::default(),
             topics: Topics::default(),

@@ -12,13 +12,19 @@ mod clients;
 mod limiter;
 mod login;
 mod logins;
+mod node_traffic;
 mod peer_security;
 mod quota_use;
 mod quotas;
+mod receiving;
 mod reply;
+mod scheduler;
 mod shard_addresses;
+mod socket_buffers;
+mod stalled_clients;
 mod tls;
 mod token_logins;
+mod unsent;
 
 pub(crate) use authorization::Need;
 pub(crate) use certificates::{Requested, wanted};
@@ -28,7 +34,9 @@ pub(crate) use login::Handshake;
 pub(crate) use logins::scram_id;
 pub(crate) use peer_security::{ClientSecurity, can_dial};
 pub(crate) use quotas::rules;
+pub(crate) use receiving::wake_granted;
 pub(crate) use reply::{ReplyTo, Request};
+pub(crate) use scheduler::{TURN_NS, request_work_ns};
 pub(crate) use shard_addresses::{Telling, led_here};
 
 use std::collections::{BTreeMap, VecDeque};
@@ -56,7 +64,9 @@ use crate::shard::network::limiter::ConnectionLimiter;
 use crate::shard::network::logins::{Logins, Refusal};
 use crate::shard::network::quota_use::QuotaReport;
 use crate::shard::network::quotas::Quotas;
+use crate::shard::network::scheduler::Scheduler;
 use crate::shard::network::token_logins::TokenLogin;
+use crate::shard::network::unsent::SharedResponse;
 
 /// The most connections on one shard. `max.connections` sets a lower limit.
 const CLIENTS_MAX: u32 = 1 << 20;
@@ -83,6 +93,10 @@ enum Timer {
     HeldSockets,
     /// Ready responses stop waiting for those of other shards.
     HeldReplies,
+    /// Requests that did not fit in a turn get the next one.
+    Congestion,
+    /// Connections that hold memory are checked for progress.
+    StalledClients,
     /// A channel to another node reconnects or times out.
     Channel(Channel),
     /// A socket is closed although its TLS close notification may not have been sent.
@@ -95,6 +109,8 @@ pub(crate) enum NetworkMessage {
     Gone(ListenerId, IpAddr),
     /// What the sender's clients used of their quotas since its last report.
     QuotaUsage(Arc<[Usage]>),
+    /// The memory for which this connection waits has been granted.
+    Granted(Key),
 }
 
 impl ComponentMessage for NetworkMessage {}
@@ -168,8 +184,10 @@ pub(crate) struct Network {
     flushable: Vec<Key>,
     /// Connections whose responses wait for those of other shards. See [`Client::hold`].
     held: Vec<Key>,
-    /// Connections that are paused because `request_bytes` is over its limit.
-    starved: VecDeque<Key>,
+    scheduler: Scheduler,
+    shared_response: Option<SharedResponse>,
+    /// Whether [`Timer::StalledClients`] is set.
+    watches_for_stalls: bool,
     /// The size of all requests that were received and have no response yet.
     request_bytes: usize,
     /// The number of connections that each shard has or is about to get (shard 0 only).
@@ -209,7 +227,9 @@ impl Network {
             runnable: VecDeque::new(),
             flushable: Vec::new(),
             held: Vec::new(),
-            starved: VecDeque::new(),
+            scheduler: Scheduler::default(),
+            shared_response: None,
+            watches_for_stalls: false,
             request_bytes: 0,
             loads: vec![0; usize::from(setup.shards)],
             limiter: (cx.id == ShardId(0)).then(limiter),
@@ -266,6 +286,8 @@ impl Network {
         match message {
             NetworkMessage::Gone(listener, ip) => self.on_gone(cx, from, (listener, ip)),
             NetworkMessage::QuotaUsage(usage) => self.on_quota_usage(cx, &usage),
+            // The connection is resumed with the flush, after all completions of the turn.
+            NetworkMessage::Granted(key) => self.flushable.push(key),
         }
     }
 
@@ -287,6 +309,9 @@ impl Network {
             Timer::Throttled(key) => self.on_throttle_due(cx, key),
             Timer::HeldSockets => self.close_held_sockets(cx),
             Timer::HeldReplies => self.let_replies_go(),
+            // Every turn runs waiting requests.
+            Timer::Congestion => {}
+            Timer::StalledClients => self.check_for_stalls(cx),
             Timer::Channel(channel) => self.on_channel_due(cx, channel),
             Timer::Parting(socket) => {
                 self.end_parting(cx, socket);

@@ -5,6 +5,7 @@
 //! dropped on a different shard than the one that filled it, so each free list has a lock, held
 //! only for a push or a pop.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
@@ -20,13 +21,21 @@ struct Inner {
     classes: [Mutex<Vec<Vec<u8>>>; CLASS_COUNT],
     /// The most free bytes that each class retains. Buffers returned beyond this are freed.
     class_bytes_max: usize,
+    bytes_in_use: AtomicUsize,
 }
 
 impl BufferPool {
     /// Creates an empty pool that retains at most `class_bytes_max` free bytes per size class.
     pub fn new(class_bytes_max: usize) -> Self {
         let classes = std::array::from_fn(|_| Mutex::new(Vec::new()));
-        Self { inner: Arc::new(Inner { classes, class_bytes_max }) }
+        Self {
+            inner: Arc::new(Inner { classes, class_bytes_max, bytes_in_use: AtomicUsize::new(0) }),
+        }
+    }
+
+    /// Returns the total capacity of the buffers that have been taken and not dropped.
+    pub fn bytes_in_use(&self) -> usize {
+        self.inner.bytes_in_use.load(Ordering::Relaxed)
     }
 
     /// Returns an empty buffer with a capacity of at least `bytes`. Buffers larger than the largest
@@ -41,7 +50,8 @@ impl BufferPool {
         let capacity = if class < CLASS_COUNT { CLASS_BYTES_MIN << class } else { bytes };
         let bytes = reused.unwrap_or_else(|| Vec::with_capacity(capacity));
         debug_assert!(bytes.is_empty(), "a pooled buffer comes back empty");
-        PooledBuffer { bytes, pool: Arc::clone(&self.inner) }
+        self.inner.bytes_in_use.fetch_add(capacity, Ordering::Relaxed);
+        PooledBuffer { bytes, capacity, pool: Arc::clone(&self.inner) }
     }
 }
 
@@ -50,6 +60,8 @@ impl BufferPool {
 #[derive(Debug)]
 pub struct PooledBuffer {
     bytes: Vec<u8>,
+    /// The capacity with which the buffer was taken.
+    capacity: usize,
     pool: Arc<Inner>,
 }
 
@@ -81,6 +93,7 @@ impl AsRef<[u8]> for PooledBuffer {
 
 impl Drop for PooledBuffer {
     fn drop(&mut self) {
+        self.pool.bytes_in_use.fetch_sub(self.capacity, Ordering::Relaxed);
         let mut bytes = std::mem::take(&mut self.bytes);
         bytes.clear();
         let class = class_of(bytes.capacity());

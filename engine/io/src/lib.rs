@@ -3,7 +3,7 @@
 //! State machines consume [`Completion`] values and emit [`Op`] values. A driver (io_uring, epoll
 //! or the simulator) executes the operations. This crate only defines types: it has no driver
 //! trait, callbacks, `async`, I/O or clock, and depends on no other Millrace crate. It also
-//! provides the containers that track pending work: slabs, tickets and deadlines.
+//! provides the containers that track pending work: slabs, tickets, deadlines and budgets.
 //!
 //! A *turn* is one iteration of a shard's event loop:
 //!
@@ -26,6 +26,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod budget;
 mod buffer;
 mod completion;
 pub mod deadlines;
@@ -43,7 +44,7 @@ mod work;
 pub use buffer::{BufferPool, PooledBuffer};
 pub use completion::{CloseReason, Completion, Details, DirEntry, IoError, IoErrorKind};
 pub use file::{FileRef, OpenMode};
-pub use op::{Chunk, Op};
+pub use op::{Chunk, Op, SocketLimit};
 pub use store::{
     Condition, StoreAction, StoreError, StoreErrorKind, StoreRequest, StoreResponse, StoreResult,
 };

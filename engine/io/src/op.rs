@@ -311,6 +311,13 @@ pub enum Op<M> {
         /// The data to send: bytes in memory, and file ranges that are sent with `sendfile`.
         chunks: Vec<Chunk>,
     },
+    /// Limits the kernel memory of a connection. This is a hint and has no completion.
+    LimitSocket {
+        /// The connection to limit.
+        socket: SocketId,
+        /// The new limit.
+        limit: SocketLimit,
+    },
     /// Closes the socket immediately and cancels its pending operations. Nothing more is delivered
     /// for it.
     Close {
@@ -351,6 +358,16 @@ impl<M> Op<M> {
         }
         self
     }
+}
+
+/// A limit on one direction of a socket, in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SocketLimit {
+    /// The size of the receive buffer, which the kernel then no longer enlarges (`SO_RCVBUF`).
+    Receive(usize),
+    /// The most data that waits for the peer's window (`TCP_NOTSENT_LOWAT`). Unlike a smaller send
+    /// buffer, this does not limit the data in flight to a distant peer.
+    Unsent(usize),
 }
 
 /// One piece of the data in a send operation.

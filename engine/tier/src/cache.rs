@@ -14,6 +14,7 @@ use millrace_io::{FileRef, Mono};
 
 use crate::format::{Chunk, Index, Manifest, ObjectId, Prefix};
 use crate::service::{Env, Output};
+use crate::settings::reserve;
 use crate::task::{Io, Request, Value};
 use crate::{Event, PartitionKey, Result, read};
 
@@ -212,6 +213,7 @@ impl Cache {
             self.items.insert(key, item);
             let path = directory.join(format!("millrace-tier-{}-{slot}.tmp", self.shard));
             let quota = env.settings.fetch_quota.clone();
+            let memory = env.settings.download_memory.clone();
             let task = |io: Io| async move {
                 let Some(chunk) = chunk else {
                     let index = read::index(&io, prefix, id).await?;
@@ -221,6 +223,7 @@ impl Cache {
                     })));
                 };
                 quota.take(&io, chunk.length).await;
+                let _memory = reserve(&io, &memory, chunk.length as usize).await;
                 store(&io, path, chunk, read::chunk(&io, prefix, id, chunk).await?).await
             };
             env.spawn(task, move |result| Output::Cached(key, result));

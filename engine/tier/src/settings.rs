@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use millrace_io::budget::{Budget, Reservation};
+
 use crate::task::Io;
 
 /// The settings of a [`crate::Tier`]. Sizes are in bytes and times in milliseconds.
@@ -34,6 +36,10 @@ pub struct Settings {
     pub upload_quota: Quota,
     /// The broker's limit on downloads for fetches.
     pub fetch_quota: Quota,
+    /// The broker's memory for the buffers of uploads.
+    pub upload_memory: Budget,
+    /// The broker's memory for the buffers of downloads.
+    pub download_memory: Budget,
 }
 
 impl Settings {
@@ -48,6 +54,18 @@ impl Settings {
         let ms = first.saturating_mul(1 << failures.min(20)).min(longest).max(1);
         ms - random % (ms / 5 + 1)
     }
+}
+
+/// Waits until `bytes` of a budget are reserved. A task has no way to be woken by another shard, so
+/// it checks at an interval that is short compared with a transfer.
+pub(crate) async fn reserve(io: &Io, budget: &Budget, bytes: usize) -> Reservation {
+    const CHECK_MS: u64 = 5;
+
+    let reservation = budget.reserve(bytes, None);
+    while !reservation.is_granted() {
+        io.sleep(CHECK_MS).await;
+    }
+    reservation
 }
 
 /// A limit on bytes per second. Clones share it, also across shards. By default there is no limit.

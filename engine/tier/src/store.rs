@@ -14,7 +14,7 @@ const RETRY_MS: [u64; 3] = [50, 200, 800];
 /// The most reads or deletions that one task has in flight.
 pub(crate) const PARALLEL_MAX: usize = 8;
 /// The most parts of one upload that are in flight.
-const PARTS_MAX: usize = 3;
+pub(crate) const PARTS_MAX: usize = 3;
 
 /// A request whose first attempt is in flight.
 pub(crate) struct Call {

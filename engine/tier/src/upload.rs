@@ -14,9 +14,11 @@ use millrace_engine::{
     producer_snapshot,
 };
 use millrace_io::Condition;
+use millrace_io::budget::Reservation;
 
 use crate::format::{Chunk, Entry, INDEX, Index, LOG, Manifest, ObjectId};
-use crate::store::ObjectWriter;
+use crate::settings::reserve;
+use crate::store::{ObjectWriter, PARTS_MAX};
 use crate::task::{Io, Request, Value};
 use crate::{Error, Result, Settings, manifest, read};
 
@@ -35,6 +37,7 @@ pub(crate) async fn append(
         writer.scan.load_producers(&read_snapshot(io, &source.snapshot).await?);
         position = 0;
     }
+    let _memory = reserve_buffers(io, settings, source.length - position).await;
     let mut wanted = settings.chunk_bytes;
     while !writer.scan.is_done && u64::from(writer.scan.bytes) < settings.object_bytes {
         let length = u32::try_from(source.length - position).unwrap_or(u32::MAX).min(wanted);
@@ -76,6 +79,7 @@ pub(crate) async fn truncate(
     let index = read::index(io, draft.prefix, old.id).await?;
     let mut writer = EntryWriter::new(io, settings, draft, end);
     writer.continue_producers(io, draft).await?;
+    let _memory = reserve_buffers(io, settings, old.bytes.into()).await;
     for chunk in index.chunks {
         if !writer.scan.is_done {
             writer.feed(io, read::chunk(io, draft.prefix, old.id, chunk).await?).await?;
@@ -98,6 +102,13 @@ pub(crate) async fn skip_to(
     writer.scan.load_producers(&read_snapshot(io, snapshot).await?);
     writer.scan.end = end;
     writer.finish(io, draft, Vec::new()).await
+}
+
+/// Reserves the memory for an upload of up to `bytes`: its parts, and the chunk that is being read.
+async fn reserve_buffers(io: &Io, settings: &Settings, bytes: u64) -> Reservation {
+    let buffered_max = PARTS_MAX * settings.part_bytes + settings.chunk_bytes as usize;
+    let bytes = usize::try_from(bytes).unwrap_or(usize::MAX).min(buffered_max);
+    reserve(io, &settings.upload_memory, bytes).await
 }
 
 /// Reads a producer snapshot, which is empty if the log has none. It fails if the whole directory

@@ -67,6 +67,9 @@ pub struct DriverConfig {
     /// The maximum number of empty receive buffers that a shard provides to the kernel or keeps for
     /// reuse, a power of two. An idle connection holds none.
     pub receive_buffer_count: u16,
+    /// The memory that a shard's connections may hold in receive buffers while they are paused. With
+    /// many connections, the buffers become smaller.
+    pub receive_memory_bytes: usize,
     /// The SO_SNDBUF of connections, or `None` for the kernel's autotuning. The kernel doubles the
     /// value, up to twice `net.core.wmem_max`.
     ///
@@ -110,6 +113,7 @@ impl Default for DriverConfig {
             stop_on_signals: false,
             receive_buffer_bytes: 64 * 1024,
             receive_buffer_count: 256,
+            receive_memory_bytes: usize::MAX,
             send_buffer_bytes: Some(1024 * 1024),
             socket_receive_buffer_bytes: None,
             backlog: 1024,

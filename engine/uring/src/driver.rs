@@ -53,6 +53,7 @@ pub struct Driver<M> {
     connected: Vec<(Token, Connection)>,
     /// The number of consecutive turns that did not poll the kernel because work was pending.
     unpolled: u32,
+    polled_at: Mono,
     /// The shard does not yield to its fsync threads before this time.
     yields_from: Mono,
     store: Option<StorePool>,
@@ -96,6 +97,7 @@ impl<M: Send> Driver<M> {
             connections: Vec::new(),
             connected: Vec::new(),
             unpolled: 0,
+            polled_at: Mono(0),
             yields_from: Mono(0),
             store: None,
         })
@@ -196,14 +198,19 @@ impl<M: Send> Driver<M> {
             self.collect(completions);
         }
         if !completions.is_empty() && self.unpolled < UNPOLLED_MAX {
-            self.unpolled += 1;
-            return clock::now();
+            let now = clock::now();
+            if now.mono.since(self.polled_at) < UNPOLLED_NS_MAX {
+                self.unpolled += 1;
+                return now;
+            }
         }
         self.unpolled = 0;
         let deadline = if should_yield { self.give_way(deadline, completions) } else { deadline };
         self.wait(deadline, completions);
         self.collect(completions);
-        clock::now()
+        let now = clock::now();
+        self.polled_at = now.mono;
+        now
     }
 
     /// Performs `ops` and publishes the message batches for other shards.
@@ -413,6 +420,7 @@ impl<M: Send> Driver<M> {
                 sockets.receive_into(socket, target, &shared.counters);
             }
             Op::Send { socket, chunks } => sockets.send(socket, chunks),
+            Op::LimitSocket { socket, limit } => sockets.limit(socket, limit, &shared.counters),
             Op::Close { socket } => sockets.close(socket, &shared.counters),
             Op::HandOver { socket, to } => {
                 if let Some(connection) = sockets.release(socket, &shared.counters) {
@@ -507,6 +515,8 @@ impl<M: Send> Driver<M> {
 /// The maximum number of consecutive turns that skip polling the kernel because completions are
 /// pending.
 const UNPOLLED_MAX: u32 = 2;
+/// After this time the kernel is polled in any case, so that a request waits for one long turn only.
+const UNPOLLED_NS_MAX: u64 = 5_000_000;
 /// An oversubscribed shard with light messages for this many shards does not run them inline. Each
 /// target then handles the messages of all senders in one turn, with one write per log.
 const GATHERING_SHARDS_MIN: usize = 3;

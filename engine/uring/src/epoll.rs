@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
 use std::{io, mem};
 
-use millrace_io::{Chunk, CloseReason, Completion, ListenerId, Mono, SocketId};
+use millrace_io::{Chunk, CloseReason, Completion, ListenerId, Mono, SocketId, SocketLimit};
 
 use crate::alarm::Alarm;
 use crate::config::DriverConfig;
@@ -32,6 +32,8 @@ pub(crate) struct Epoll {
     /// The sockets that have work to do. A key may be stale.
     ready: VecDeque<Key>,
     buffers: ReceiveBuffers,
+    /// See [`DriverConfig::receive_memory_bytes`].
+    receive_memory_bytes: usize,
     /// The buffer in which a send joins its small file ranges.
     joined: Vec<u8>,
     /// The initial low-water mark of each socket.
@@ -98,6 +100,7 @@ impl Epoll {
                 config.receive_buffer_count,
                 config.receive_buffer_bytes as usize,
             ),
+            receive_memory_bytes: config.receive_memory_bytes,
             low_mark: LowMark::new(config),
             turn: 0,
             accept_again: None,
@@ -141,6 +144,7 @@ impl Epoll {
             reported_eof: false,
             reported_error: false,
         });
+        self.resize_buffers();
         let socket = self.sockets.get_mut(key).expect("just inserted");
         let mask = libc::EPOLLIN | libc::EPOLLOUT | libc::EPOLLRDHUP | libc::EPOLLET;
         let data = u64::from(key.generation) << 32 | u64::from(key.slot);
@@ -207,6 +211,17 @@ impl Epoll {
             counters.closed.bump();
             counters.other_calls.bump();
             self.accept_again = self.accept_again.map(|_| Mono(0));
+            self.resize_buffers();
+        }
+    }
+
+    fn resize_buffers(&mut self) {
+        self.buffers.fit(self.receive_memory_bytes / self.sockets.len().max(1));
+    }
+
+    pub(crate) fn limit(&mut self, socket: SocketId, limit: SocketLimit) {
+        if let Some(socket) = self.sockets.get_mut(key_of(socket)) {
+            socket.low_mark.limit_socket(socket.fd.as_fd(), limit);
         }
     }
 

@@ -9,6 +9,8 @@
 
 use std::os::fd::BorrowedFd;
 
+use millrace_io::SocketLimit;
+
 use crate::config::DriverConfig;
 use crate::counters::Counters;
 use crate::sys;
@@ -29,6 +31,14 @@ impl LowMark {
         let bytes_max = quarter.unwrap_or(BYTES_MAX).min(BYTES_MAX);
         let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
         Self { bytes: 1, bytes_max: if is_reliable(&release) { bytes_max } else { 1 } }
+    }
+
+    /// Applies a limit to the socket, and keeps later marks well below a smaller receive buffer.
+    pub(crate) fn limit_socket(&mut self, fd: BorrowedFd<'_>, limit: SocketLimit) {
+        sys::limit_socket(fd, limit);
+        if let SocketLimit::Receive(bytes) = limit {
+            self.bytes_max = self.bytes_max.min(bytes / 8);
+        }
     }
 
     /// Raises the mark after a receive has drained the socket with `missing` bytes still to come.

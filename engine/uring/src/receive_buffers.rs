@@ -9,12 +9,16 @@ use bytes::{Bytes, BytesMut};
 use crate::counters::Counters;
 
 /// Data that fits one of these sizes is copied, so that it does not hold a whole receive buffer.
-const COPY_BYTES: [usize; 3] = [128, 512, 2048];
+const COPY_BYTES: [usize; 3] = [256, 2048, 8192];
+/// [`ReceiveBuffers::fit`] makes no buffer smaller than this.
+const BYTES_MIN: usize = 4096;
 /// A buffer that is still in use after this many checks is left to its last user to free.
 const CHECKS_MAX: u8 = 64;
 
 #[derive(Debug)]
 pub(crate) struct ReceiveBuffers {
+    /// The configured size of a buffer.
+    bytes_max: usize,
     whole: SizeClass,
     copies: [SizeClass; COPY_BYTES.len()],
 }
@@ -33,7 +37,16 @@ impl ReceiveBuffers {
     pub(crate) fn new(count: u16, bytes: usize) -> Self {
         let free_max = usize::from(count);
         let class = |bytes| SizeClass { bytes, free_max, free: Vec::new(), delivered: Vec::new() };
-        Self { whole: class(bytes), copies: COPY_BYTES.map(class) }
+        Self { bytes_max: bytes, whole: class(bytes), copies: COPY_BYTES.map(class) }
+    }
+
+    /// Sizes new buffers so that a paused connection, which holds one, stays within `share` bytes.
+    pub(crate) fn fit(&mut self, share: usize) {
+        let bytes = self.bytes_max.min(1 << share.max(BYTES_MIN).ilog2());
+        if bytes != self.whole.bytes {
+            self.whole.bytes = bytes;
+            self.whole.free.clear();
+        }
     }
 
     /// Returns an empty buffer for one receive.
@@ -44,7 +57,8 @@ impl ReceiveBuffers {
     /// Takes a buffer back after a receive, and returns its data unless it is empty.
     pub(crate) fn deliver(&mut self, mut buffer: BytesMut, counters: &Counters) -> Option<Bytes> {
         counters.recv_bytes.add(buffer.len() as u64);
-        let Some(class) = self.copies.iter_mut().find(|class| buffer.len() <= class.bytes) else {
+        let smallest = self.copies.iter_mut().find(|class| buffer.len() <= class.bytes);
+        let Some(class) = smallest.filter(|class| class.bytes < buffer.capacity()) else {
             return Some(self.whole.deliver(buffer));
         };
         counters.copied_bytes.add(buffer.len() as u64);
@@ -54,7 +68,7 @@ impl ReceiveBuffers {
             class.deliver(copy)
         });
         buffer.clear();
-        self.whole.free.push(buffer);
+        self.whole.keep(buffer);
         data
     }
 
@@ -79,6 +93,14 @@ impl SizeClass {
         data
     }
 
+    /// Keeps an empty buffer for reuse, unless it has an earlier size.
+    #[inline]
+    fn keep(&mut self, buffer: BytesMut) {
+        if buffer.capacity() == self.bytes && self.free.len() < self.free_max {
+            self.free.push(buffer);
+        }
+    }
+
     fn reclaim(&mut self) {
         for index in (0..self.delivered.len()).rev() {
             let (buffer, checks) = &mut self.delivered[index];
@@ -86,8 +108,8 @@ impl SizeClass {
             let is_free = buffer.try_reclaim(self.bytes);
             if is_free || *checks == CHECKS_MAX {
                 let (buffer, _) = self.delivered.swap_remove(index);
-                if is_free && self.free.len() < self.free_max {
-                    self.free.push(buffer);
+                if is_free {
+                    self.keep(buffer);
                 }
             }
         }
@@ -97,6 +119,17 @@ impl SizeClass {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn buffers_follow_the_share_of_a_connection() {
+        let mut buffers = ReceiveBuffers::new(4, 65_536);
+        for (share, expected) in [(20_000, 16_384), (0, BYTES_MIN), (usize::MAX, 65_536)] {
+            let earlier = buffers.take();
+            buffers.fit(share);
+            buffers.deliver(earlier, &Counters::default());
+            assert_eq!(buffers.take().capacity(), expected);
+        }
+    }
 
     #[test]
     fn a_buffer_is_reused_only_after_its_data_is_dropped() {

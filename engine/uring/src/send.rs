@@ -120,6 +120,11 @@ impl Sending {
                     share = share.saturating_sub(count);
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    if *cork == Cork::In {
+                        // A corked packet counts as unsent data, and may be what blocks the socket.
+                        counters.other_calls.bump();
+                        sys::push(socket);
+                    }
                     return SendStep::Blocked;
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}

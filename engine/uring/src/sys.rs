@@ -19,7 +19,9 @@ pub use socket::{
     More, accept, listen, no_delay_everywhere, receive_append, receive_discard, send_vectored,
     sendfile, socket_error,
 };
-pub(crate) use socket::{addresses, push, receive_fill, set_cork, set_keepalive, set_low_mark};
+pub(crate) use socket::{
+    addresses, limit_socket, push, receive_fill, set_cork, set_keepalive, set_low_mark,
+};
 pub use tls::probe_kernel_tls;
 pub(crate) use tls::{send_tls_record, set_tls_key};
 

@@ -7,7 +7,8 @@
 //!   receives into the target directly.
 //! - A connection that has recently used `ReceiveInto`, or has sent faster than the shard reads, uses
 //!   single-shot receives. Each is armed only after the shard has seen the previous delivery, so the
-//!   next `ReceiveInto` has nothing to cancel, and the connection cannot take all buffers.
+//!   next `ReceiveInto` has nothing to cancel, and the connection cannot take all buffers. So do
+//!   all connections of a shard that has little memory for each.
 //!
 //! Received data goes to the connection's backlog. The ready queue makes at most one delivery per
 //! connection and turn, because the shard may respond with a bulk receive that must get the
@@ -29,7 +30,8 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use io_uring::cqueue;
 use millrace_io::{
-    BufferPool, Chunk, CloseReason, Completion, FileRef, ListenerId, Mono, SocketId, Token,
+    BufferPool, Chunk, CloseReason, Completion, FileRef, ListenerId, Mono, SocketId, SocketLimit,
+    Token,
 };
 
 pub(crate) use self::buffers::ProvidedBuffers;
@@ -52,6 +54,10 @@ pub(crate) struct Uring {
     // Fields drop in order, so the ring is closed before its buffers are freed.
     ring: Ring,
     buffers: ProvidedBuffers,
+    /// See [`DriverConfig::receive_memory_bytes`].
+    receive_memory_bytes: usize,
+    /// Whether each connection's share of that memory suffices for a multishot receive.
+    allows_multishot: bool,
     sockets: Table<Socket>,
     listeners: Vec<Rc<OwnedFd>>,
     /// The connections that have work to do. A key may be stale.
@@ -134,6 +140,9 @@ const RING_SENDS_MIN: usize = 3;
 const BACKLOG_MAX: usize = 2;
 /// The number of single-shot receives that must drain the socket before multishot is used again.
 const SINGLE_SHOTS: u8 = 16;
+/// The memory that a multishot receive may fill before the shard can stop it: it drains the socket,
+/// whose buffer starts at 128 KiB.
+const MULTISHOT_BYTES: usize = 256 << 10;
 
 impl Uring {
     pub(crate) fn new(
@@ -159,6 +168,8 @@ impl Uring {
         Ok(Self {
             ring,
             buffers,
+            receive_memory_bytes: config.receive_memory_bytes,
+            allows_multishot: true,
             sockets: Table::new(),
             listeners: Vec::new(),
             ready: VecDeque::new(),
@@ -207,6 +218,7 @@ impl Uring {
             reported_eof: false,
             reported_error: false,
         });
+        self.resize_buffers();
         completions.push(Completion::Accepted {
             socket: socket_id(key),
             listener: origin.listener,
@@ -279,6 +291,19 @@ impl Uring {
             self.ring.cancel_on(socket.fd.as_raw_fd());
         }
         self.accept_again = self.accept_again.map(|_| Mono(0));
+        self.resize_buffers();
+    }
+
+    fn resize_buffers(&mut self) {
+        let share = self.receive_memory_bytes / self.sockets.len().max(1);
+        self.buffers.fit(share);
+        self.allows_multishot = share >= MULTISHOT_BYTES;
+    }
+
+    pub(crate) fn limit(&mut self, socket: SocketId, limit: SocketLimit) {
+        if let Some(socket) = self.sockets.get_mut(key_of(socket)) {
+            socket.low_mark.limit_socket(socket.fd.as_fd(), limit);
+        }
     }
 
     pub(crate) fn socket_count(&self) -> usize {
@@ -723,7 +748,8 @@ impl Uring {
         if socket.armed.is_some() {
             return false;
         }
-        if socket.single_shots > 0 && matches!(socket.receive, Want::Pooled) {
+        let is_single_shot = socket.single_shots > 0 || !self.allows_multishot;
+        if is_single_shot && matches!(socket.receive, Want::Pooled) {
             if socket.delivered == turn {
                 return true;
             }

@@ -151,6 +151,7 @@ pub struct Channel {
     outgoing: VecDeque<Chunk>,
     is_requested: bool,
     window: Vec<Ready>,
+    window_bytes: usize,
     /// The encrypted records to send next. `is_sending` is true while a send is in flight.
     records: Option<PooledBuffer>,
     is_sending: bool,
@@ -176,6 +177,7 @@ impl Channel {
             outgoing: VecDeque::new(),
             is_requested: false,
             window: Vec::new(),
+            window_bytes: WINDOW_BYTES,
             records: None,
             is_sending: false,
             offload_bytes: None,
@@ -190,6 +192,11 @@ impl Channel {
     pub const fn offloading(mut self, bytes: Option<u32>) -> Self {
         self.offload_bytes = bytes;
         self
+    }
+
+    /// Limits the encrypted output that waits for a slow peer to about `bytes`, or one record.
+    pub fn limit_output(&mut self, bytes: usize) {
+        self.window_bytes = (bytes / RECORD_BYTES * RECORD_BYTES).clamp(RECORD_BYTES, WINDOW_BYTES);
     }
 
     /// Creates a client channel, which sends its ClientHello on the first call of [`Self::next`].
@@ -505,7 +512,7 @@ impl Channel {
 
     /// Moves the next window's worth of output from the queue, and starts reading its file ranges.
     fn fill_window<M>(&mut self, names: &mut Names, ops: &mut Vec<Op<M>>) {
-        let mut room = WINDOW_BYTES;
+        let mut room = self.window_bytes;
         while room > 0
             && let Some(chunk) = self.outgoing.pop_front()
         {

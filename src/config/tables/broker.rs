@@ -462,6 +462,8 @@ pub const BROKER: &[ConfigKey] = keys! {
         "Log levels in RUST_LOG syntax, such as warn,millrace.quorum=debug. If this is not set, RUST_LOG is used. The BROKER_LOGGER resource changes levels at run time.";
     "millrace.logging.repeats.max" Int Some("20"), AtLeast(0), ReadOnly, Used,
         "Maximum number of log lines with the same message in 10 seconds. Further ones are counted in one summary line. 0 disables the limit.";
+    "millrace.memory.bytes" Long Some("-1"), AtLeast(-1), ReadOnly, Used,
+        "Memory for which the node sizes its buffers, if that is less than the limit of its container or machine; -1 selects that limit.";
     "millrace.node.principals" String Some(""), Any, ReadOnly, Used,
         "Principals of other nodes whose identity differs from this node's, as User:NAME, separated by semicolons.";
     "millrace.producer.ids.max" Int Some("1000000"), Between(1, 4_000_000), ClusterWide, Used,
@@ -561,7 +563,7 @@ pub const BROKER: &[ConfigKey] = keys! {
     "producer.purgatory.purge.interval.requests" Int Some("1000"), Any, ReadOnly, Accepted,
         "Number of requests between purges of the Produce purgatory.";
     "queued.max.request.bytes" Long Some("-1"), Any, ReadOnly, Used,
-        "Maximum total size of the requests held in memory, in bytes; -1 selects 512 MiB.";
+        "Maximum total size of the requests held in memory, in bytes; -1 selects an eighth of the memory, up to 512 MiB.";
     "queued.max.requests" Int Some("500"), AtLeast(1), ReadOnly, Accepted,
         "Maximum number of requests queued between threads. Millrace has no such queue.";
     "quota.window.num" Int Some("11"), AtLeast(1), ReadOnly, Used,

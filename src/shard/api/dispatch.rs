@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use millrace_io::Mono;
 use millrace_io::slab::Key;
+use millrace_io::ticket::REQUESTS_MAX;
 use millrace_net::ApiKey;
 use millrace_net::api_versions::{Listeners, advertised};
 use millrace_net::header::RequestHeader;
@@ -15,7 +16,10 @@ use crate::shard::api::Handler;
 use crate::shard::api::handlers::fetch_metadata::names_metadata;
 use crate::shard::api::handlers::produce;
 use crate::shard::api::table::{self, Routing, When};
-use crate::shard::network::{ReplyTo, Request};
+use crate::shard::network::{ReplyTo, Request, request_work_ns};
+
+/// The most parked requests before those of clients are refused. The rest is reserved for nodes.
+const CLIENT_REQUESTS_MAX: usize = REQUESTS_MAX as usize / 16 * 15;
 
 impl Handler<'_> {
     /// Starts a request. As in Kafka, a malformed or unsupported request closes the connection,
@@ -37,7 +41,9 @@ impl Handler<'_> {
         // Produce, which is parsed in place, have a much lower size limit.
         let is_small =
             header.key == ApiKey::Produce || frame.len() <= self.cx.setup.small_request_bytes_max;
-        if !is_understood || !is_small || self.api.requests.is_full() {
+        let has_room = self.api.requests.len() < CLIENT_REQUESTS_MAX
+            || self.network.is_node(client) && !self.api.requests.is_full();
+        if !is_understood || !is_small || !has_room {
             self.refuse_frame(client, &frame);
             return;
         }
@@ -62,6 +68,7 @@ impl Handler<'_> {
         };
         self.cx.counters.stage(Stage::Queue).observe(to.queue_ns);
         self.cx.counters.requests.add(1);
+        self.cx.work_ns += request_work_ns(to.api, to.frame_bytes);
         let mut request = Request { to, frame, body_at };
         // A request without a response cannot carry a throttle time, so Kafka exempts it.
         if owes_reply {
@@ -89,7 +96,7 @@ impl Handler<'_> {
     fn refuse_frame(&mut self, client: Key, frame: &Bytes) {
         self.cx.counters.frames_refused.add(1);
         self.network.close_client(self.cx, client);
-        self.network.finish_request(self.cx, client, frame.len());
+        self.network.finish_request(client, frame.len());
     }
 
     /// Returns true if the request is served during startup or shutdown.

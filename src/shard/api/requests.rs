@@ -8,6 +8,7 @@ use millrace_io::slab::Key;
 use millrace_io::ticket::Ticket;
 use millrace_io::{Chunk, Mono, ShardId};
 
+use crate::shard::api::handlers::produce::deferred::VALIDATION_TIMER;
 use crate::shard::api::{Handler, handlers};
 use crate::shard::context::{
     AdminResponse, Forwarded, MetadataLogResponse, OwnerRequest, OwnerResponse, PartitionId,
@@ -112,6 +113,7 @@ impl Handler<'_> {
             Some(Pending::ShareFetch(_) | Pending::ShareLimit(_)) => self.expire_share_fetch(key),
             Some(Pending::Produce(_)) => self.on_produce_due(key),
             Some(Pending::Admin(_)) => self.on_admin_response(key, AdminResponse::Done, 0),
+            None if key == VALIDATION_TIMER => self.validate_deferred(),
             _ => {}
         }
     }

@@ -92,7 +92,7 @@ table! {
     Produce => raw(handle_produce), Own, Local, Serving;
     Fetch => raw(handle_fetch), Own, Local, Serving;
     ListOffsets => decoded(list_offsets), Own, Local, Serving;
-    Metadata => decoded(metadata), Own, Local, Serving;
+    Metadata => raw(handle_metadata), Own, Local, Serving;
     OffsetCommit => decoded(offset_commit), Own, Local, Serving;
     OffsetFetch => decoded(offset_fetch), Own, Local, Serving;
     FindCoordinator => decoded(find_coordinator), Own, Local, Serving;

@@ -40,6 +40,8 @@ pub(crate) const MOVE_OWNER: u32 = 16;
 pub(crate) const TELEMETRY_OWNER: u32 = 17;
 /// Reads of the last batch of mirrored logs.
 pub(crate) const MIRROR_OWNER: u32 = 22;
+/// The validation of batches that are too large for a turn.
+pub(crate) const VALIDATION_OWNER: u32 = 26;
 /// The building of reports for the admin ports of other nodes.
 pub(crate) const REPORT_OWNER: u32 = 29;
 /// Reads that load share coordinators.

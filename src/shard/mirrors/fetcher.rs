@@ -199,7 +199,8 @@ impl Fetcher {
         let wait_ms = if self.active.is_empty() { i32::MAX } else { RECHECK_MS.into() };
         let quantum = rate.and_then(|it| i32::try_from(it / 4 + 1).ok()).unwrap_or(i32::MAX);
         request.max_wait_ms = limits.wait_ms_max.min(wait_ms);
-        (request.min_bytes, request.max_bytes) = (1, limits.response_bytes_max.min(quantum));
+        request.min_bytes = 1;
+        request.max_bytes = env.network.peers().fetch_bytes_max(env.cx).min(quantum);
         env.call(
             self.channel,
             request,

@@ -59,6 +59,17 @@ pub(crate) enum Channel {
     Source(u32, SourceChannel),
 }
 
+impl Channel {
+    /// Returns how many Fetch responses with records the channel's user holds at a time.
+    const fn fetched_responses(self) -> usize {
+        if matches!(self, Self::Source(_, SourceChannel::Fetch(_))) {
+            2
+        } else {
+            matches!(self, Self::Leader(_)) as usize
+        }
+    }
+}
+
 /// The purpose of a connection to the source of a mirror. A number is the id of a broker there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum SourceChannel {
@@ -85,6 +96,10 @@ const RESPONSE_BYTES_MAX: usize = 512 << 20;
 const API_VERSIONS: i16 = 3;
 /// The request number of the initial ApiVersions request.
 const GREETING: u64 = 0;
+/// The client software name in a node's greeting.
+pub(super) const NODE_SOFTWARE: &str = "millrace";
+/// The client id of a mirror at its source.
+pub(super) const MIRROR_CLIENT_ID: &str = "millrace-mirror";
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Stage {
@@ -145,6 +160,8 @@ pub(crate) struct Channels {
     /// worked.
     pub(super) logged: BTreeMap<Route, BTreeSet<String>>,
     seq: u32,
+    /// The total of [`Channel::fetched_responses`].
+    fetched_responses: usize,
     /// The client id of all requests, once one has been sent.
     client_id: Option<String>,
     /// An empty vector, kept for received frames.
@@ -154,7 +171,7 @@ pub(crate) struct Channels {
 /// The first request on a connection to another node.
 pub(crate) fn greeting() -> ApiVersionsRequest {
     ApiVersionsRequest {
-        client_software_name: "millrace".to_owned(),
+        client_software_name: NODE_SOFTWARE.to_owned(),
         client_software_version: env!("CARGO_PKG_VERSION").to_owned(),
         ..ApiVersionsRequest::default()
     }
@@ -177,6 +194,13 @@ impl Channels {
         self.links.get(&channel).is_none_or(|link| link.sent.is_empty())
     }
 
+    /// Returns the size that one fetch of a follower or a mirror may request, so that the responses
+    /// of all fetchers fit in the shard's memory.
+    pub(crate) fn fetch_bytes_max(&self, cx: &Context) -> i32 {
+        let share = cx.setup.memory.shard.fetched / self.fetched_responses.max(1);
+        cx.setup.replicas.response_bytes_max.min(i32::try_from(share).unwrap_or(i32::MAX))
+    }
+
     /// Returns true if no TLS channel has work to do.
     pub(crate) const fn are_settled(&self) -> bool {
         self.secured.is_empty()
@@ -195,6 +219,7 @@ impl Network {
             return;
         }
         self.peers.links.insert(channel, Link::default());
+        self.peers.fetched_responses += channel.fetched_responses();
         self.set_channel_deadline(channel, Some(cx.now.mono));
     }
 
@@ -203,6 +228,7 @@ impl Network {
         self.discard_events(channel);
         self.set_channel_deadline(channel, None);
         if let Some(link) = self.peers.links.remove(&channel) {
+            self.peers.fetched_responses -= channel.fetched_responses();
             self.close_link(cx, link.connection.as_ref());
         }
     }
@@ -368,7 +394,7 @@ impl Network {
         let due = cx.now.mono.plus_ms(wait_ms);
         let correlation_id = link.correlation_id;
         link.sent.push_back(Sent { key: R::KEY, version, number, correlation_id, due });
-        let client_id = if link.client.is_some() { "millrace-mirror" } else { client_id.as_str() };
+        let client_id = if link.client.is_some() { MIRROR_CLIENT_ID } else { client_id.as_str() };
         let header =
             RequestHeader { key: R::KEY, version, correlation_id, client_id: Some(client_id) };
         link.drive(&mut cx.ops, |connection, ops| {

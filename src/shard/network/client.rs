@@ -15,7 +15,10 @@ use millrace_replication::{BrokerId, Principal};
 use millrace_tls::Channel;
 
 use crate::shard::network::login::Login;
+use crate::shard::network::receiving::Sender;
 use crate::shard::network::reply::ReplyTo;
+use crate::shard::network::socket_buffers::SocketBuffers;
+use crate::shard::network::unsent::Unsent;
 
 /// The most outstanding requests on one connection. Further requests stay in the socket buffer.
 pub(crate) const REQUESTS_IN_FLIGHT_MAX: usize = 256;
@@ -25,7 +28,7 @@ pub(crate) const BYTES_IN_FLIGHT_MAX: usize = 64 << 20;
 
 /// The most bytes of unsent responses on one connection before it stops starting requests. Kafka
 /// starts none until the previous response is written.
-pub(crate) const UNSENT_BYTES_MAX: usize = 1 << 20;
+pub(crate) const UNSENT_BYTES_MAX: usize = 32 << 10;
 
 /// Responses are not held back if a connection has more bytes of requests than this. The cost of a
 /// send is then negligible compared with the records, and the client must not be stalled.
@@ -71,6 +74,19 @@ pub(crate) struct Client {
     /// The time of the last receive or send.
     pub last_active: Mono,
     pub busy: Busy,
+    /// Whether the peer is another node of the cluster. See `node_traffic.rs`.
+    pub is_node: bool,
+    /// Whether the connection is in a queue of the scheduler.
+    pub(super) is_deferred: bool,
+    /// Whether its requests filled their latest slice.
+    pub(super) was_expensive: bool,
+    /// Whether a running request keeps later ones from starting.
+    pub(super) is_suspended: bool,
+    /// Whether the peer has closed its end while Produce requests had yet to start.
+    pub(super) is_at_eof: bool,
+    pub(super) sender: Sender,
+    pub(super) unsent: Unsent,
+    pub(super) socket_buffers: SocketBuffers,
     /// The broker that sends its heartbeats on this connection, if any.
     pub speaks_for: Option<BrokerId>,
     /// Whether the connection has opened a share session, which ends with it.
@@ -100,7 +116,7 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    pub(crate) const fn new(
+    pub(crate) fn new(
         connection: Connection,
         listener: u16,
         (peer, local): (SocketAddr, SocketAddr),
@@ -117,6 +133,14 @@ impl Client {
             login: None,
             last_active: now,
             busy: Busy::Idle,
+            is_node: false,
+            is_deferred: false,
+            was_expensive: false,
+            is_suspended: false,
+            is_at_eof: false,
+            sender: Sender::default(),
+            unsent: Unsent::default(),
+            socket_buffers: SocketBuffers::default(),
             speaks_for: None,
             has_share_session: false,
             envelope: None,
@@ -194,13 +218,22 @@ impl Client {
     }
 
     /// Returns the size of the outstanding requests.
-    #[cfg(test)]
     pub(crate) const fn bytes_in_flight(&self) -> usize {
         self.bytes_in_flight
     }
 
     pub(crate) fn has_unstarted(&self) -> bool {
         !self.waiting.is_empty()
+    }
+
+    pub(super) fn next_unstarted(&self) -> Option<&Bytes> {
+        self.waiting.front().map(|(_, frame)| frame)
+    }
+
+    /// Returns whether a Produce request has yet to start, and no parked request is in its way.
+    pub(super) fn has_unstarted_produce(&self) -> bool {
+        !matches!(self.busy, Busy::Exclusive(_))
+            && self.waiting.iter().any(|(_, frame)| runs_beside_others(frame))
     }
 
     /// Returns the size of the requests that have not started.
@@ -212,6 +245,7 @@ impl Client {
     #[inline]
     pub(crate) fn next_runnable(&mut self) -> Option<(Mono, Bytes)> {
         if self.closing
+            || self.is_suspended
             || self.throttled_until.is_some()
             || self.connection.unsent_bytes() > UNSENT_BYTES_MAX
         {

@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use bytes::Bytes;
 use millrace_io::slab::Key;
 use millrace_io::spare::Spare as _;
-use millrace_io::{ListenerId, Mono, Op, PooledBuffer, ShardId, SocketId};
+use millrace_io::{CloseReason, ListenerId, Mono, Op, PooledBuffer, ShardId, SocketId};
 use millrace_net::{Connection, FrameError};
 use millrace_replication::Image;
 use millrace_replication::random::Random;
@@ -21,6 +21,7 @@ use crate::shard::network::audit::Audited;
 use crate::shard::network::client::{Busy, Client, Held};
 use crate::shard::network::limiter::{Arrival, Limits, Share, Verdict};
 use crate::shard::network::login::Login;
+use crate::shard::network::socket_buffers::{SEND_BYTES_MIN, limit_unsent};
 use crate::shard::network::tls::channel;
 use crate::shard::network::{Network, NetworkEvent, NetworkMessage, Timer};
 
@@ -28,6 +29,8 @@ use crate::shard::network::{Network, NetworkEvent, NetworkMessage, Timer};
 const IDLE_LOOKS: u64 = 10;
 /// The longest time that a ready response is held back for others on its connection, in ms.
 const HELD_MS_MAX: u64 = 10;
+/// A client that delivers this much at once may make the kernel enlarge its receive buffer.
+const BURST_BYTES: usize = 4 << 10;
 
 impl Network {
     /// Handles a new connection. Shard 0 accepts all connections and passes each to the shard whose
@@ -119,7 +122,7 @@ impl Network {
         let frame_bytes_max =
             sasl.map_or(cx.setup.request_bytes_max, |config| config.frame_bytes_max);
         let login = sasl.map(|_| Box::<Login>::default());
-        let connection = Connection::new(socket, frame_bytes_max);
+        let connection = Connection::new(socket, frame_bytes_max).metered();
         let principal = self.anonymous.clone();
         let mut client = Client::new(connection, listener.0, (peer, local), principal, cx.now.mono);
         client.login = login;
@@ -156,6 +159,7 @@ impl Network {
     /// Starts reading a connection. Connections accepted during startup wait for this call.
     fn start_client(&mut self, cx: &mut Context, key: Key) {
         if let Some(client) = self.clients.get_mut(key) {
+            limit_unsent(cx, client, SEND_BYTES_MIN);
             client.drive((key, &mut self.channels), &mut cx.ops, Connection::start);
             if client.channel.is_some() || client.login.is_some() {
                 self.expect_handshake(cx, key);
@@ -195,6 +199,9 @@ impl Network {
 
     /// Handles plaintext bytes received from a client.
     pub(super) fn take_received(&mut self, cx: &mut Context, key: Key, data: Bytes) {
+        if data.len() >= BURST_BYTES {
+            self.size_receive_buffer(cx, key);
+        }
         let Some(client) = self.clients.get_mut(key) else { return };
         let mut frames = std::mem::take(&mut self.frames);
         let result = client.drive((key, &mut self.channels), &mut cx.ops, |connection, ops| {
@@ -223,6 +230,7 @@ impl Network {
         let result = client.drive((key, &mut self.channels), &mut cx.ops, |connection, ops| {
             connection.on_filled(buffer, &cx.pool, &mut frames, ops)
         });
+        client.sender.on_piece(cx.now.mono, frames.first().map(Bytes::len));
         self.take_frames(cx, key, frames, result);
     }
 
@@ -251,9 +259,9 @@ impl Network {
             return;
         }
         client.last_active = cx.now.mono;
-        if frames.is_empty() {
-            self.frames = frames;
-            return;
+        if !frames.is_empty() {
+            client.sender.cancel();
+            self.runnable.push_back(key);
         }
         for frame in frames.drain(..) {
             self.request_bytes += frame.len();
@@ -261,19 +269,12 @@ impl Network {
         }
         frames.release_spare();
         self.frames = frames;
-        if client.is_saturated() {
-            client.drive((key, &mut self.channels), &mut cx.ops, Connection::pause);
-        } else if self.request_bytes > cx.setup.request_bytes_in_flight_max {
-            client.drive((key, &mut self.channels), &mut cx.ops, Connection::pause);
-            self.starved.push_back(key);
-            cx.counters.connections_paused.add(1);
-        }
-        self.runnable.push_back(key);
+        self.update_receiving(cx, key);
     }
 
     /// Releases a completed request's memory budget and lets the requests queued after it run.
     #[inline]
-    pub(crate) fn finish_request(&mut self, cx: &mut Context, key: Key, frame_bytes: usize) {
+    pub(crate) fn finish_request(&mut self, key: Key, frame_bytes: usize) {
         self.request_bytes -= frame_bytes;
         if let Some(client) = self.clients.get_mut(key) {
             client.finish(frame_bytes);
@@ -284,31 +285,19 @@ impl Network {
                 self.flushable.push(key);
             }
         }
-        while self.request_bytes <= cx.setup.request_bytes_in_flight_max
-            && let Some(key) = self.starved.pop_front()
-        {
-            self.maybe_resume(cx, key);
+    }
+
+    /// Starts no further request of a connection until [`Self::resume_requests`].
+    pub(crate) fn suspend_requests(&mut self, key: Key) {
+        if let Some(client) = self.clients.get_mut(key) {
+            client.is_suspended = true;
         }
     }
 
-    fn maybe_resume(&mut self, cx: &mut Context, key: Key) {
-        if let Some(client) = self.clients.get_mut(key)
-            && client.connection.is_paused()
-            && client.throttled_until.is_none()
-            && !client.is_saturated()
-            && self.request_bytes <= cx.setup.request_bytes_in_flight_max
-        {
-            client.drive((key, &mut self.channels), &mut cx.ops, Connection::resume);
-        }
-    }
-
-    /// Resumes reading a connection, or queues it until request memory is available.
-    pub(super) fn resume_or_starve(&mut self, cx: &mut Context, key: Key) {
-        self.maybe_resume(cx, key);
-        if self.request_bytes > cx.setup.request_bytes_in_flight_max
-            && self.clients.get(key).is_some_and(|client| client.connection.is_paused())
-        {
-            self.starved.push_back(key);
+    pub(crate) fn resume_requests(&mut self, key: Key) {
+        if let Some(client) = self.clients.get_mut(key) {
+            client.is_suspended = false;
+            self.runnable.push_back(key);
         }
     }
 
@@ -332,10 +321,18 @@ impl Network {
                 client.send_began = cx.now.mono;
             }
             let drained = !client.connection.is_sending() && client.connection.in_flight() == 0;
-            if client.closing && drained {
+            if client.closing && drained || client.is_at_eof && !client.has_unstarted_produce() {
                 self.close_client(cx, key);
-            } else {
-                self.maybe_resume(cx, key);
+                continue;
+            }
+
+            let is_paused = client.connection.is_paused();
+            let unsent_bytes = if client.is_node { 0 } else { client.connection.unsent_bytes() };
+            if client.unsent.update(&cx.setup.memory.responses, unsent_bytes) {
+                self.watch_for_stalls(cx);
+            }
+            if is_paused {
+                self.update_receiving(cx, key);
             }
         }
         self.flushable = flushable;
@@ -372,6 +369,7 @@ impl Network {
     pub(super) fn client_sent(&mut self, cx: &Context, key: Key) {
         if let Some(client) = self.clients.get_mut(key) {
             client.connection.on_sent();
+            client.unsent.update(&cx.setup.memory.responses, client.connection.unsent_bytes());
             let send_ns = cx.now.mono.since(client.send_began);
             cx.counters.stage(Stage::Send).observe(send_ns);
             client.last_active = cx.now.mono;
@@ -383,8 +381,11 @@ impl Network {
         }
     }
 
-    pub(crate) fn on_closed(&mut self, cx: &mut Context, socket: SocketId) {
+    pub(crate) fn on_closed(&mut self, cx: &mut Context, socket: SocketId, reason: CloseReason) {
         if let Some(key) = self.client_of(socket) {
+            if reason == CloseReason::Eof && self.linger(key) {
+                return;
+            }
             // The peer is gone, so no TLS close notification is sent.
             if let Some(client) = self.clients.get_mut(key) {
                 client.channel = None;
@@ -397,6 +398,14 @@ impl Network {
         } else {
             self.on_peer_closed(cx, socket);
         }
+    }
+
+    /// Keeps a connection whose peer has closed its end until its Produce requests have started,
+    /// because a producer with `acks=0` does not wait for them. Returns whether there are any.
+    pub(super) fn linger(&mut self, key: Key) -> bool {
+        let Some(client) = self.clients.get_mut(key) else { return false };
+        client.is_at_eof = client.has_unstarted_produce();
+        client.is_at_eof
     }
 
     /// Closes a connection after its outstanding responses are sent. No further request starts.
@@ -456,7 +465,10 @@ impl Network {
             .clients
             .iter()
             .filter(|(_, client)| {
-                client.busy == Busy::Idle && client.last_active.plus_ms(idle_ms) <= cx.now.mono
+                client.busy == Busy::Idle
+                    && !client.is_deferred
+                    && !client.sender.is_waiting()
+                    && client.last_active.plus_ms(idle_ms) <= cx.now.mono
             })
             .map(|(key, _)| key)
             .collect();
@@ -466,27 +478,6 @@ impl Network {
         }
         let next = cx.now.mono.plus_ms((idle_ms / IDLE_LOOKS).max(1));
         self.deadlines.add(next, Timer::IdleClients);
-    }
-
-    /// The next connection that may have requests to run.
-    pub(crate) fn next_runnable(&mut self) -> Option<Key> {
-        self.runnable.pop_front()
-    }
-
-    /// The next request of a connection that may run now, and when it was received. Frames that
-    /// belong to a login without request headers are handled here.
-    #[inline]
-    pub(crate) fn next_frame(&mut self, cx: &mut Context, key: Key) -> Option<(Bytes, Mono)> {
-        loop {
-            let client = self.clients.get_mut(key)?;
-            let (received, frame) = client.next_runnable()?;
-            if client.login.is_none() {
-                return Some((frame, received));
-            }
-            if let Some(frame) = self.pass(cx, key, frame) {
-                return Some((frame, received));
-            }
-        }
     }
 
     /// Closes every connection once its outstanding responses are sent.

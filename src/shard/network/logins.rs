@@ -230,7 +230,7 @@ impl Network {
             Passage::Close(why) => {
                 self.note_refused_login(cx, cx.now.mono, key, None, why);
                 self.close_client(cx, key);
-                self.finish_request(cx, key, frame.len());
+                self.finish_request(key, frame.len());
             }
         }
         None
@@ -394,6 +394,7 @@ impl Network {
         client.principal = principal;
         client.connection.set_frame_bytes_max(cx.setup.request_bytes_max);
         if is_renewal { &cx.counters.logins_renewed } else { &cx.counters.logins }.add(1);
+        self.recognize_greeting(cx, key);
         Ok(lifetime_ms.unwrap_or(0))
     }
 
@@ -415,7 +416,7 @@ impl Network {
         if to.is_bare() {
             // The raw token format has no way to report a failure.
             self.close_client(cx, to.client);
-            self.finish_request(cx, to.client, to.frame_bytes);
+            self.finish_request(to.client, to.frame_bytes);
             return;
         }
         let response = SaslAuthenticateResponse {

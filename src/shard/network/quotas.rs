@@ -2,7 +2,7 @@
 //!
 //! A client that exceeds its quota gets its response immediately, with a throttle time, and its
 //! connection is not read for that long (KIP-219). A throttled Fetch returns no records. Nothing is
-//! counted if the image has no quotas.
+//! counted if the image has no quotas, or for the connections of other nodes.
 //!
 //! A quota covers a client's connections on all shards. Every [`NEWS_MS`], each shard sends its
 //! usage to the others, which count it as their own. A client can therefore exceed its quota by at
@@ -180,6 +180,9 @@ impl Network {
         (key, client_id): (Key, Option<&str>),
         amount: i64,
     ) -> u64 {
+        if self.is_node(key) {
+            return 0;
+        }
         let user = self.user_of(key);
         let client = (user.name(), client_id.unwrap_or_default());
         let wait_ms = self.quotas.meters.charge(kind, client, ms(cx.now.mono), amount);
@@ -214,7 +217,7 @@ impl Network {
     /// client's earlier requests incurred; the connection is throttled from now on.
     #[inline]
     pub(crate) fn begin_quotas(&mut self, cx: &mut Context, request: &Request) -> i32 {
-        if !self.quotas.meters.limits(QuotaKind::Request) {
+        if !self.quotas.meters.limits(QuotaKind::Request) || self.is_node(request.to.client) {
             return 0;
         }
         let (client, client_id) = (request.to.client, request.client_id());
@@ -346,7 +349,7 @@ impl Network {
         // Throttled time does not count as idle time.
         client.last_active = cx.now.mono;
         self.runnable.push_back(key);
-        self.resume_or_starve(cx, key);
+        self.update_receiving(cx, key);
     }
 
     /// Divides a completed turn's duration, in ns, among the clients whose requests it ran. It is

@@ -18,6 +18,8 @@ use crate::shard::context::Context;
 use crate::shard::network::Network;
 use crate::shard::network::client::{Busy, Client};
 use crate::shard::network::quotas::report_wait;
+use crate::shard::network::scheduler::{RESPONSE_NS_PER_BYTE, SENT_BYTES_PER_NS};
+use crate::shard::network::socket_buffers::SEND_BYTES_MIN;
 
 /// The destination and encoding of a request's response.
 #[derive(Clone, Copy, Debug)]
@@ -118,6 +120,7 @@ impl Network {
             append_response_header(writer, to.api, to.version, to.correlation_id);
             let body_at = writer.len();
             body(writer, to.version);
+            cx.work_ns += (writer.len() - body_at) * RESPONSE_NS_PER_BYTE;
             set_frame_length(&mut writer.as_mut_slice()[start..]);
             if to.throttle_ms > 0 {
                 report_wait(writer.as_mut_slice(), to, body_at);
@@ -140,7 +143,12 @@ impl Network {
         if let Some(slot) = to.slot
             && let Some(client) = self.clients.get_mut(to.client)
         {
+            let bytes: usize = chunks.iter().map(Chunk::len).sum();
             client.connection.reply(slot, chunks);
+            if bytes > SEND_BYTES_MIN {
+                cx.work_ns += bytes / SENT_BYTES_PER_NS;
+                self.size_send_buffer(cx, to.client);
+            }
         } else {
             self.reply_in_envelope(cx, to, &chunks);
         }
@@ -159,7 +167,7 @@ impl Network {
             duration_us = took_ns / 1000,
             "request completed"
         );
-        self.finish_request(cx, to.client, to.frame_bytes);
+        self.finish_request(to.client, to.frame_bytes);
     }
 
     /// Records a request in the slow request list if it is slow enough to qualify.
@@ -234,7 +242,7 @@ impl Network {
             && let Some(outer) = self.clients.remove(to.client).and_then(|it| it.envelope)
         {
             self.reply_envelope(cx, &outer, Err(ErrorCode::NotController));
-            self.finish_request(cx, to.client, to.frame_bytes);
+            self.finish_request(to.client, to.frame_bytes);
         }
         is_envelope
     }

@@ -84,6 +84,7 @@ impl Network {
             Event::Received(data) => self.take_received(cx, key, data),
             Event::Filled(buffer) => self.take_filled(cx, key, buffer),
             Event::Sent => self.client_sent(cx, key),
+            Event::Closed if self.linger(key) => {}
             Event::Closed => self.close_client(cx, key),
             Event::Failed(failure) => {
                 self.report_failed(cx, key, &failure.to_string());

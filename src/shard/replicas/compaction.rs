@@ -123,6 +123,7 @@ impl Replicas {
         let view = topic_config::view(&cx.setup, &cx.image);
         let bytes = |name| usize::try_from(view.number(name)).unwrap_or(0);
         let map_bytes = bytes("log.cleaner.dedupe.buffer.size") / usize::from(cx.setup.shards);
+        let map_bytes = map_bytes.min(cx.setup.memory.shard.compaction);
         let percent = view.scaled("log.cleaner.io.buffer.load.factor", 100).clamp(1, 95);
         let read_bytes = view.number("log.cleaner.io.buffer.size");
         let rate = view.scaled("log.cleaner.io.max.bytes.per.second", 1);

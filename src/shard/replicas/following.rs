@@ -551,7 +551,8 @@ impl Fetcher {
         request.replica_id = replica_id;
         request.replica_state = ReplicaState { replica_id, replica_epoch: cx.broker_epoch() };
         request.max_wait_ms = limits.wait_ms_max.min(wait_ms.unwrap_or(i32::MAX));
-        (request.min_bytes, request.max_bytes) = (limits.bytes_min, limits.response_bytes_max);
+        request.min_bytes = limits.bytes_min;
+        request.max_bytes = network.peers().fetch_bytes_max(cx);
         let timeout_ms = limits.timeout_ms + u64::try_from(request.max_wait_ms).unwrap_or(0);
         network.call(cx, channel, request, (0, timeout_ms))
     }

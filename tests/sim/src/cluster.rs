@@ -17,6 +17,7 @@ mod network;
 mod node;
 mod nodes;
 mod operator;
+mod overload;
 mod plant;
 mod rules;
 mod script;
@@ -36,6 +37,7 @@ use controller::Controller;
 use network::Network;
 use node::Node;
 use nodes::Nodes;
+use overload::Overload;
 pub use plant::Plant;
 use rules::Rules;
 use share::ShareGroup;
@@ -61,6 +63,7 @@ struct Cluster {
     /// whoever reads everything would take it for the end.
     transactions_from: u64,
     share_group: Option<ShareGroup>,
+    overload: Option<Overload>,
     /// The connection whose responses a scripted client reads itself.
     scripted: Option<network::Link>,
     rules: Rules,
@@ -89,6 +92,7 @@ impl Cluster {
             transactional: None,
             transactions_from: 0,
             share_group: None,
+            overload: None,
             scripted: None,
             rules: Rules::default(),
             rng,
@@ -116,6 +120,9 @@ impl Cluster {
         if self.terms.scenario != Scenario::TroubledStart {
             self.become_whole()?;
         }
+        if self.terms.has_overload() {
+            self.begin_overload()?;
+        }
         if self.terms.has_transactions {
             let habits = Habits::of_cluster(&mut self.rng, i16::try_from(REPLICAS).expect("few"));
             self.transactional =
@@ -137,6 +144,7 @@ impl Cluster {
             group.drain(self.client.ends());
             self.become_whole()?;
         }
+        self.end_overload()?;
         self.client.judge(self.rules.image())
     }
 
@@ -191,6 +199,7 @@ impl Cluster {
                 self.client.wake(),
                 self.transactions_wake(),
                 self.share_group.as_ref().map_or(u64::MAX, ShareGroup::wake),
+                self.overload.as_ref().map_or(u64::MAX, Overload::wake),
             ];
             // A machine goes on until anybody else has something to do.
             let (mut first, mut second) = ((others.into_iter().fold(end, u64::min), None), end);
@@ -226,6 +235,9 @@ impl Cluster {
                 if index < self.terms.nodes {
                     self.rules.after_turn(&self.nodes, index)?;
                 }
+                if self.overload.is_some() {
+                    overload::check_buffers(&self.nodes[index])?;
+                }
                 self.nodes[index].maybe_end()
             }
             Next::Client(client) => self.carry((index, client)),
@@ -245,6 +257,7 @@ impl Cluster {
             self.send_clients_requests();
         }
         self.with_share_group(ShareGroup::on_wake);
+        self.step_overload()?;
         if self.transactions_wake() <= self.now {
             self.with_transactional(|clients, nodes| clients.on_wake(nodes))?;
             self.transactions_from = self.now + TRANSACTIONS_PACE_NS;

@@ -124,6 +124,9 @@ impl Machine {
         setup.log_dirs = self.log_dirs.iter().map(dir).collect();
         self.in_flight = InFlight::default();
         setup.wal_bytes = self.wal_bytes;
+        if self.incarnations % 3 == 2 {
+            setup.memory = Arc::new(setup::tiny_memory(self.shard_count));
+        }
         if self.world.is_veiled() {
             setup::secure(&mut setup);
             setup.kernel_tls_bytes = (self.incarnations % 2 == 1).then_some(200);

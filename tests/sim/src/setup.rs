@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use millrace::config::View;
 use millrace::config::{ListenerSecurity, PeerConfig, Replicas, Statics, TABLES};
+use millrace::memory::Memory;
 use millrace::secured::{Files, ListenerTls};
 use millrace::setup::{BoundListener, LogDir, Setup};
 use millrace_io::ShardId;
@@ -62,6 +63,17 @@ pub fn secure(setup: &mut Setup) {
         listener.security = security.clone();
         setup.secured.push(Some(Arc::clone(&secured)));
     }
+}
+
+/// `queued.max.request.bytes` in [`tiny_memory`].
+pub const TINY_REQUEST_BYTES: usize = 512 << 10;
+
+/// Returns budgets that a few requests exhaust.
+pub fn tiny_memory(shards: u16) -> Memory {
+    let mut memory = Memory::new(2 << 20, Some(TINY_REQUEST_BYTES), shards);
+    memory.shard.in_flight = 16 << 10;
+    memory.shard.decompressed = 1 << 10;
+    memory
 }
 
 /// Returns the setup of a small broker, with low limits so that runs reach them.
@@ -122,10 +134,9 @@ pub fn setup(
         delete_topics: true,
         request_bytes_max: 10 << 20,
         small_request_bytes_max: 4 << 20,
-        request_bytes_in_flight_max: 4 << 20,
+        memory: Arc::new(Memory::new(64 << 20, None, shards)),
         fetch_bytes_max: 4 << 20,
         fetch_sessions_max: 16,
-        pool_class_bytes_max: 1 << 20,
         hosts: BTreeMap::new(),
         connections_max_idle_ms: Some(600_000),
         retention_check_ms: 300_000,

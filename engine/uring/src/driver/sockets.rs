@@ -4,7 +4,7 @@ use std::io;
 use std::os::fd::AsFd as _;
 use std::sync::Arc;
 
-use millrace_io::{BufferPool, Chunk, FileRef, Mono, SocketId};
+use millrace_io::{BufferPool, Chunk, FileRef, Mono, SocketId, SocketLimit};
 
 use crate::alarm::Alarm;
 use crate::append_way::AppendWay;
@@ -111,6 +111,14 @@ impl Sockets {
         match self {
             Self::Epoll(epoll) => epoll.send(socket, chunks),
             Self::Uring(uring) => uring.send(socket, chunks),
+        }
+    }
+
+    pub(super) fn limit(&mut self, socket: SocketId, limit: SocketLimit, counters: &Counters) {
+        counters.other_calls.bump();
+        match self {
+            Self::Epoll(epoll) => epoll.limit(socket, limit),
+            Self::Uring(uring) => uring.limit(socket, limit),
         }
     }
 

@@ -7,6 +7,7 @@ use std::os::fd::{AsRawFd as _, BorrowedFd, OwnedFd};
 use std::time::Duration;
 
 use bytes::BytesMut;
+use millrace_io::SocketLimit;
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 
 use super::{check, check_int, grow, offset, owned, while_held};
@@ -175,6 +176,18 @@ pub(crate) fn set_low_mark(fd: BorrowedFd<'_>, bytes: usize) {
     // SAFETY: the kernel reads the four bytes of `bytes`, which outlives the call. Errors can be
     // ignored: a socket that rejects one value rejects all, and stays readable from the first byte.
     unsafe { libc::setsockopt(fd.as_raw_fd(), level, name, (&raw const bytes).cast(), 4) };
+}
+
+/// Applies a limit. Errors are ignored, because a socket works correctly without it.
+pub(crate) fn limit_socket(fd: BorrowedFd<'_>, limit: SocketLimit) {
+    let socket = SockRef::from(&fd);
+    let _is_a_hint = match limit {
+        // The kernel doubles the value (socket(7)).
+        SocketLimit::Receive(bytes) => socket.set_recv_buffer_size(bytes / 2),
+        SocketLimit::Unsent(bytes) => {
+            socket.set_tcp_notsent_lowat(u32::try_from(bytes).unwrap_or(u32::MAX))
+        }
+    };
 }
 
 /// Flushes the pending data of a corked socket and leaves it corked.

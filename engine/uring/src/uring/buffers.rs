@@ -88,6 +88,11 @@ impl ProvidedBuffers {
         self.provide();
     }
 
+    /// See [`ReceiveBuffers::fit`].
+    pub(crate) fn fit(&mut self, share: usize) {
+        self.pool.fit(share);
+    }
+
     /// Enlarges the kernel's ring after a receive has found it empty.
     pub(crate) fn on_starved(&mut self) {
         self.standing_target = (self.standing_target + 1).min(self.count);

@@ -68,6 +68,7 @@ impl Handler<'_> {
                 login.on_greeted();
             }
         }
+        self.network.recognize_greeting(self.cx, request.to.client);
         let responder =
             self.metadata.respond_to_probe(self.cx, self.network, &request.to, body.caller);
         let supported = supported_features().into_iter().map(|feature| SupportedFeatureKey {

@@ -186,6 +186,9 @@ impl Handler<'_> {
             (part.is_stale, part.was_woken) = (true, false);
         });
         if fetch.is_follower {
+            if self.cx.has_peers && fetch.kind == FetchKind::Full {
+                self.network.recognize_node(self.cx, client);
+            }
             self.replicas.announce_follower_fetch(self.cx, replica);
         }
         if fetch.deadline.is_none() && it.parts.active().len() < it.parts.count() {
@@ -259,7 +262,7 @@ impl Handler<'_> {
         if let Some(Pending::Fetch(it)) = self.api.requests.get(key)
             && let Some(fetch) = &it.fetch
         {
-            self.network.finish_request(self.cx, fetch.to.client, fetch.to.frame_bytes);
+            self.network.finish_request(fetch.to.client, fetch.to.frame_bytes);
             self.end_fetch(key, false);
         }
     }

@@ -71,7 +71,7 @@ impl Handler<'_> {
         if results.len() >= ITEMS_MAX as usize {
             self.cx.counters.frames_refused.add(1);
             self.network.close_client(self.cx, to.client);
-            return self.network.finish_request(self.cx, to.client, to.frame_bytes);
+            return self.network.finish_request(to.client, to.frame_bytes);
         }
         let left = requests.len() + share_states.len();
         if left == 0 {

@@ -21,11 +21,23 @@ use millrace_replication::image::{Partition, Topic};
 use millrace_wire::Uuid;
 
 use crate::shard::api::Handler;
-use crate::shard::network::{ReplyTo, Telling};
+use crate::shard::api::table::Handled;
+use crate::shard::network::{ReplyTo, Request, Telling};
+
+/// The estimated work of authorizing one topic.
+const AUTHORIZATION_NS: usize = 200;
 
 impl Handler<'_> {
     /// Responds from the image. Auto-creates missing topics first if that is enabled.
-    pub(crate) fn metadata(&mut self, to: &ReplyTo, body: MetadataRequest) {
+    pub(crate) fn handle_metadata(&mut self, request: &Request) -> Handled {
+        if !self.network.reply_if_shared(self.cx, request) {
+            self.metadata(request, request.decode()?);
+        }
+        Ok(())
+    }
+
+    fn metadata(&mut self, request: &Request, body: MetadataRequest) {
+        let to = &request.to;
         let topics = body.topics.as_deref().unwrap_or_default();
         let uses_ids = topics.iter().any(|it| it.topic_id != Uuid::ZERO || it.name.is_none());
         if (10..12).contains(&to.version) && uses_ids {
@@ -34,13 +46,15 @@ impl Handler<'_> {
         let missing = self.topics_to_create(to, &body);
         self.report_uncreated(self.cx.now.mono, &body, to.version);
         if missing.is_empty() {
-            return self.respond_with_metadata(to, &body, &missing);
+            let response = self.metadata_response(to, &body, &missing);
+            return self.network.reply_and_share(self.cx, request, &response);
         }
         // The new topics have no partitions in this response, whether or not they were created. A
         // client that deletes a topic and then looks it up relies on that.
         self.create_implicitly(to, &Vec::from_iter(missing.clone()), move |handler, to, result| {
             handler.report_refused(handler.cx.now.mono, missing.iter(), &result);
-            handler.respond_with_metadata(to, &body, &missing);
+            let response = handler.metadata_response(to, &body, &missing);
+            handler.reply(to, &response);
         });
     }
 
@@ -74,13 +88,18 @@ impl Handler<'_> {
             .collect()
     }
 
-    /// Responds from the image. The topics in `missing` are reported without a leader.
-    fn respond_with_metadata(
+    /// Describes the image. The topics in `missing` are reported without a leader.
+    fn metadata_response(
         &mut self,
         to: &ReplyTo,
         body: &MetadataRequest,
         missing: &BTreeSet<String>,
-    ) {
+    ) -> MetadataResponse {
+        if body.topics.is_none() && self.network.has_authorizer() {
+            // Every topic is authorized, however few the response has.
+            self.cx.work_ns += self.cx.image.topics().count() * AUTHORIZATION_NS;
+        }
+
         let client = to.client;
         let telling = self.network.telling(self.cx, client);
         let operations = |topic: &str| {
@@ -120,7 +139,7 @@ impl Handler<'_> {
                 omit_unavailable_replicas(partition, &brokers);
             }
         }
-        let response = MetadataResponse {
+        MetadataResponse {
             brokers,
             cluster_id: Some(self.cx.cluster_id.to_string()),
             controller_id: self.cx.setup.node_id,
@@ -131,8 +150,7 @@ impl Handler<'_> {
                 i32::MIN
             },
             ..Default::default()
-        };
-        self.reply(to, &response);
+        }
     }
 
     /// Returns the unfenced brokers with the addresses that this client can reach.

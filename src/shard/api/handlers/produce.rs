@@ -4,13 +4,15 @@
 //! partition's owning shard appends them. The response is sent when every partition has replied.
 //! Transactional batches are handled in `produce/transaction.rs`.
 
+pub(crate) mod deferred;
 pub(crate) mod transaction;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use millrace_authorizer::Operation;
-use millrace_engine::{Origin, ProduceError, validate};
+use millrace_engine::validate::{Effort, validate_within};
+use millrace_engine::{Origin, ProduceError, ValidatedBatch};
 use millrace_io::Mono;
 use millrace_io::slab::Key;
 use millrace_io::ticket::{ITEMS_MAX, Ticket};
@@ -26,12 +28,13 @@ use millrace_wire::{Reader, WireError};
 use crate::error_map;
 use crate::metrics::counters::Stage;
 use crate::shard::api::Handler;
+use crate::shard::api::handlers::produce::deferred::Unvalidated;
 use crate::shard::api::handlers::produce::transaction::InTransaction;
 use crate::shard::api::requests::Pending;
 use crate::shard::context::{
     Acks, AppendFailure, Appended, OwnerRequest, OwnerResponse, PartitionId, TopicInfo,
 };
-use crate::shard::network::{ReplyTo, Request};
+use crate::shard::network::{ReplyTo, Request, TURN_NS};
 
 /// A Produce request that is waiting for its appends.
 #[derive(Debug)]
@@ -48,6 +51,27 @@ pub(crate) struct Waiting {
     transaction: Option<Box<InTransaction>>,
     /// When the wait for replication times out.
     deadline: Option<Mono>,
+    acks: i16,
+    timeout_ms: i32,
+    /// The batches that wait for a later turn, in order. They count in `left`.
+    unvalidated: VecDeque<Unvalidated>,
+}
+
+impl Waiting {
+    fn new(to: &ReplyTo) -> Self {
+        Self {
+            to: *to,
+            response: ProduceResponseWriter::default(),
+            failures: Vec::new(),
+            has_empty_topic: false,
+            left: 0,
+            transaction: None,
+            deadline: None,
+            acks: 0,
+            timeout_ms: 0,
+            unvalidated: VecDeque::new(),
+        }
+    }
 }
 
 /// The states of completed requests, which are reused to avoid allocations.
@@ -62,15 +86,7 @@ impl Spares {
 
     fn take(&mut self, to: &ReplyTo) -> Box<Waiting> {
         let Some(mut waiting) = self.0.pop() else {
-            return Box::new(Waiting {
-                to: *to,
-                response: ProduceResponseWriter::default(),
-                failures: Vec::new(),
-                has_empty_topic: false,
-                left: 0,
-                transaction: None,
-                deadline: None,
-            });
+            return Box::new(Waiting::new(to));
         };
         waiting.to = *to;
         waiting
@@ -114,7 +130,11 @@ impl Handler<'_> {
         let key = self.api.requests.next_key();
         let mut waiting = self.api.produce_spares.take(to);
         waiting.transaction = view.transactional_id.map(|id| Box::new(InTransaction::new(id)));
+        waiting.acks = view.acks;
+        waiting.timeout_ms = view.timeout_ms;
         waiting.response.begin(&view);
+
+        let mut effort = Effort::inline(self.cx.setup.memory.shard.decompressed);
         for topic in view.topics() {
             let info = if is_granted {
                 self.writable(to, &topic, view.acks)
@@ -128,7 +148,7 @@ impl Handler<'_> {
                 let ticket = self.cx.ticket(key, u32::try_from(item).unwrap_or(u32::MAX));
                 let sent = match &info {
                     Ok(info) => {
-                        self.append(request, view.acks, info, partition, ticket, &mut waiting)
+                        self.append(request, info, partition, ticket, &mut effort, &mut waiting)
                     }
                     Err(error) => Err(failure(*error)),
                 };
@@ -139,17 +159,30 @@ impl Handler<'_> {
             waiting.response.end_topic();
         }
         waiting.response.end(throttle_ms);
+        self.cx.work_ns += effort.spent_ns;
+
         if waiting.left == 0 {
             self.finish_produce(waiting);
             return Ok(());
         }
-        waiting.deadline = (self.cx.has_peers && view.acks == -1)
-            .then(|| self.cx.now.mono.plus_ms(u64::try_from(view.timeout_ms).unwrap_or(0)));
-        if let Some(deadline) = waiting.deadline {
-            self.set_deadline(deadline, key);
+        if waiting.unvalidated.is_empty() {
+            self.start_produce_timeout(key, &mut waiting);
+        } else {
+            self.network.suspend_requests(to.client);
+            self.defer_validation(key);
         }
         self.api.requests.insert(Pending::Produce(waiting));
         Ok(())
+    }
+
+    /// Limits the wait for replication, once all batches have been sent to their partitions.
+    #[inline]
+    fn start_produce_timeout(&mut self, key: Key, waiting: &mut Waiting) {
+        waiting.deadline = (self.cx.has_peers && waiting.acks == -1)
+            .then(|| self.cx.now.mono.plus_ms(u64::try_from(waiting.timeout_ms).unwrap_or(0)));
+        if let Some(deadline) = waiting.deadline {
+            self.set_deadline(deadline, key);
+        }
     }
 
     /// Looks up a topic and authorizes the write. An unknown topic id has no name to authorize.
@@ -178,15 +211,16 @@ impl Handler<'_> {
         if (-1..=1).contains(&acks) { info } else { Err(ErrorCode::InvalidRequiredAcks) }
     }
 
-    /// Validates a partition's batch and sends it to the partition's owner.
+    /// Validates a partition's batch and sends it to the partition's owner, or defers both if the
+    /// request has used up its turn.
     #[inline]
     fn append(
         &mut self,
         request: &Request,
-        acks: i16,
-        info: &TopicInfo,
+        info: &Arc<TopicInfo>,
         partition: ProducePartitionView,
         ticket: Ticket,
+        effort: &mut Effort,
         waiting: &mut Waiting,
     ) -> Result<(), AppendFailure> {
         if info.topic.partition(partition.index).is_none() {
@@ -196,11 +230,38 @@ impl Handler<'_> {
             let message = Some(format!("Cannot append to internal topic {}", info.topic.name));
             return Err(AppendFailure { message, ..failure(ErrorCode::InvalidTopicException) });
         }
-        let id = PartitionId { topic: info.topic.id, index: partition.index };
+
+        let index = partition.index;
         let records = request.frame.slice(partition.records.unwrap_or_default());
-        let version = request.to.version;
-        let origin = Origin::Client { produce_version: version };
-        let batch = match validate(&records, origin, &info.rules, self.cx.now.wall) {
+        let origin = Origin::Client { produce_version: request.to.version };
+        if effort.spent_ns < TURN_NS && waiting.unvalidated.is_empty() {
+            let validated =
+                validate_within(&records, origin, &info.rules, self.cx.now.wall, effort);
+            if !validated.as_ref().is_err_and(Effort::is_exceeded_by) {
+                return self.send_batch(info, index, validated, ticket, waiting);
+            }
+        }
+
+        let topic = Arc::clone(info);
+        waiting.unvalidated.push_back(Unvalidated { ticket, topic, index, records, origin });
+        waiting.left += 1;
+        Ok(())
+    }
+
+    /// Sends a valid batch to the owner of its partition.
+    #[inline(always)]
+    #[expect(clippy::inline_always, reason = "a call would copy the batch")]
+    fn send_batch(
+        &mut self,
+        info: &TopicInfo,
+        index: i32,
+        validated: Result<ValidatedBatch, ProduceError>,
+        ticket: Ticket,
+        waiting: &mut Waiting,
+    ) -> Result<(), AppendFailure> {
+        let id = PartitionId { topic: info.topic.id, index };
+        let version = waiting.to.version;
+        let batch = match validated {
             Ok(batch) => batch,
             Err(error) => {
                 if version >= 5 && is_found_by_the_log(&error, version) {
@@ -225,7 +286,7 @@ impl Handler<'_> {
             transaction.add(ticket.item, id, batch.clone());
             self.request(id, ticket, OwnerRequest::AppendInTransaction { batch, verified: None });
         } else {
-            let acks = if acks == 1 { Acks::Leader } else { Acks::All };
+            let acks = if waiting.acks == 1 { Acks::Leader } else { Acks::All };
             self.request(id, ticket, OwnerRequest::Append { batch, acks });
         }
         Ok(())
@@ -264,9 +325,15 @@ impl Handler<'_> {
             }
         }
         waiting.left -= 1;
-        if waiting.left == 0
-            && let Some(Pending::Produce(waiting)) = self.api.requests.remove(key)
-        {
+        if waiting.left == 0 {
+            self.complete_produce(key);
+        }
+    }
+
+    /// Responds to a parked request whose partitions all have their results.
+    #[inline]
+    fn complete_produce(&mut self, key: Key) {
+        if let Some(Pending::Produce(waiting)) = self.api.requests.remove(key) {
             if let Some(deadline) = waiting.deadline {
                 self.clear_deadline(deadline, key);
             }

@@ -52,6 +52,28 @@ impl Network {
         if !is_node_listener(cx, &listener.name) {
             return NodeAccess::WrongListener;
         }
+        self.access_by_identity(cx, key, client, listener)
+    }
+
+    /// Returns whether the connection has a listener of nodes and the principal of a node.
+    pub(crate) fn has_node_identity(&self, cx: &Context, key: Key) -> bool {
+        let Some((client, listener)) = self.clients.get(key).zip(self.listener_of(cx, key)) else {
+            return false;
+        };
+        let is_granted = self.is_at_controller(cx, key)
+            || is_node_listener(cx, &listener.name)
+                && self.access_by_identity(cx, key, client, listener) == NodeAccess::Granted;
+        is_granted && self.has_logged_in(key) && self.sees_cluster(key, Operation::ClusterAction)
+    }
+
+    /// Classifies a connection on a listener of nodes by its principal.
+    fn access_by_identity(
+        &self,
+        cx: &Context,
+        key: Key,
+        client: &Client,
+        listener: &BoundListener,
+    ) -> NodeAccess {
         let is_node = match listener.security.protocol {
             SecurityProtocol::Plaintext => true,
             SecurityProtocol::Ssl => {
@@ -80,7 +102,10 @@ impl Network {
         api: ApiKey,
     ) -> bool {
         let advice = match self.node_access(cx, key) {
-            NodeAccess::Granted => return true,
+            NodeAccess::Granted => {
+                self.recognize_node(cx, key);
+                return true;
+            }
             NodeAccess::WrongListener => {
                 format!("nodes must connect to listener {}", cx.setup.quorum_listener())
             }

@@ -26,7 +26,7 @@ const VERSION: i16 = 13;
 /// The longest pause between two requests for a partition, ns.
 const PAUSE_NS: u64 = 800 * MS;
 /// Records are stamped half a day early: clocks that are set back refuse none, and no producer expires.
-const EARLIER_MS: i64 = 1_767_182_400_000;
+pub(super) const EARLIER_MS: i64 = 1_767_182_400_000;
 /// After this the node is taken for dead, ns.
 const TIMEOUT_NS: u64 = SECOND;
 

@@ -147,7 +147,8 @@ impl Cluster {
 
     /// Bytes came out of a machine, or a connection of its ended.
     pub(super) fn carry(&mut self, link: Link) -> Result<(), String> {
-        if self.scripted == Some(link) {
+        if self.scripted == Some(link) || self.overload.as_ref().is_some_and(|load| load.has(link))
+        {
             return Ok(());
         }
         if self.transactional.as_ref().is_some_and(|it| it.has(link)) {

@@ -9,6 +9,7 @@ use millrace::setup::{BoundListener, LogDir, Setup};
 use millrace::shard::MessageBatch;
 use millrace::shard::Shard;
 use millrace_engine::Log;
+use millrace_io::budget::Budget;
 use millrace_io::{Completion, Mono, Op, ShardId};
 use millrace_quorum::Quorum;
 use millrace_replication::image::Endpoint;
@@ -178,6 +179,9 @@ impl Node {
             ..setup::setup(self.world.shard_count(), self.boot_id, &settings, 4 << 20)
         };
         (setup.replicas.wait_ms_max, setup.replicas.lag_ms_max) = (400, 600);
+        if self.terms.has_overload() {
+            setup.memory = Arc::new(super::overload::memory(self.terms, setup.shards));
+        }
         // A node uses a wiped disk again only if it is a mount point.
         let second = LogDir { is_mount: true, ..LogDir::at(moves::LOG_DIRS[1], self.boot_id) };
         setup.log_dirs.extend(self.terms.has_moves.then_some(second));
@@ -339,6 +343,17 @@ impl Node {
     /// What this node takes for committed, if it is up.
     pub(super) fn image(&self) -> Option<&Image> {
         self.shards.first()?.committed_image()
+    }
+
+    pub(super) fn buffer_bytes(&self) -> usize {
+        self.shards.iter().map(Shard::buffer_bytes).sum()
+    }
+
+    /// Returns the memory that is reserved for requests and responses.
+    pub(super) fn reserved_bytes(&self) -> usize {
+        let Some(setup) = self.shards.first().map(Shard::setup) else { return 0 };
+        let budgets = setup.memory.requests.all().into_iter().chain([&setup.memory.responses]);
+        budgets.map(Budget::used).sum()
     }
 
     pub(super) fn share_state_failures(&self) -> u64 {

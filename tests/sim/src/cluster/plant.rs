@@ -22,12 +22,23 @@ pub enum Plant {
     /// The controller ignores broker epochs, so a restarted broker can join the ISR in place of the
     /// process that caught up (KIP-903).
     AnyBrokerEpoch,
+    /// A node that pauses its producers also stops reading from other nodes.
+    PausedPeers,
+    /// Partly received frames do not count against the request budget.
+    UncountedFrames,
 }
 
 impl Plant {
     /// All variants.
-    pub const ALL: [Self; 5] =
-        [Self::None, Self::HastyAck, Self::ForgottenEpoch, Self::HastyShrink, Self::AnyBrokerEpoch];
+    pub const ALL: [Self; 7] = [
+        Self::None,
+        Self::HastyAck,
+        Self::ForgottenEpoch,
+        Self::HastyShrink,
+        Self::AnyBrokerEpoch,
+        Self::PausedPeers,
+        Self::UncountedFrames,
+    ];
 }
 
 /// What a follower asks, as one with the bug would.

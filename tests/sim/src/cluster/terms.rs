@@ -108,6 +108,15 @@ impl Terms {
         }
     }
 
+    /// Whether budgets are tiny and `overload.rs` adds its clients. They need a cluster that forms
+    /// without faults, and a controller that creates topics.
+    pub fn has_overload(&self) -> bool {
+        self.seed % 7 == 3
+            && self.control != Control::Played
+            && self.scenario != Scenario::TroubledStart
+            && !self.is_scripted()
+    }
+
     pub(super) const fn is_scripted(&self) -> bool {
         matches!(self.scenario, Scenario::Tiered | Scenario::Mirrored)
     }

@@ -10,6 +10,7 @@ mod model;
 mod store;
 
 use millrace_engine::Log;
+use millrace_io::budget::Budget;
 use millrace_tier::{Quota, Settings};
 use millrace_world::{Rng, Store, StoreFaults};
 
@@ -48,6 +49,8 @@ pub(super) fn settings(rng: &mut Rng) -> Settings {
         lookup_timeout_ms: 5_000,
         upload_quota: Quota::default(),
         fetch_quota: Quota::default(),
+        upload_memory: Budget::new(4096),
+        download_memory: Budget::new(2048),
     }
 }
 

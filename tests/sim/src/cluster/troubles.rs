@@ -186,7 +186,7 @@ impl Cluster {
             .position(|node| node.quorum().is_some_and(|it| it.role() == RoleName::Leader))
     }
 
-    fn quorum_epoch(&self) -> Option<i32> {
+    pub(super) fn quorum_epoch(&self) -> Option<i32> {
         self.nodes.iter().filter_map(|node| node.quorum().map(Quorum::epoch)).max()
     }
 }

@@ -125,6 +125,19 @@ fn what_only_the_leader_has_is_missed_once_it_is_gone() {
 }
 
 #[test]
+fn planted_bugs_under_overload_are_found() {
+    for (plant, words) in [
+        (Plant::PausedPeers, "load alone changed epochs"),
+        (Plant::UncountedFrames, "exceeds its memory bound"),
+    ] {
+        let all = (0..PLANT_SEEDS).map(|seed| Terms::of_quorum(seed, plant));
+        let mut found =
+            all.filter(Terms::has_overload).filter_map(|terms| play(terms, None).violation);
+        assert!(found.any(|violation| violation.contains(words)), "{plant:?} was not found");
+    }
+}
+
+#[test]
 fn logs_that_part_unseen_are_found() {
     assert_found(Plant::ForgottenEpoch, &["differ", "is due", "OutOfOrderSequenceNumber"]);
 }

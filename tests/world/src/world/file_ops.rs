@@ -133,6 +133,7 @@ impl<M> World<M> {
             | Op::Send { .. }
             | Op::Close { .. }
             | Op::HandOver { .. }
+            | Op::LimitSocket { .. }
             | Op::Connect { .. }
             | Op::MessageBatch { .. } => return Some(self.apply_to_name(op)),
         })
@@ -212,6 +213,7 @@ impl<M> World<M> {
             | Op::Send { .. }
             | Op::Close { .. }
             | Op::HandOver { .. }
+            | Op::LimitSocket { .. }
             | Op::Connect { .. }
             | Op::MessageBatch { .. } => None,
         }
@@ -289,6 +291,7 @@ impl<M> World<M> {
             | Op::Send { .. }
             | Op::Close { .. }
             | Op::HandOver { .. }
+            | Op::LimitSocket { .. }
             | Op::Connect { .. }
             | Op::MessageBatch { .. } => panic!("not an operation on names"),
         };

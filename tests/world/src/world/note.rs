@@ -63,6 +63,7 @@ impl<M> World<M> {
             | Op::ReceiveInto { .. }
             | Op::Close { .. }
             | Op::HandOver { .. }
+            | Op::LimitSocket { .. }
             | Op::Connect { .. }
             | Op::MessageBatch { .. } => trace.bytes(describe_op(op).as_bytes()),
         }
@@ -156,6 +157,7 @@ fn describe_op<M>(op: &Op<M>) -> String {
             format!("send {} {length}", name(*socket))
         }
         Op::Close { socket } => format!("close {}", name(*socket)),
+        Op::LimitSocket { socket, limit } => format!("limit {} to {limit:?}", name(*socket)),
         Op::HandOver { socket, to } => format!("hand over {} to {}", name(*socket), to.0),
         Op::Connect { host, port, .. } => format!("connect {host}:{port}"),
         Op::MessageBatch { to, .. } => format!("mail to {}", to.0),

@@ -62,6 +62,8 @@ impl<M> World<M> {
             }
             Op::Send { socket, chunks } => self.send(shard, socket, chunks),
             Op::Close { socket } => self.close(shard, socket),
+            // The windows of a simulated connection are small in any case.
+            Op::LimitSocket { .. } => {}
             Op::HandOver { socket, to } => self.hand_over(shard, socket, to),
             Op::Connect { token, host, port } => {
                 let at = self.time + self.net_delay();

@@ -17,6 +17,9 @@ use crate::shard::context::{
 use crate::shard::network::ReplyTo;
 use crate::shard::replicas::Replicas;
 
+/// The estimated work of reading one partition.
+const READ_NS: usize = 1_000;
+
 #[derive(Debug, Default)]
 pub(crate) struct Subscription {
     pub(super) parts: FetchSet<Part>,
@@ -164,6 +167,7 @@ impl Subscription {
             let Some(id) = entry.state.id.filter(|_| entry.state.is_stale) else { return };
             entry.state.is_stale = false;
             cx.counters.fetch_partition_reads.add(1);
+            cx.work_ns += READ_NS;
             match replicas.read(cx, id, cx.ticket(key, slot), &fetch.read_of(entry)) {
                 Some(result) => fetch.store(entry, result),
                 None => self.in_flight += 1,

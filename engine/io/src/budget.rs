@@ -1,0 +1,274 @@
+//! A memory budget that all shards share.
+//!
+//! A [`Reservation`] returns its bytes when it is dropped, on whichever thread, so a budget counts
+//! exactly the buffers that are alive. Only large buffers are counted here, for which a lock costs
+//! little.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+
+use crate::ShardId;
+use crate::slab::Key;
+
+/// A number of bytes from which reservations are taken. Clones share it.
+///
+/// A reservation that exceeds the limit is granted when no other is held, so none waits forever.
+#[derive(Clone, Debug)]
+pub struct Budget(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    limit: usize,
+    /// The two atomics change only under the lock, and are read without it.
+    used: AtomicUsize,
+    has_wakeups: AtomicBool,
+    queue: Mutex<Queue>,
+}
+
+#[derive(Debug, Default)]
+struct Queue {
+    /// The waiting reservations, numbered in the order of their arrival.
+    waiting: BTreeMap<u64, (usize, Option<Waiter>)>,
+    /// The numbers of those whose waiters are new.
+    new: BTreeSet<u64>,
+    next_number: u64,
+    /// Whether the next grant goes to the latest new waiter instead of the oldest waiter.
+    prefers_new: bool,
+    wakeups: Vec<Waiter>,
+}
+
+/// The connection that is woken when its reservation is granted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Waiter {
+    /// The shard of the connection.
+    pub shard: ShardId,
+    /// The key of the connection on that shard.
+    pub key: Key,
+    /// Whether the connection has never held a reservation. Every second grant goes to the latest
+    /// new waiter, so that a healthy client need not wait for a long queue of stalled ones.
+    pub is_new: bool,
+}
+
+/// Bytes of a [`Budget`], or a place in its queue. Dropping it releases either.
+#[derive(Debug)]
+pub struct Reservation {
+    budget: Budget,
+    bytes: usize,
+    /// The number in the queue, unless the reservation was granted at once.
+    number: Option<u64>,
+}
+
+impl Budget {
+    /// Creates a budget of `limit` bytes.
+    pub fn new(limit: usize) -> Self {
+        Self(Arc::new(Shared {
+            limit,
+            used: AtomicUsize::new(0),
+            has_wakeups: AtomicBool::new(false),
+            queue: Mutex::default(),
+        }))
+    }
+
+    /// Returns the size of the budget in bytes.
+    #[inline]
+    pub fn limit(&self) -> usize {
+        self.0.limit
+    }
+
+    /// Returns the total of the granted reservations.
+    #[inline]
+    pub fn used(&self) -> usize {
+        self.0.used.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether a reservation is waiting.
+    pub fn has_waiters(&self) -> bool {
+        !self.lock().waiting.is_empty()
+    }
+
+    /// Reserves `bytes`, or queues the reservation if they do not fit or others are waiting.
+    pub fn reserve(&self, bytes: usize, waiter: Option<Waiter>) -> Reservation {
+        let mut queue = self.lock();
+        if queue.waiting.is_empty() && self.fits(bytes) {
+            return self.grant(bytes);
+        }
+
+        let number = queue.next_number;
+        queue.next_number += 1;
+        queue.waiting.insert(number, (bytes, waiter));
+        if waiter.is_some_and(|waiter| waiter.is_new) {
+            queue.new.insert(number);
+        }
+        Reservation { budget: self.clone(), bytes, number: Some(number) }
+    }
+
+    /// Counts `bytes` that are already in use, even if that exceeds the limit.
+    pub fn charge(&self, bytes: usize) -> Reservation {
+        let _queue = self.lock();
+        self.grant(bytes)
+    }
+
+    /// Returns whether [`Self::take_wakeups`] would return anything.
+    #[inline]
+    pub fn has_wakeups(&self) -> bool {
+        self.0.has_wakeups.load(Ordering::Relaxed)
+    }
+
+    /// Takes the waiters whose reservations were granted. The caller must wake them.
+    pub fn take_wakeups(&self) -> Vec<Waiter> {
+        let mut queue = self.lock();
+        self.0.has_wakeups.store(false, Ordering::Relaxed);
+        std::mem::take(&mut queue.wakeups)
+    }
+
+    fn fits(&self, bytes: usize) -> bool {
+        self.used() == 0 || self.used() + bytes <= self.limit()
+    }
+
+    fn grant(&self, bytes: usize) -> Reservation {
+        self.0.used.fetch_add(bytes, Ordering::Relaxed);
+        Reservation { budget: self.clone(), bytes, number: None }
+    }
+
+    /// Grants waiting reservations until the next one does not fit.
+    fn grant_waiting(&self, queue: &mut Queue) {
+        while let Some(number) = queue.next() {
+            let (bytes, waiter) = queue.waiting[&number];
+            if !self.fits(bytes) {
+                break;
+            }
+
+            queue.remove(number);
+            queue.prefers_new = !queue.prefers_new;
+            queue.wakeups.extend(waiter);
+            self.0.used.fetch_add(bytes, Ordering::Relaxed);
+            self.0.has_wakeups.store(!queue.wakeups.is_empty(), Ordering::Relaxed);
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Queue> {
+        self.0.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Queue {
+    fn next(&self) -> Option<u64> {
+        match self.new.last() {
+            Some(latest) if self.prefers_new => Some(*latest),
+            Some(_) | None => self.waiting.keys().next().copied(),
+        }
+    }
+
+    /// Removes a reservation from the queue, and returns whether it was waiting.
+    fn remove(&mut self, number: u64) -> bool {
+        self.new.remove(&number);
+        self.waiting.remove(&number).is_some()
+    }
+}
+
+impl Reservation {
+    /// Returns whether the bytes may be used.
+    pub fn is_granted(&self) -> bool {
+        self.number.is_none_or(|number| !self.budget.lock().waiting.contains_key(&number))
+    }
+
+    /// Returns the size of the reservation.
+    pub const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Returns the budget that the reservation is from.
+    pub const fn budget(&self) -> &Budget {
+        &self.budget
+    }
+
+    /// Shares `buffer`, and keeps the reservation until its last slice is dropped.
+    pub fn attach(self, buffer: impl AsRef<[u8]> + Send + 'static) -> Bytes {
+        struct Reserved<B> {
+            buffer: B,
+            _reservation: Reservation,
+        }
+
+        impl<B: AsRef<[u8]>> AsRef<[u8]> for Reserved<B> {
+            fn as_ref(&self) -> &[u8] {
+                self.buffer.as_ref()
+            }
+        }
+
+        Bytes::from_owner(Reserved { buffer, _reservation: self })
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        let mut queue = self.budget.lock();
+        let was_waiting = self.number.is_some_and(|number| queue.remove(number));
+        if !was_waiting {
+            self.budget.0.used.fetch_sub(self.bytes, Ordering::Relaxed);
+        }
+        self.budget.grant_waiting(&mut queue);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn waiter(slot: u32, is_new: bool) -> Waiter {
+        Waiter { shard: ShardId(0), key: Key { slot, generation: 0 }, is_new }
+    }
+
+    #[test]
+    fn a_reservation_lasts_until_the_last_slice_of_its_buffer_is_dropped() {
+        let budget = Budget::new(10);
+        let slice = budget.reserve(8, None).attach(vec![0; 8]).slice(..1);
+        let second = budget.reserve(8, Some(waiter(2, false)));
+        assert!(!second.is_granted() && !budget.has_wakeups());
+
+        drop(slice);
+        assert!(second.is_granted() && budget.has_wakeups());
+        assert_eq!(budget.take_wakeups(), [waiter(2, false)]);
+
+        drop(second);
+        assert_eq!(budget.used(), 0);
+    }
+
+    #[test]
+    fn a_reservation_above_the_limit_is_granted_alone_and_is_not_overtaken() {
+        let budget = Budget::new(10);
+        let first = budget.reserve(1, None);
+        let large = budget.reserve(50, None);
+        let last = budget.reserve(1, None);
+        assert!(!large.is_granted() && !last.is_granted());
+
+        drop(first);
+        assert!(large.is_granted() && !last.is_granted());
+    }
+
+    #[test]
+    fn a_cancelled_reservation_unblocks_the_queue() {
+        let budget = Budget::new(10);
+        let _held = budget.reserve(5, None);
+        let cancelled = budget.reserve(6, None);
+        let last = budget.reserve(5, None);
+
+        drop(cancelled);
+        assert!(last.is_granted());
+        assert_eq!(budget.used(), 10);
+    }
+
+    #[test]
+    fn grants_alternate_between_the_oldest_waiter_and_the_latest_new_one() {
+        let budget = Budget::new(10);
+        let held = budget.reserve(10, None);
+        let _waiting: Vec<_> =
+            (0..6).map(|slot| budget.reserve(1, Some(waiter(slot, slot < 5)))).collect();
+
+        drop(held);
+        let order: Vec<_> = budget.take_wakeups().iter().map(|waiter| waiter.key.slot).collect();
+        assert_eq!(order, [0, 4, 1, 3, 2, 5]);
+    }
+}

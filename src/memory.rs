@@ -1,0 +1,162 @@
+//! Divides the node's memory limit among the buffers that load can enlarge.
+//!
+//! Each use has a fixed part, so that none can starve another. The parts add up to 13/16 of the
+//! limit. The rest, and whatever is not in use, holds the broker's state and the page cache.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use millrace_engine::validate::UNPACKED_BYTES_MAX;
+use millrace_io::Mono;
+use millrace_io::budget::Budget;
+
+const MIB: usize = 1 << 20;
+/// The default of `queued.max.request.bytes` on a node with plenty of memory.
+const REQUEST_BYTES_DEFAULT_MAX: usize = 512 * MIB;
+/// See [`RequestBudgets::take_trial`].
+const TRIAL_INTERVAL_MS: u64 = 1_000;
+
+/// The memory budgets of a node, which all its shards share.
+#[derive(Debug)]
+pub struct Memory {
+    /// `millrace.memory.bytes`, or else the limit of the container or the machine.
+    pub limit_bytes: usize,
+    /// The buffers of large requests, from their first bytes until they are written.
+    pub requests: RequestBudgets,
+    /// Large responses that the kernel has not accepted yet.
+    pub responses: Budget,
+    /// The sockets' send buffers, where they exceed the minimum.
+    pub socket_sends: Budget,
+    /// The sockets' receive buffers, where they exceed the minimum.
+    pub socket_receives: Budget,
+    /// The size to which the kernel enlarges a receive buffer. `None` if the operator has set a size.
+    pub autotuned_receive_bytes: Option<usize>,
+    /// The buffers of uploads to the object store.
+    pub tier_uploads: Budget,
+    /// The buffers of downloads from the object store.
+    pub tier_downloads: Budget,
+    /// The largest decompressed size of a batch. The node holds one such batch at a time.
+    pub decompressed_bytes_max: usize,
+    /// The limits that each shard applies by itself.
+    pub shard: ShardLimits,
+}
+
+/// The limits of one shard, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub struct ShardLimits {
+    /// Above this total of requests without a response, clients can no longer pipeline requests.
+    pub in_flight: usize,
+    /// The data that paused connections have already received.
+    pub received: usize,
+    /// The responses that followers and mirrors request at a time.
+    pub fetched: usize,
+    /// The largest batch that the shard decompresses on its own thread.
+    pub decompressed: usize,
+    /// The key map of compaction.
+    pub compaction: usize,
+    /// The free buffers of each size class that are kept for reuse.
+    pub free_per_class: usize,
+}
+
+/// The parts of `queued.max.request.bytes`. They are separate, so that slow senders and very large
+/// requests wait only for each other.
+#[derive(Debug)]
+pub struct RequestBudgets {
+    /// The part for connections whose previous large request arrived quickly.
+    pub fast: Budget,
+    /// The part for all other connections.
+    pub slow: Budget,
+    /// The part for requests that are larger than it, which are therefore received one at a time.
+    pub oversized: Budget,
+    next_trial: AtomicU64,
+}
+
+impl Memory {
+    /// Divides `limit_bytes`. `request_bytes` is `queued.max.request.bytes`, if it is set.
+    pub fn new(limit_bytes: usize, request_bytes: Option<usize>, shards: u16) -> Self {
+        let request_bytes = request_bytes.unwrap_or(REQUEST_BYTES_DEFAULT_MAX.min(limit_bytes / 8));
+        let shards = usize::from(shards);
+        let shard_bytes = limit_bytes / shards;
+
+        Self {
+            limit_bytes,
+            requests: RequestBudgets {
+                fast: Budget::new(request_bytes / 8 * 3),
+                slow: Budget::new(request_bytes / 2),
+                oversized: Budget::new(request_bytes / 8),
+                next_trial: AtomicU64::new(0),
+            },
+            responses: Budget::new(limit_bytes / 16),
+            socket_sends: Budget::new(limit_bytes / 32),
+            socket_receives: Budget::new(limit_bytes / 32),
+            autotuned_receive_bytes: None,
+            tier_uploads: Budget::new(limit_bytes / 16),
+            tier_downloads: Budget::new(limit_bytes / 32),
+            decompressed_bytes_max: UNPACKED_BYTES_MAX.min(limit_bytes / 4),
+            shard: ShardLimits {
+                in_flight: request_bytes / 4 / shards,
+                received: shard_bytes / 32,
+                fetched: shard_bytes / 16,
+                // librdkafka's batches have up to 1 MB before compression.
+                decompressed: (shard_bytes / 32).max(MIB),
+                compaction: shard_bytes / 32,
+                // About eight size classes are in use.
+                free_per_class: (shard_bytes / 32 / 8).min(32 * MIB),
+            },
+        }
+    }
+
+    /// Returns the shared budgets with their names in the metrics.
+    pub const fn budgets(&self) -> [(&'static str, &Budget); 8] {
+        [
+            ("fast_requests", &self.requests.fast),
+            ("slow_requests", &self.requests.slow),
+            ("oversized_requests", &self.requests.oversized),
+            ("responses", &self.responses),
+            ("socket_sends", &self.socket_sends),
+            ("socket_receives", &self.socket_receives),
+            ("tier_uploads", &self.tier_uploads),
+            ("tier_downloads", &self.tier_downloads),
+        ]
+    }
+}
+
+impl RequestBudgets {
+    /// Returns all parts.
+    pub const fn all(&self) -> [&Budget; 3] {
+        [&self.fast, &self.slow, &self.oversized]
+    }
+
+    /// Returns whether a new connection may show its speed with the budget of fast senders. One may
+    /// in each interval, so that slow senders who arrive together take little of that budget.
+    pub(crate) fn take_trial(&self, now: Mono) -> bool {
+        let postpone = |next| (next <= now.0).then_some(now.plus_ms(TRIAL_INTERVAL_MS).0);
+        self.fast.used() < self.fast.limit() / 2
+            && self.next_trial.fetch_update(Ordering::Relaxed, Ordering::Relaxed, postpone).is_ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_parts_leave_room_within_the_limit_for_any_number_of_shards() {
+        for (limit, shards) in [(128 * MIB, 2), (512 * MIB, 1), (512 * MIB, 16), (64 << 30, 200)] {
+            let memory = Memory::new(limit, None, shards);
+            let shared: usize = memory.budgets().iter().map(|(_, budget)| budget.limit()).sum();
+            let ShardLimits {
+                in_flight,
+                received,
+                fetched,
+                decompressed,
+                compaction,
+                free_per_class,
+            } = memory.shard;
+            let own =
+                in_flight + received + fetched + decompressed + compaction + 8 * free_per_class;
+
+            let total = shared + memory.decompressed_bytes_max + usize::from(shards) * own;
+            assert!(total <= limit / 16 * 13, "{total} of {limit} with {shards} shards");
+        }
+    }
+}

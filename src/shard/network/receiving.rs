@@ -1,0 +1,203 @@
+//! Decides when a connection is read, which bounds the memory of requests.
+//!
+//! Two limits apply to clients, and neither applies to nodes:
+//!
+//! - While a shard has too many request bytes without a response, a connection is read only when
+//!   its own requests have completed. It never waits for another connection.
+//! - A large frame is received only into reserved memory. The reservation ends when the records are
+//!   written, so it never waits for replication.
+
+use millrace_io::Mono;
+use millrace_io::budget::{Budget, Reservation, Waiter};
+use millrace_io::slab::Key;
+use millrace_net::Connection;
+
+use crate::metrics::backpressure::Resource;
+use crate::shard::context::Context;
+use crate::shard::network::{Network, NetworkMessage};
+
+/// A connection whose outstanding requests are this small is always read, so that the broker
+/// notices when a client with a long poll disconnects.
+const NEGLIGIBLE_BYTES: usize = 4 << 10;
+/// A sender that is not known to be fast shows its progress in pieces of this size.
+const PIECE_BYTES: usize = 64 << 10;
+/// A frame has arrived quickly if it took this time and [`FAST_NS_PER_BYTE`] at most.
+const FAST_NS: u64 = 250_000_000;
+const FAST_NS_PER_BYTE: u64 = 250;
+/// While others wait for its memory, a frame is given this many checks, which are a second apart,
+/// for each piece and in total.
+const PIECE_CHECKS_MAX: u32 = 5;
+const FRAME_CHECKS_MAX: u32 = 120;
+/// A new connection that has waited for this long no longer gets a trial, in ms.
+const TRIAL_MS: u64 = 5_000;
+
+/// How quickly a connection delivered its previous large frame.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Speed {
+    #[default]
+    Unknown,
+    Fast,
+    Slow,
+}
+
+/// The progress of a connection's large frames.
+#[derive(Debug, Default)]
+pub(super) struct Sender {
+    speed: Speed,
+    /// The reservation for which the next frame waits.
+    waiting: Option<Reservation>,
+    /// When the frame began to wait, or was admitted.
+    since: Mono,
+    /// The numbers of checks since the last piece, and since the frame was admitted.
+    piece_checks: u32,
+    frame_checks: u32,
+}
+
+impl Sender {
+    pub(super) const fn is_waiting(&self) -> bool {
+        self.waiting.is_some()
+    }
+
+    /// Stops waiting for memory, because data that was already in flight has completed the frame.
+    #[inline]
+    pub(super) fn cancel(&mut self) {
+        self.waiting = None;
+    }
+
+    /// Records a piece of an admitted frame. The last piece comes with the size of the frame.
+    pub(super) fn on_piece(&mut self, now: Mono, frame_bytes: Option<usize>) {
+        self.piece_checks = 0;
+        if let Some(bytes) = frame_bytes {
+            let is_fast = now.since(self.since) <= FAST_NS + bytes as u64 * FAST_NS_PER_BYTE;
+            self.speed = if is_fast { Speed::Fast } else { Speed::Slow };
+        }
+    }
+
+    /// Counts one check of an admitted frame, and returns whether the frame is overdue.
+    pub(super) const fn check(&mut self) -> bool {
+        self.piece_checks += 1;
+        self.frame_checks += 1;
+        self.piece_checks > PIECE_CHECKS_MAX || self.frame_checks > FRAME_CHECKS_MAX
+    }
+
+    /// Reserves memory for the next frame, or joins the queue for it.
+    fn reserve(&mut self, cx: &Context, key: Key, bytes: usize) {
+        let budgets = &cx.setup.memory.requests;
+        let budget = match self.speed {
+            _ if bytes > budgets.oversized.limit() => &budgets.oversized,
+            Speed::Fast => &budgets.fast,
+            Speed::Unknown | Speed::Slow => &budgets.slow,
+        };
+
+        let waiter = Waiter { shard: cx.id, key, is_new: self.speed == Speed::Unknown };
+        self.waiting = Some(budget.reserve(bytes, Some(waiter)));
+        self.since = cx.now.mono;
+        self.try_as_fast(cx, key);
+    }
+
+    /// Moves a new connection that waits behind slow senders to the budget of fast ones, if a trial
+    /// is available. Returns whether it did.
+    pub(super) fn try_as_fast(&mut self, cx: &Context, key: Key) -> bool {
+        let Some(waiting) = &mut self.waiting else { return false };
+        let budgets = &cx.setup.memory.requests;
+        let gets_trial = self.speed == Speed::Unknown
+            && cx.now.mono < self.since.plus_ms(TRIAL_MS)
+            && waiting.bytes() <= budgets.oversized.limit()
+            && !waiting.is_granted()
+            && budgets.take_trial(cx.now.mono);
+
+        if gets_trial {
+            let waiter = Waiter { shard: cx.id, key, is_new: false };
+            *waiting = budgets.fast.reserve(waiting.bytes(), Some(waiter));
+        }
+        gets_trial
+    }
+}
+
+impl Network {
+    /// Pauses or resumes a connection as the limits require, and admits its next large frame.
+    ///
+    /// The turn must hold no further data for the connection, so this is called for a delivery or
+    /// after all completions.
+    #[inline]
+    pub(super) fn update_receiving(&mut self, cx: &mut Context, key: Key) {
+        let Some(client) = self.clients.get(key) else { return };
+        let was_paused = client.connection.is_paused();
+        let must_drain = self.request_bytes > cx.setup.memory.shard.in_flight
+            && client.bytes_in_flight() > NEGLIGIBLE_BYTES
+            && !client.is_node;
+        let mut may_receive =
+            !must_drain && client.throttled_until.is_none() && !client.is_saturated();
+
+        if must_drain && !was_paused {
+            cx.counters.connections_paused.add(1);
+            cx.report_backpressure(Resource::InFlightRequests);
+        }
+
+        // A reservation that has waited is used in any case, or it would be held in vain.
+        if let Some(bytes) = client.connection.wanted_bytes()
+            && (may_receive || client.sender.is_waiting())
+        {
+            may_receive &= self.admit_frame(cx, key, bytes);
+        }
+
+        if may_receive == was_paused {
+            self.set_receiving(cx, key, may_receive);
+        }
+    }
+
+    fn set_receiving(&mut self, cx: &mut Context, key: Key, may_receive: bool) {
+        let Some(client) = self.clients.get_mut(key) else { return };
+        if may_receive {
+            client.drive((key, &mut self.channels), &mut cx.ops, |connection, ops| {
+                connection.resume(&cx.pool, ops);
+            });
+        } else {
+            client.drive((key, &mut self.channels), &mut cx.ops, Connection::pause);
+        }
+    }
+
+    /// Starts receiving a frame into a buffer of `bytes`. Returns false if it must wait for memory.
+    fn admit_frame(&mut self, cx: &mut Context, key: Key, bytes: usize) -> bool {
+        self.watch_for_stalls(cx);
+        self.size_receive_buffer(cx, key);
+        let Some(client) = self.clients.get_mut(key) else { return false };
+        let sender = &mut client.sender;
+
+        let was_waiting = sender.is_waiting();
+        if !was_waiting && !client.is_node {
+            sender.reserve(cx, key, bytes);
+        }
+        let reservation = sender.waiting.take_if(|waiting| waiting.is_granted());
+        if reservation.is_none() && !client.is_node {
+            if !was_waiting {
+                cx.counters.connections_paused.add(1);
+                cx.report_backpressure(Resource::RequestMemory);
+            }
+            return false;
+        }
+
+        let piece_bytes = if sender.speed == Speed::Fast { usize::MAX } else { PIECE_BYTES };
+        *sender = Sender { speed: sender.speed, since: cx.now.mono, ..Sender::default() };
+        client.last_active = cx.now.mono;
+        client.drive((key, &mut self.channels), &mut cx.ops, |connection, ops| {
+            connection.admit(reservation, piece_bytes, &cx.pool, ops);
+        });
+        true
+    }
+}
+
+/// Notifies the connections, on any shard, that were granted the memory which this turn released.
+/// Returns whether there were any.
+#[inline]
+pub(crate) fn wake_granted(cx: &mut Context) -> bool {
+    let [fast, slow, oversized] = cx.setup.memory.requests.all();
+    if !fast.has_wakeups() && !slow.has_wakeups() && !oversized.has_wakeups() {
+        return false;
+    }
+
+    for waiter in [fast, slow, oversized].map(Budget::take_wakeups).concat() {
+        cx.send(waiter.shard, NetworkMessage::Granted(waiter.key));
+    }
+    true
+}

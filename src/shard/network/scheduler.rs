@@ -1,0 +1,256 @@
+//! Bounds the work of a turn, and shares it fairly among connections.
+//!
+//! A shard reads no clock during a turn, so handlers add estimates to [`Context::work_ns`].
+//! Requests run as they arrive until the turn has done [`TURN_NS`] of work. The shard is then
+//! *congested*: connections wait in one queue for each [`Class`], each class gets [`TURN_NS`] in
+//! every turn, and its connections take slices of that in rotation. Requests of other nodes never
+//! wait, so the quorum, heartbeats and replication run first.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use millrace_io::Mono;
+use millrace_io::budget::Budget;
+use millrace_io::slab::Key;
+use millrace_net::ApiKey;
+
+use crate::metrics::backpressure::Resource;
+use crate::shard::context::Context;
+use crate::shard::network::{Network, Timer};
+
+/// The work after which a turn, or a class in a congested turn, starts no further request.
+pub(crate) const TURN_NS: usize = 2_000_000;
+/// The work after which a connection yields to the next one of its class.
+const SLICE_NS: usize = 100_000;
+/// The cost of building and encoding a response.
+pub(super) const RESPONSE_NS_PER_BYTE: usize = 8;
+/// The rate at which the driver sends a response that is already encoded.
+pub(super) const SENT_BYTES_PER_NS: usize = 8;
+/// A larger request is not light.
+const LIGHT_BYTES_MAX: usize = 4 << 10;
+/// A longer wait in a queue is reported as backpressure.
+const REPORTED_WAIT_NS: u64 = 100_000_000;
+/// How soon requests that wait for response memory are tried again. Another shard may release it.
+const MEMORY_RETRY_MS: u64 = 10;
+
+/// Requests that wait only behind each other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Class {
+    /// Small requests of producers, consumers and group members.
+    Light,
+    /// Large requests, and those of a connection whose previous request was expensive.
+    Bulk,
+    /// Requests that every client needs, and whose responses may be large.
+    Lookup,
+    /// Administrative requests, whose cost grows with the size of the cluster.
+    Admin,
+}
+
+impl Class {
+    const ALL: [Self; 4] = [Self::Light, Self::Bulk, Self::Lookup, Self::Admin];
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the cost of other APIs follows their size")]
+    #[inline]
+    const fn of_api(api: ApiKey) -> Self {
+        match api {
+            ApiKey::Metadata | ApiKey::OffsetFetch => Self::Lookup,
+            ApiKey::ConsumerGroupDescribe
+            | ApiKey::CreatePartitions
+            | ApiKey::CreateTopics
+            | ApiKey::DeleteAcls
+            | ApiKey::DeleteTopics
+            | ApiKey::DescribeAcls
+            | ApiKey::DescribeClientQuotas
+            | ApiKey::DescribeConfigs
+            | ApiKey::DescribeDelegationToken
+            | ApiKey::DescribeGroups
+            | ApiKey::DescribeLogDirs
+            | ApiKey::DescribeProducers
+            | ApiKey::DescribeShareGroupOffsets
+            | ApiKey::DescribeTopicPartitions
+            | ApiKey::DescribeTransactions
+            | ApiKey::DescribeUserScramCredentials
+            | ApiKey::ElectLeaders
+            | ApiKey::ListConfigResources
+            | ApiKey::ListGroups
+            | ApiKey::ListPartitionReassignments
+            | ApiKey::ListTransactions
+            | ApiKey::ShareGroupDescribe
+            | ApiKey::StreamsGroupDescribe => Self::Admin,
+            _ => Self::Light,
+        }
+    }
+
+    fn of_frame(frame: &[u8], was_expensive: bool) -> Self {
+        let api = frame.first_chunk().and_then(|code| ApiKey::from_code(i16::from_be_bytes(*code)));
+        let class = api.map_or(Self::Light, Self::of_api);
+        let is_bulk = was_expensive || frame.len() > LIGHT_BYTES_MAX;
+        if class == Self::Light && is_bulk { Self::Bulk } else { class }
+    }
+
+    /// Returns whether the class must wait for response memory. Administrative tools get only half
+    /// of it, so that they cannot keep clients from their metadata.
+    #[inline]
+    fn lacks_memory(self, responses: &Budget) -> bool {
+        match self {
+            Self::Light | Self::Bulk => false,
+            Self::Lookup => responses.used() >= responses.limit(),
+            Self::Admin => responses.used() >= responses.limit() / 2,
+        }
+    }
+}
+
+/// Estimates the work of a request, without its response and without decompression.
+#[inline]
+pub(crate) const fn request_work_ns(api: ApiKey, frame_bytes: usize) -> usize {
+    if matches!(api, ApiKey::Produce) {
+        return 2_000 + frame_bytes / 2;
+    }
+    match Class::of_api(api) {
+        // A filter may visit everything and return nothing, so a turn runs only one of these.
+        Class::Admin => TURN_NS,
+        Class::Light | Class::Bulk | Class::Lookup => 4_000 + frame_bytes * 32,
+    }
+}
+
+#[derive(Debug, Default)]
+struct Queue {
+    /// The waiting connections, and when each began to wait.
+    clients: VecDeque<(Key, Mono)>,
+    /// The work of the class in this turn.
+    spent_ns: usize,
+}
+
+/// The connections whose requests wait for a later slice.
+#[derive(Debug, Default)]
+pub(super) struct Scheduler {
+    queues: [Queue; Class::ALL.len()],
+    is_congested: bool,
+    /// A client's request starts only while the turn's work is below this.
+    slice_end_ns: usize,
+    /// The connection that has the current slice of a congested turn.
+    running: Option<(Key, Class)>,
+    /// When the next turn is due for the waiting connections.
+    timer: Option<Mono>,
+}
+
+impl Network {
+    /// Resets the work of a turn.
+    #[inline]
+    pub(crate) fn begin_turn(&mut self, cx: &mut Context) {
+        cx.work_ns = 0;
+        if self.scheduler.is_congested {
+            self.begin_congested_turn();
+        }
+
+        let must_queue =
+            self.scheduler.is_congested || Class::Admin.lacks_memory(&cx.setup.memory.responses);
+        self.scheduler.slice_end_ns = if must_queue { 0 } else { TURN_NS };
+    }
+
+    #[cold]
+    fn begin_congested_turn(&mut self) {
+        let scheduler = &mut self.scheduler;
+        self.deadlines.reset(&mut scheduler.timer, None, Timer::Congestion);
+        scheduler.is_congested = scheduler.queues.iter().any(|queue| !queue.clients.is_empty());
+        for queue in &mut scheduler.queues {
+            queue.spent_ns = 0;
+        }
+    }
+
+    /// The next connection that may have requests to run.
+    #[inline]
+    pub(crate) fn next_runnable(&mut self, cx: &mut Context) -> Option<Key> {
+        if self.scheduler.is_congested {
+            self.end_slice(cx);
+            return self.runnable.pop_front().or_else(|| self.begin_slice(cx));
+        }
+        self.runnable.pop_front()
+    }
+
+    /// The next request of a connection that may run now, and when it was received. Frames that
+    /// belong to a login without request headers are handled here.
+    #[inline]
+    pub(crate) fn next_frame(&mut self, cx: &mut Context, key: Key) -> Option<(Bytes, Mono)> {
+        loop {
+            let client = self.clients.get_mut(key)?;
+            let lacks_memory = |frame: &Bytes| {
+                Class::of_frame(frame, false).lacks_memory(&cx.setup.memory.responses)
+            };
+            let must_wait = cx.work_ns >= self.scheduler.slice_end_ns
+                || self.scheduler.is_congested && client.next_unstarted().is_some_and(lacks_memory);
+            if must_wait && !client.is_node {
+                self.defer(cx, key);
+                return None;
+            }
+
+            let (received, frame) = client.next_runnable()?;
+            if client.login.is_none() {
+                return Some((frame, received));
+            }
+            if let Some(frame) = self.pass(cx, key, frame) {
+                return Some((frame, received));
+            }
+        }
+    }
+
+    /// Queues a connection that has a request to start.
+    #[cold]
+    fn defer(&mut self, cx: &Context, key: Key) {
+        self.end_slice(cx);
+        let Some(client) = self.clients.get_mut(key).filter(|client| !client.is_deferred) else {
+            return;
+        };
+        let Some(frame) = client.next_unstarted() else { return };
+
+        let class = Class::of_frame(frame, client.was_expensive);
+        client.is_deferred = true;
+        self.scheduler.queues[class as usize].clients.push_back((key, cx.now.mono));
+        self.scheduler.is_congested = true;
+    }
+
+    /// Charges the current slice, if there is one, to its class.
+    fn end_slice(&mut self, cx: &Context) {
+        let slice_end_ns = std::mem::take(&mut self.scheduler.slice_end_ns);
+        let Some((key, class)) = self.scheduler.running.take() else { return };
+
+        let spent_ns = cx.work_ns + SLICE_NS - slice_end_ns;
+        self.scheduler.queues[class as usize].spent_ns += spent_ns;
+        if let Some(client) = self.clients.get_mut(key) {
+            client.was_expensive = spent_ns >= SLICE_NS;
+        }
+    }
+
+    /// Gives a slice to the next waiting connection, or else schedules the next turn.
+    fn begin_slice(&mut self, cx: &mut Context) -> Option<Key> {
+        let now = cx.now.mono;
+        let mut next_turn = None;
+        for class in Class::ALL {
+            let queue = &mut self.scheduler.queues[class as usize];
+            let Some(&(key, since)) = queue.clients.front() else { continue };
+            if class.lacks_memory(&cx.setup.memory.responses) {
+                cx.report_backpressure(Resource::ResponseMemory);
+                next_turn.get_or_insert(now.plus_ms(MEMORY_RETRY_MS));
+                continue;
+            }
+            if queue.spent_ns >= TURN_NS {
+                next_turn = Some(Mono(now.0 + 1));
+                continue;
+            }
+
+            queue.clients.pop_front();
+            if let Some(client) = self.clients.get_mut(key) {
+                client.is_deferred = false;
+            }
+            if now.since(since) > REPORTED_WAIT_NS {
+                cx.report_backpressure(Resource::Cpu);
+            }
+            self.scheduler.running = Some((key, class));
+            self.scheduler.slice_end_ns = cx.work_ns + SLICE_NS;
+            return Some(key);
+        }
+
+        self.deadlines.reset(&mut self.scheduler.timer, next_turn, Timer::Congestion);
+        None
+    }
+}

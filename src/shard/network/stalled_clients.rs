@@ -1,0 +1,72 @@
+//! Closes connections that hold memory without making progress, while other clients need it.
+//!
+//! Progress is measured in checks and not in time, so that a pause of the broker itself is not
+//! held against its clients.
+
+use millrace_io::slab::Key;
+use tracing::warn;
+
+use crate::logging::target;
+use crate::shard::context::Context;
+use crate::shard::network::audit::Audited;
+use crate::shard::network::{Network, Timer};
+
+const CHECK_INTERVAL_MS: u64 = 1_000;
+
+impl Network {
+    /// Starts the checks. They continue while a connection holds memory or waits for it.
+    pub(super) fn watch_for_stalls(&mut self, cx: &Context) {
+        if !self.watches_for_stalls {
+            self.watches_for_stalls = true;
+            self.deadlines.add(cx.now.mono.plus_ms(CHECK_INTERVAL_MS), Timer::StalledClients);
+        }
+    }
+
+    pub(super) fn check_for_stalls(&mut self, cx: &mut Context) {
+        self.watches_for_stalls = false;
+        self.shared_response = None;
+
+        let holders = self.clients.iter().filter(|(_, client)| {
+            client.connection.reservation().is_some()
+                || client.sender.is_waiting()
+                || client.unsent.is_large()
+        });
+        for key in holders.map(|(key, _)| key).collect::<Vec<_>>() {
+            self.watch_for_stalls(cx);
+            self.check_client(cx, key);
+        }
+    }
+
+    fn check_client(&mut self, cx: &mut Context, key: Key) {
+        let Some(client) = self.clients.get_mut(key) else { return };
+        if client.sender.try_as_fast(cx, key) {
+            self.flushable.push(key);
+        }
+
+        let responses = &cx.setup.memory.responses;
+        let reason = if let Some(reservation) = client.connection.reservation()
+            && client.sender.check()
+            && reservation.budget().has_waiters()
+        {
+            "sends a request too slowly"
+        } else if client.unsent.is_large()
+            && client.unsent.check(client.connection.unsent_bytes())
+            && responses.used() >= responses.limit() / 2
+        {
+            "does not read its responses"
+        } else {
+            return;
+        };
+
+        cx.counters.connections_stalled_closed.add(1);
+        if let Some(omitted) = self.audit.admit(cx.now.mono, Audited::Refusal) {
+            warn!(
+                target: target::NETWORK,
+                peer = %client.peer,
+                omitted,
+                "closing a connection that {reason}, because other clients need its memory"
+            );
+        }
+        self.close_client(cx, key);
+    }
+}

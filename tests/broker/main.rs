@@ -37,6 +37,7 @@ mod metadata_log;
 mod monitoring;
 mod moves;
 mod offset_files;
+mod overload;
 mod restart;
 mod rights;
 mod secured_nodes;

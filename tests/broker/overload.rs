@@ -1,0 +1,321 @@
+//! Overload slows producers down and does nothing else, and memory stays within its budgets.
+
+use std::io::Write as _;
+use std::net::{Shutdown, SocketAddr, TcpStream};
+
+use bytes::Bytes;
+use millrace_engine::{BatchBuilder, BatchSpec, Codec, ProducerStamp};
+use millrace_net::ErrorCode;
+use millrace_net::header::request_frame;
+use millrace_net::messages::alter_client_quotas::{
+    AlterClientQuotasRequest, EntityData, EntryData, OpData,
+};
+use millrace_net::messages::api_versions::ApiVersionsRequest;
+use millrace_net::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
+use millrace_net::messages::list_offsets::{
+    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
+};
+use millrace_net::messages::metadata::MetadataRequest;
+use millrace_net::messages::produce::ProduceRequest;
+use tempfile::TempDir;
+
+use crate::support::replicas::{self, TOPIC};
+use crate::support::{
+    self, Broker, Connection, FETCH_VERSION, PRODUCE_VERSION, batch, fetch_request, metrics,
+    now_ms, produce_request, wait_until,
+};
+
+const MIB: u64 = 1 << 20;
+
+/// A node that sizes its buffers for 128 MiB, which gives it 16 MiB for requests.
+struct Node {
+    broker: Broker,
+    _directory: TempDir,
+}
+
+impl Node {
+    fn start(arguments: &[&str]) -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let own = ["--set", "millrace.memory.bytes=134217728", "--admin", "127.0.0.1:0"];
+        let broker = Broker::start(directory.path(), &[&own, arguments].concat());
+        Self { broker, _directory: directory }
+    }
+
+    fn with_topic(shards: &str, partitions: i32) -> Self {
+        let node = Self::start(&["--shards", shards]);
+        node.connect().create_topic(TOPIC, partitions, &[]);
+        node
+    }
+
+    fn connect(&self) -> Connection {
+        Connection::open(self.broker.address).unwrap()
+    }
+
+    /// Opens a connection that sends `bytes` and reads nothing.
+    fn send_only(&self, bytes: &[u8]) -> TcpStream {
+        let mut stream = TcpStream::connect(self.broker.address).unwrap();
+        stream.write_all(bytes).unwrap();
+        stream
+    }
+
+    fn sample(&self, series: &str) -> u64 {
+        let text = metrics(&self.broker.admin());
+        text.lines().find_map(|line| line.strip_prefix(series)?.trim().parse().ok()).expect(series)
+    }
+
+    fn backpressure(&self, resource: &str) -> u64 {
+        self.sample(&format!("millrace_backpressure_total{{resource=\"{resource}\"}}"))
+    }
+
+    fn reserved(&self, budget: &str) -> u64 {
+        self.sample(&format!("millrace_memory_reserved_bytes{{budget=\"{budget}\"}}"))
+    }
+
+    fn high_watermark(&self) -> i64 {
+        self.connect().fetch(TOPIC, 0, 0).unwrap().high_watermark
+    }
+}
+
+fn three_nodes() -> [Node; 3] {
+    let first = Node::start(&["--shards", "2"]);
+    let join = ["--join", &first.broker.address.to_string()];
+    let nodes = [first, Node::start(&join), Node::start(&join)];
+    replicas::create(nodes[0].broker.address, &[1, 2, 3]);
+    replicas::produce(nodes[0].broker.address, &plain(1));
+    nodes
+}
+
+fn plain(bytes: usize) -> Bytes {
+    batch(ProducerStamp::default(), [vec![7; bytes]])
+}
+
+/// A batch that decompresses to one record of 1 MiB for each timestamp.
+fn compressible(timestamps: std::ops::Range<i64>) -> Bytes {
+    let mut builder = BatchBuilder::new(BatchSpec { codec: Codec::Zstd, ..BatchSpec::default() });
+    for timestamp in timestamps {
+        builder.append(timestamp, None, Some(&vec![0; 1 << 20]), &[]);
+    }
+    builder.build().unwrap()
+}
+
+fn produce(records: Bytes) -> ProduceRequest {
+    ProduceRequest { timeout_ms: 60_000, ..produce_request(TOPIC, 0, records) }
+}
+
+/// Returns the base offset that the next Produce response acknowledges.
+fn acknowledged(connection: &mut Connection) -> i64 {
+    let response = connection.receive::<ProduceRequest>(PRODUCE_VERSION).unwrap();
+    let result = &response.responses[0].partition_responses[0];
+    assert_eq!(result.error_code, 0);
+    result.base_offset
+}
+
+#[test]
+fn producers_that_exceed_every_budget_do_not_stop_replication() {
+    let nodes = three_nodes();
+    let leader = &nodes[0];
+    let before = leader.high_watermark();
+    let request = produce(plain(1_000_000));
+
+    std::thread::scope(|scope| {
+        for _ in 0..10 {
+            scope.spawn(|| {
+                let mut connection = leader.connect();
+                (0..10).for_each(|_| connection.send(&request, PRODUCE_VERSION).unwrap());
+                assert!((0..10).map(|_| acknowledged(&mut connection)).is_sorted());
+            });
+        }
+    });
+
+    assert_eq!(leader.high_watermark(), before + 100);
+    assert_eq!(replicas::state(leader.broker.address), Some((1, 3)));
+    assert!(leader.backpressure("in_flight_requests") > 0);
+    leader.broker.wait_for_log("applying backpressure: requests arrive faster");
+}
+
+#[test]
+fn a_default_request_quota_throttles_no_node() {
+    let nodes = three_nodes();
+    let leader = &nodes[0];
+    let entry = |entity_name: Option<&str>, value| EntryData {
+        entity: vec![EntityData {
+            entity_type: "client-id".to_owned(),
+            entity_name: entity_name.map(str::to_owned),
+        }],
+        ops: vec![OpData { key: "request_percentage".to_owned(), value, remove: false }],
+    };
+    let entries = vec![entry(Some("test"), 1e6), entry(None, 0.001)];
+    leader
+        .connect()
+        .request(&AlterClientQuotasRequest { entries, validate_only: false }, 1)
+        .unwrap();
+
+    let mut other = Connection::open_as(leader.broker.address, "other").unwrap();
+    wait_until("a client is throttled", || other.metadata().unwrap().throttle_time_ms > 0);
+    for _ in 0..50 {
+        replicas::produce(leader.broker.address, &plain(1));
+    }
+
+    // Only the greeting that identifies a node can be throttled.
+    let throttled = leader.broker.metric("millrace_requests_throttled_total");
+    assert!(throttled < 25, "{throttled} requests were throttled");
+}
+
+#[test]
+fn partly_received_batches_stay_within_the_budget_and_are_all_acknowledged() {
+    let node = Node::with_topic("2", 1);
+    let frame = request_frame(&produce(plain(1_000_000)), PRODUCE_VERSION, 0, None);
+    let (head, rest) = frame.split_at(20_000);
+    let before = node.broker.peak_bytes();
+
+    let streams: Vec<_> = (0..200).map(|_| node.send_only(head)).collect();
+    wait_until("the budget is used up", || node.backpressure("request_memory") > 0);
+    assert_eq!(node.reserved("slow_requests"), 8 * MIB);
+    std::thread::scope(|scope| {
+        for mut stream in &streams {
+            scope.spawn(move || stream.write_all(rest).unwrap());
+        }
+    });
+
+    wait_until("all batches are stored", || node.high_watermark() == 200);
+    let growth = node.broker.peak_bytes() - before;
+    assert!(growth < 100 * MIB, "the broker grew by {growth} bytes");
+}
+
+#[test]
+fn stalled_senders_do_not_block_other_producers() {
+    let node = Node::with_topic("2", 1);
+    let frame = request_frame(&produce(plain(1_000_000)), PRODUCE_VERSION, 0, None);
+    let _stalled: Vec<_> = (0..300).map(|_| node.send_only(&frame[..20_000])).collect();
+    wait_until("the stalled senders wait", || node.backpressure("request_memory") >= 280);
+
+    let mut connection = node.connect();
+    assert_eq!(connection.produce(TOPIC, 0, plain(1_000_000)).unwrap().error_code, 0);
+    let closed = node.broker.metric("millrace_connections_stalled_closed_total");
+    assert!(closed < 100, "the producer waited for {closed} stalled senders");
+    node.broker.wait_for_log("sends a request too slowly");
+}
+
+/// Returns the bytes in the kernel's send queues of the broker's connections.
+fn queued_socket_bytes(address: SocketAddr) -> u64 {
+    let local = format!(":{:04X}", address.port());
+    let table = std::fs::read_to_string("/proc/net/tcp").unwrap();
+    let rows = table.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
+    let own = rows.filter(|row| row[1].ends_with(&local));
+    own.map(|row| u64::from_str_radix(&row[4][..8], 16).unwrap()).sum()
+}
+
+#[test]
+fn stalled_consumers_hold_little_socket_memory() {
+    let node = Node::with_topic("2", 1);
+    for _ in 0..6 {
+        replicas::produce(node.broker.address, &plain(1_000_000));
+    }
+
+    let frame = request_frame(&fetch_request(TOPIC, &[0], 0, 0), FETCH_VERSION, 0, None);
+    let stalled: Vec<_> = (0..200).map(|_| node.send_only(&frame)).collect();
+    for stream in &stalled {
+        stream.peek(&mut [0]).unwrap();
+    }
+
+    let records = node.connect().fetch(TOPIC, 0, 0).unwrap().records.unwrap();
+    assert!(records.len() > 6_000_000, "a consumer that reads gets everything");
+    let queued = queued_socket_bytes(node.broker.address);
+    assert!((MIB..40 * MIB).contains(&queued), "the sockets hold {queued} bytes");
+}
+
+#[test]
+fn equal_metadata_requests_share_a_response_until_the_image_changes() {
+    let node = Node::with_topic("1", 1_500);
+    let all_topics = MetadataRequest { topics: None, ..MetadataRequest::default() };
+    let frames = request_frame(&all_topics, 8, 0, None).repeat(10);
+    let unread: Vec<_> = (0..300).map(|_| node.send_only(&frames)).collect();
+    for stream in &unread {
+        stream.peek(&mut [0]).unwrap();
+    }
+
+    let mut connection = node.connect();
+    assert_eq!(connection.metadata().unwrap().topics[0].partitions.len(), 1_500);
+    assert_eq!(node.backpressure("response_memory"), 0, "300 responses would exceed the budget");
+
+    connection.create_topic("later", 1, &[]);
+    assert_eq!(connection.metadata().unwrap().topics.len(), 2);
+}
+
+#[test]
+fn unread_administrative_responses_are_bounded_and_leave_room_for_other_clients() {
+    let node = Node::with_topic("1", 1);
+    let resource = DescribeConfigsResource {
+        resource_type: support::BROKER,
+        resource_name: "1".to_owned(),
+        configuration_keys: None,
+    };
+    let request = DescribeConfigsRequest {
+        resources: vec![resource],
+        include_synonyms: true,
+        include_documentation: true,
+    };
+    let frames = request_frame(&request, 4, 0, None).repeat(20);
+    let _unread: Vec<_> = (0..100).map(|_| node.send_only(&frames)).collect();
+
+    wait_until("the budget is used up", || node.backpressure("response_memory") > 0);
+    assert!(node.reserved("responses") < 5 * MIB);
+    assert_eq!(node.connect().metadata().unwrap().topics.len(), 1);
+    node.broker.wait_for_log("does not read its responses");
+}
+
+#[test]
+fn a_light_request_overtakes_expensive_ones() {
+    let node = Node::with_topic("1", 1);
+    let now = now_ms();
+    let frames =
+        request_frame(&produce(compressible(now..now + 3)), PRODUCE_VERSION, 0, None).repeat(20);
+    let mut connections: Vec<_> = (0..21).map(|_| node.connect()).collect();
+    for connection in &mut connections {
+        connection.request(&ApiVersionsRequest::default(), 0).unwrap();
+    }
+
+    // All requests are waiting when the broker continues, and the light one is the last.
+    let mut light = connections.pop().unwrap();
+    node.broker.signal("STOP");
+    for connection in &connections {
+        connection.socket().write_all(&frames).unwrap();
+    }
+    light.send(&produce(plain(1)), PRODUCE_VERSION).unwrap();
+    node.broker.signal("CONT");
+
+    let earlier_batches = acknowledged(&mut light) / 3;
+    assert!(earlier_batches < 100, "it waited for {earlier_batches} of 400 batches");
+}
+
+#[test]
+fn batches_that_are_validated_later_keep_their_order_and_can_be_searched() {
+    let node = Node::with_topic("2", 1);
+    let now = now_ms();
+    let mut connection = node.connect();
+    for records in [compressible(now..now + 30), plain(1), compressible(now..now + 30), plain(1)] {
+        connection.send(&produce(records), PRODUCE_VERSION).unwrap();
+    }
+    assert_eq!([(); 4].map(|()| acknowledged(&mut connection)), [0, 30, 31, 61]);
+
+    let partition = ListOffsetsPartition { timestamp: now + 17, ..Default::default() };
+    let topics = vec![ListOffsetsTopic { name: TOPIC.to_owned(), partitions: vec![partition] }];
+    let request = ListOffsetsRequest { replica_id: -1, topics, ..Default::default() };
+    assert_eq!(connection.request(&request, 4).unwrap().topics[0].partitions[0].offset, 17);
+
+    let too_large = connection.produce(TOPIC, 0, compressible(now..now + 33)).unwrap();
+    assert_eq!(too_large.error_code, ErrorCode::MessageTooLarge.code());
+}
+
+#[test]
+fn waiting_requests_without_acks_are_stored_after_their_producer_has_closed() {
+    let node = Node::with_topic("1", 1);
+    let now = now_ms();
+    let request = ProduceRequest { acks: 0, ..produce(compressible(now..now + 5)) };
+
+    let stream = node.send_only(&request_frame(&request, PRODUCE_VERSION, 0, None).repeat(20));
+    stream.shutdown(Shutdown::Write).unwrap();
+
+    wait_until("all batches are stored", || node.high_watermark() == 100);
+    assert_eq!(stream.peek(&mut [0]).unwrap(), 0, "the broker closes the connection afterwards");
+}

@@ -120,11 +120,10 @@ impl Sending {
                     share = share.saturating_sub(count);
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    if *cork == Cork::In {
-                        // A corked packet counts as unsent data, and may be what blocks the socket.
-                        counters.other_calls.bump();
-                        sys::push(socket);
-                    }
+                    // The cork or `sendfile` itself may hold back a partial packet. That counts as
+                    // unsent data, and can keep a limited socket blocked for the kernel's 200 ms.
+                    counters.other_calls.bump();
+                    sys::push(socket);
                     return SendStep::Blocked;
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}

@@ -33,7 +33,7 @@ use crate::config::{AdvertisedHost, BrokerConfig, Loaded, TABLES, View};
 use crate::logging::{self, target};
 use crate::memory::Memory;
 use crate::metrics::counters::Counters;
-use crate::setup::{BoundListener, Setup};
+use crate::setup::{BoundListener, METADATA_DIRECTORY, Setup};
 use crate::shard::{MessageBatch, Shard};
 
 /// Facts about the host that the caller reads from the operating system.
@@ -108,7 +108,7 @@ impl Server {
         directories.probe();
         let cpus = PinnedCpus::claim(shards, machine.cpus);
         let memory = Arc::new(memory::budgets(&loaded, shards));
-        let driver = driver_config(&loaded, shards, &cpus, &memory);
+        let driver = driver_config(&loaded, shards, &cpus, &memory, &directories);
         let ready: Arc<OnceLock<Result<Bound, String>>> = Arc::default();
         let barrier = Arc::new(Barrier::new(usize::from(shards) + 1));
         let counters: Vec<Arc<OnceLock<Arc<Counters>>>> =
@@ -200,7 +200,13 @@ impl Server {
     }
 }
 
-fn driver_config(loaded: &Loaded, shards: u16, cpus: &PinnedCpus, memory: &Memory) -> DriverConfig {
+fn driver_config(
+    loaded: &Loaded,
+    shards: u16,
+    cpus: &PinnedCpus,
+    memory: &Memory,
+    directories: &Directories,
+) -> DriverConfig {
     let (config, view) = (&loaded.config, View::of(&loaded.statics));
     let defaults = DriverConfig::default();
     // Kafka's default of 100 KiB more than doubles the cost per byte, so the kernel chooses the
@@ -244,6 +250,8 @@ fn driver_config(loaded: &Loaded, shards: u16, cpus: &PinnedCpus, memory: &Memor
             .read_pool_class_bytes
             .min(memory.shard.free_per_class * usize::from(shards)),
         pin_cpus: cpus.cpus(),
+        log_dirs: directories.all().map(|dir| dir.path.clone()).collect(),
+        metadata_dirs: directories.all().map(|dir| dir.path.join(METADATA_DIRECTORY)).collect(),
         helper_threads: helper_threads(shards, config.log_dirs.len()),
         stop_on_signals: true,
         send_buffer_bytes: bytes("socket.send.buffer.bytes", config.connections.send_buffer_bytes)

@@ -7,12 +7,12 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 
 use millrace_uring::sys;
 
-/// Two file helper threads for each shard and two for each log directory. Half of them may do cold reads,
-/// so each shard and each disk can have a read and a sync in flight.
+/// The file helper threads of each log directory: two for each shard and two more. Half of them may do
+/// cold reads, so each shard can have a read and a sync in flight.
 pub(super) fn helper_threads(shards: u16, log_dirs: usize) -> usize {
-    /// More threads would only contend for the queue.
+    /// The limit for all directories together. More threads would only contend for the queues.
     const THREADS_MAX: usize = 256;
-    (2 * (usize::from(shards) + log_dirs)).min(THREADS_MAX)
+    (2 * (usize::from(shards) + 1)).min(THREADS_MAX / log_dirs.max(1)).max(2)
 }
 
 /// The CPUs that this broker's shards are pinned to. No other broker pins to them while this value lives.
@@ -74,9 +74,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn helper_threads_grow_with_shards_and_log_directories() {
-        let counts = [(1, 1), (8, 1), (8, 12), (200, 1)].map(|it| helper_threads(it.0, it.1));
-        assert_eq!(counts, [4, 18, 40, 256]);
+    fn helper_threads_grow_with_shards_up_to_a_total() {
+        let counts = [(1, 1), (8, 1), (8, 32), (200, 1)].map(|it| helper_threads(it.0, it.1));
+        assert_eq!(counts, [4, 18, 8, 256]);
     }
 
     #[test]

@@ -98,6 +98,11 @@ impl Directories {
         Ok((directories, locks))
     }
 
+    /// Returns the directories in the order of [`crate::setup::Setup::dirs`].
+    pub(super) fn all(&self) -> impl Iterator<Item = &LogDir> {
+        self.log_dirs.iter().chain(&self.metadata_dir)
+    }
+
     /// Chooses the append method of each log directory, from the results of `millrace tune probe`
     /// if they exist and otherwise by a short measurement. A directory that cannot be probed, for
     /// example because it is full, keeps the default for its file system.

@@ -50,7 +50,7 @@ pub use store::{
 };
 pub use time::{Mono, Now, WallMs};
 pub use tls::{TlsKey, TlsStep};
-pub use work::{Computed, Work};
+pub use work::{Computed, Work, WorkClass};
 
 /// Identifies an operation to the component that submitted it. The driver returns the token in the
 /// completion and does not interpret it.

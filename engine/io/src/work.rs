@@ -8,7 +8,22 @@ use std::fmt;
 /// A driver runs it on a background thread. The simulator runs it when the operation takes effect.
 /// The result is returned type-erased in [`crate::Completion::Computed`], and only the submitter
 /// knows its type.
-pub struct Work(Box<dyn FnOnce() -> Computed + Send>);
+pub struct Work {
+    run: Box<dyn FnOnce() -> Computed + Send>,
+    class: WorkClass,
+}
+
+/// Selects the queue of an [`crate::Op::ComputeAside`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WorkClass {
+    /// Work for a request, whose cost the client may control.
+    Request,
+    /// A step of the handshake of an accepted connection, which may come from another node. It never
+    /// waits for requests.
+    IncomingHandshake,
+    /// A step of a handshake that this node has started. It runs before the incoming ones.
+    OutgoingHandshake,
+}
 
 /// The type-erased result of a [`Work`].
 pub struct Computed(Box<dyn Any + Send>);
@@ -16,12 +31,23 @@ pub struct Computed(Box<dyn Any + Send>);
 impl Work {
     /// Creates work that calls `run(input)`. `run` is a function pointer, so it captures no state.
     pub fn new<I: Send + 'static, O: Send + 'static>(input: I, run: fn(I) -> O) -> Self {
-        Self(Box::new(move || Computed(Box::new(run(input)))))
+        Self { run: Box::new(move || Computed(Box::new(run(input)))), class: WorkClass::Request }
+    }
+
+    /// Replaces the class, which is [`WorkClass::Request`] by default.
+    #[must_use]
+    pub fn with_class(self, class: WorkClass) -> Self {
+        Self { class, ..self }
+    }
+
+    /// Returns the class.
+    pub const fn class(&self) -> WorkClass {
+        self.class
     }
 
     /// Runs the function on the calling thread. Only drivers call this.
     pub fn run(self) -> Computed {
-        (self.0)()
+        (self.run)()
     }
 }
 

@@ -9,7 +9,7 @@
 //!
 //! Work that a client waits for has a separate queue and thread, at the priority of the nice
 //! thread. In the shared queue it would wait behind writes to a slow disk, and for a long time on a
-//! busy machine.
+//! busy machine. While that thread is starved, one at the priority of the shards takes over.
 //!
 //! The threads start with the helper threads. A thread started by a shard would inherit that
 //! shard's CPU affinity.
@@ -77,7 +77,7 @@ pub(crate) struct Background {
 struct Shared {
     queue: Mutex<Queue>,
     /// One condition variable for each [`Lane`].
-    more: [Condvar; 3],
+    more: [Condvar; 4],
     /// Signalled when a thread exits.
     gone: Condvar,
     pool: BufferPool,
@@ -89,9 +89,9 @@ struct Queue {
     /// The number of running threads.
     alive: u32,
     deaths: u32,
-    /// The nice thread takes the jobs until this time.
+    /// The thread with the higher priority takes the jobs until this time.
     starved_until: Mono,
-    /// Whether clients wait for these jobs, in which case the aside thread runs all of them.
+    /// Whether clients wait for these jobs.
     is_waited_for: bool,
     is_closing: bool,
 }
@@ -99,10 +99,13 @@ struct Queue {
 impl Queue {
     /// Returns the thread that should take the next job.
     fn lane(&self) -> Lane {
-        if self.is_waited_for {
-            return Lane::Aside;
+        let is_starved = sys::mono() < self.starved_until;
+        match (self.is_waited_for, is_starved) {
+            (false, false) => Lane::Idle,
+            (false, true) => Lane::Nice,
+            (true, false) => Lane::Aside,
+            (true, true) => Lane::Normal,
         }
-        if sys::mono() < self.starved_until { Lane::Nice } else { Lane::Idle }
     }
 }
 
@@ -112,6 +115,7 @@ enum Lane {
     Idle = 0,
     Nice = 1,
     Aside = 2,
+    Normal = 3,
 }
 
 impl Background {
@@ -124,30 +128,37 @@ impl Background {
         Ok(Self { shared })
     }
 
-    /// Starts the thread for work that clients wait for.
+    /// Starts the threads for work that clients wait for.
     pub(crate) fn start_aside(pool: BufferPool) -> io::Result<Self> {
         containment::install();
         let shared = Arc::new(Shared::new(pool));
         shared.lock().is_waited_for = true;
         shared.spawn(Lane::Aside)?;
+        shared.spawn(Lane::Normal)?;
         Ok(Self { shared })
     }
 
     /// Queues a task whose result is delivered to `inbox`.
     pub(crate) fn submit(&self, inbox: &Arc<Inbox>, token: Token, task: BackgroundTask) {
         let inbox = Arc::clone(inbox);
-        self.push(Job::Task { inbox, token, task, since: sys::mono() });
+        self.push(Job::Task { inbox, token, task, since: sys::mono() }, VecDeque::push_back);
+    }
+
+    /// Like [`Self::submit`], but the task runs before those that are queued.
+    pub(crate) fn submit_first(&self, inbox: &Arc<Inbox>, token: Token, task: BackgroundTask) {
+        let inbox = Arc::clone(inbox);
+        self.push(Job::Task { inbox, token, task, since: sys::mono() }, VecDeque::push_front);
     }
 
     /// Evicts a range from the page cache, unless the file was cached before its first background
     /// read.
     pub(crate) fn forget(&self, file: FileRef, position: u64, length: u64) {
-        self.push(Job::Forget { file, position, length });
+        self.push(Job::Forget { file, position, length }, VecDeque::push_back);
     }
 
-    fn push(&self, job: Job) {
+    fn push(&self, job: Job, insert: fn(&mut VecDeque<Job>, Job)) {
         let mut queue = self.shared.lock();
-        queue.jobs.push_back(job);
+        insert(&mut queue.jobs, job);
         let lane = queue.lane();
         drop(queue);
         self.shared.more(lane).notify_one();
@@ -158,7 +169,7 @@ impl Background {
         let mut queue = self.shared.lock();
         queue.is_closing = true;
         queue.jobs.clear();
-        for lane in [Lane::Idle, Lane::Nice, Lane::Aside] {
+        for lane in [Lane::Idle, Lane::Nice, Lane::Aside, Lane::Normal] {
             self.shared.more(lane).notify_one();
         }
         while queue.alive > 0 {
@@ -169,7 +180,7 @@ impl Background {
 
 impl Shared {
     fn new(pool: BufferPool) -> Self {
-        let more = [Condvar::new(), Condvar::new(), Condvar::new()];
+        let more = Default::default();
         Self { queue: Mutex::default(), more, gone: Condvar::new(), pool }
     }
 
@@ -178,6 +189,7 @@ impl Shared {
             Lane::Idle => "millrace-idle",
             Lane::Nice => "millrace-nice",
             Lane::Aside => "millrace-aside",
+            Lane::Normal => "millrace-normal",
         };
         // The count is raised first, because the new thread may exit before `spawn` returns.
         self.lock().alive += 1;
@@ -217,10 +229,16 @@ impl Shared {
         match lane {
             Lane::Idle => drop(sys::become_idle().or_else(|_| sys::be_nice(NICENESS))),
             Lane::Nice => drop(sys::be_nice(NICENESS)),
+            // The thread keeps the priority of the process.
+            Lane::Normal => {}
             Lane::Aside => {
                 drop(sys::be_preemptible(NICENESS, SLICE_NS).or_else(|_| sys::be_nice(NICENESS)));
             }
         }
+
+        // The time that a job waits for earlier ones does not count as starvation of the aside
+        // thread. Otherwise a burst of handshakes would raise its own priority.
+        let mut free_since = Mono(0);
         let mut queue = self.lock();
         loop {
             if queue.is_closing {
@@ -240,15 +258,19 @@ impl Shared {
             }
             let Some(job) = queue.jobs.pop_front() else { continue };
             drop(queue);
-            let is_starved = self.run_job(lane, job);
-            if lane == Lane::Aside {
+            let is_starved = self.run_job(lane, job, free_since);
+            if lane == Lane::Aside && !is_starved {
+                free_since = sys::mono();
                 // Yielding makes a shard on this CPU wait for one handshake instead of a whole time
                 // slice.
                 files::give_way();
             }
             queue = self.lock();
-            if is_starved && lane == Lane::Idle {
+            if is_starved && matches!(lane, Lane::Idle | Lane::Aside) {
                 queue.starved_until = Mono(sys::mono().0 + STARVED_FOR_NS);
+                if lane == Lane::Aside {
+                    free_since = queue.starved_until;
+                }
             }
         }
     }
@@ -262,7 +284,7 @@ impl Shared {
     }
 
     /// Runs a job. Returns whether the thread was starved of CPU time.
-    fn run_job(self: &Arc<Self>, lane: Lane, job: Job) -> bool {
+    fn run_job(self: &Arc<Self>, lane: Lane, job: Job, free_since: Mono) -> bool {
         match job {
             Job::Forget { file, position, length } => {
                 let handle = handle(&file);
@@ -284,7 +306,7 @@ impl Shared {
                 let cpu = sys::thread_cpu_ns();
                 let outcome = self.run_task(lane, task, (&inbox, token));
                 let used = sys::thread_cpu_ns() - cpu;
-                let took = sys::mono().since(since);
+                let took = sys::mono().since(since.max(free_since));
                 inbox.deliver(FileDone { token, outcome });
                 is_reported && took.saturating_sub(used) > STARVED_NS
             }
@@ -383,13 +405,6 @@ mod tests {
     use super::*;
     use millrace_io::{Completion, OpenMode};
 
-    #[derive(Debug)]
-    struct CloseNow;
-
-    impl files::Closer for CloseNow {
-        fn close(&self, _: std::os::fd::OwnedFd) {}
-    }
-
     fn computed(inbox: &Inbox) -> Vec<Completion<()>> {
         let mut completions = Vec::new();
         while completions.is_empty() {
@@ -404,7 +419,9 @@ mod tests {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let path = dir.path().join("pieces");
         let pool = BufferPool::new(1 << 20);
-        let open = |mode| files::open(&path, mode, Arc::new(CloseNow)).expect("a file").0;
+        let file_pool = Arc::new(crate::FilePool::new(2, pool.clone()));
+        file_pool.close();
+        let open = |mode| files::open(&path, mode, Arc::clone(&file_pool)).expect("a file").0;
         let file = open(OpenMode::Create);
         let shared = Shared::new(pool);
         let bytes: Vec<u8> = (0..3_000_000_u32).map(|index| (index % 251) as u8).collect();

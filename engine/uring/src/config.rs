@@ -1,5 +1,7 @@
 //! Driver configuration.
 
+use std::path::PathBuf;
+
 /// The I/O backend of a driver.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Backend {
@@ -57,7 +59,11 @@ pub struct DriverConfig {
     pub backend: Backend,
     /// The CPU that each shard is pinned to. Shards beyond the end of the list are not pinned.
     pub pin_cpus: Vec<usize>,
-    /// The number of helper threads for slow file operations, at least 2.
+    /// The directories that each have their own helper threads for slow file operations.
+    pub log_dirs: Vec<PathBuf>,
+    /// The directories that may hold the metadata log. Their I/O shares no thread with other files.
+    pub metadata_dirs: Vec<PathBuf>,
+    /// The number of helper threads of each log directory, at least 2.
     pub helper_threads: usize,
     /// Whether SIGTERM and SIGINT become [`millrace_io::Completion::Stop`]. Tests and tools that
     /// need the default action turn this off.
@@ -109,6 +115,8 @@ impl Default for DriverConfig {
             shards: 1,
             backend: Backend::Auto,
             pin_cpus: Vec::new(),
+            log_dirs: Vec::new(),
+            metadata_dirs: Vec::new(),
             helper_threads: 4,
             stop_on_signals: false,
             receive_buffer_bytes: 64 * 1024,

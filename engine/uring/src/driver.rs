@@ -18,9 +18,10 @@ use crate::config::{AppendPolicy, DriverConfig};
 use crate::connect::{SocketBuffers, connect};
 use crate::connection::{Connection, Target, adopted};
 use crate::counters::Counters;
+use crate::file_pool::{Chore, Job, Task};
 use crate::files::{self, Cursor, handle};
 use crate::handoff::{HandoffSlot, InlineRunner, PendingWork};
-use crate::helpers::{Chore, HelpersGuard, Job, Task};
+use crate::helpers::Helpers;
 use crate::mesh::{Envelope, MeshEnd};
 use crate::oversubscription::Oversubscription;
 use crate::store_pool::StorePool;
@@ -65,7 +66,7 @@ pub(crate) struct Shared {
     pub(crate) config: DriverConfig,
     pub(crate) counters: Arc<Counters>,
     pub(crate) inbox: Arc<Inbox>,
-    pub(crate) helpers: Arc<HelpersGuard>,
+    pub(crate) helpers: Arc<Helpers>,
     pub(crate) pool: BufferPool,
     /// The jobs for helper threads that this turn has collected.
     pub(crate) jobs: Vec<Job>,
@@ -77,7 +78,7 @@ impl<M: Send> Driver<M> {
         oversubscription: Option<Oversubscription>,
         config: DriverConfig,
         counters: Arc<Counters>,
-        helpers: Arc<HelpersGuard>,
+        helpers: Arc<Helpers>,
         pool: BufferPool,
     ) -> io::Result<Self> {
         let inbox = Arc::clone(&mesh.wakers[usize::from(mesh.shard.0)]);
@@ -366,17 +367,19 @@ impl<M: Send> Driver<M> {
             }
             Op::Sync { token, file } => {
                 shared.counters.syncs.bump();
-                match sockets {
-                    Sockets::Epoll(_) => shared.job(token, Task::Sync(file)),
-                    Sockets::Uring(uring) => uring.sync(token, file),
+                match sockets.ring_for(&file) {
+                    None => shared.job(token, Task::Sync(file)),
+                    Some(uring) => uring.sync(token, file),
                 }
             }
             Op::Writeback { file, position, length } => {
-                shared.chore(Chore::Writeback { file, position, length });
+                shared.counters.other_calls.bump();
+                let pool = Arc::clone(handle(&file).pool());
+                pool.chore(Chore::Writeback { file, position, length });
             }
             Op::DropCache { file, position, length } => {
                 shared.counters.other_calls.bump();
-                shared.helpers.helpers.forget(file, position, length);
+                shared.helpers.forget(file, position, length);
             }
             Op::Prefetch { token, file, position, length } => {
                 self.prefetch(token, file, position, length, completions);
@@ -404,7 +407,7 @@ impl<M: Send> Driver<M> {
             Op::Compute { token, work } => shared.behind(token, BackgroundTask::Compute(work)),
             Op::ComputeAside { token, work } => {
                 shared.counters.other_calls.bump();
-                shared.helpers.helpers.aside(&shared.inbox, token, work);
+                shared.helpers.aside(&shared.inbox, token, work);
             }
             Op::Store { .. }
             | Op::ReadBulk { .. }
@@ -466,9 +469,9 @@ impl<M: Send> Driver<M> {
             completions.push(Completion::Read { token, result: Ok(data) });
             return;
         }
-        match &mut self.backend {
-            Sockets::Epoll(_) => shared.job(token, Task::Read { file, position, length }),
-            Sockets::Uring(uring) => uring.read(token, file, position, length),
+        match self.backend.ring_for(&file) {
+            None => shared.job(token, Task::Read { file, position, length }),
+            Some(uring) => uring.read(token, file, position, length),
         }
     }
 
@@ -486,12 +489,12 @@ impl<M: Send> Driver<M> {
             return;
         }
         shared.counters.write_bytes.add(bytes_of(&chunks) as u64);
-        match &mut self.backend {
-            Sockets::Epoll(_) => {
+        match self.backend.ring_for(&file) {
+            None => {
                 shared.counters.write_helper.bump();
                 shared.job(token, Task::Write { file, position, chunks });
             }
-            Sockets::Uring(uring) => uring.write(token, file, position, chunks),
+            Some(uring) => uring.write(token, file, position, chunks),
         }
     }
 
@@ -540,17 +543,12 @@ impl Shared {
         self.counters.helper_jobs.add(self.jobs.len() as u64);
         // This counts the futex call that wakes a helper.
         self.counters.other_calls.bump();
-        self.helpers.helpers.submit(&mut self.jobs);
+        self.helpers.submit(&mut self.jobs);
     }
 
     fn behind(&self, token: Token, task: BackgroundTask) {
         self.counters.other_calls.bump();
-        self.helpers.helpers.behind(&self.inbox, token, task);
-    }
-
-    fn chore(&self, chore: Chore) {
-        self.counters.other_calls.bump();
-        self.helpers.helpers.chore(chore);
+        self.helpers.behind(&self.inbox, token, task);
     }
 
     /// Reads a range if all of it is in the page cache.
@@ -601,10 +599,10 @@ impl Shared {
             AppendPolicy::Inline => true,
             AppendPolicy::Ring => false,
         };
-        if !is_inline {
+        let handle = handle(file);
+        if !is_inline || handle.pool().is_isolated() {
             return None;
         }
-        let handle = handle(file);
         let (calls, result) = files::write_all(handle.as_fd(), chunks, Cursor::default(), position);
         self.counters.write_calls.add(calls);
         self.counters.write_bytes.add(bytes as u64);

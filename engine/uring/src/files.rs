@@ -15,6 +15,7 @@ use bytes::Bytes;
 use millrace_io::{BufferPool, Details, DirEntry, FileRef, Mono, OpenMode};
 
 use crate::append_way::{AppendWay, append_way};
+use crate::file_pool::{Chore, FilePool};
 use crate::sys::{self, FsKind};
 
 /// The open file behind a [`FileRef`].
@@ -37,16 +38,16 @@ pub struct FileHandle {
     cached: OnceLock<bool>,
     /// The position up to which readahead was requested. See [`FileHandle::read_ahead`].
     ahead: AtomicU64,
-    /// Closing can be slow, because it frees the blocks of a deleted file.
-    closer: Arc<dyn Closer>,
-}
-
-/// Closes file descriptors on behalf of a [`FileHandle`], so that dropping one does not block.
-pub(crate) trait Closer: std::fmt::Debug + Send + Sync {
-    fn close(&self, fd: OwnedFd);
+    /// The pool also closes the file. That can be slow, because it frees a deleted file's blocks.
+    pool: Arc<FilePool>,
 }
 
 impl FileHandle {
+    /// Returns the helper threads of the file's directory.
+    pub(crate) const fn pool(&self) -> &Arc<FilePool> {
+        &self.pool
+    }
+
     /// Returns the type of the file's filesystem.
     pub const fn fs(&self) -> FsKind {
         self.fs
@@ -167,7 +168,7 @@ impl AsRawFd for FileHandle {
 impl Drop for FileHandle {
     fn drop(&mut self) {
         if let Some(fd) = self.fd.take() {
-            self.closer.close(fd);
+            self.pool.chore(Chore::Close(fd));
         }
     }
 }
@@ -178,11 +179,7 @@ pub fn handle(file: &FileRef) -> &FileHandle {
 }
 
 /// Opens a file and returns it with its length.
-pub(crate) fn open(
-    path: &Path,
-    mode: OpenMode,
-    closer: Arc<dyn Closer>,
-) -> io::Result<(FileRef, u64)> {
+pub(crate) fn open(path: &Path, mode: OpenMode, pool: Arc<FilePool>) -> io::Result<(FileRef, u64)> {
     let mut options = OpenOptions::new();
     options.read(true);
     match mode {
@@ -208,7 +205,7 @@ pub(crate) fn open(
         cold_bytes: AtomicU64::new(0),
         cached: OnceLock::new(),
         ahead: AtomicU64::new(0),
-        closer,
+        pool,
     };
     let id = FILES.fetch_add(1, Ordering::Relaxed);
     Ok((FileRef::new(id, Arc::new(handle)), length))

@@ -1,180 +1,110 @@
-//! A small thread pool for file operations that can block.
+//! The helper threads of a process, and the choice of the threads that run a job.
 //!
-//! There are two classes of job: *quick* (open, rename, fsync and so on) and *cold* (reads from
-//! disk). Cold jobs use at most half of the threads, so a backfill never delays an fsync or an
-//! open. Opens run before other quick jobs, because they are short and a partition's first record
-//! waits for its segment but not for the other files.
+//! Each log directory has its own [`FilePool`], so a stalled disk holds only its own threads. The
+//! metadata log has another, so the quorum never waits in a queue with the files of clients.
 
-use std::collections::VecDeque;
-use std::os::fd::{AsFd as _, OwnedFd};
-use std::path::PathBuf;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::{io, mem, thread};
 
-use bytes::Bytes;
 use millrace_io::spare::Spare as _;
-use millrace_io::{BufferPool, Details, FileRef, OpenMode, Token, Work};
+use millrace_io::{BufferPool, FileRef, Token, Work, WorkClass};
 
 use crate::background::{Background, BackgroundTask};
-use crate::files::{self, Closer, Cursor, handle, slices};
-use crate::sys;
-use crate::waker::{FileDone, Inbox, Outcome};
+use crate::config::DriverConfig;
+use crate::file_pool::{FilePool, Job, Task};
+use crate::files::{self, handle};
+use crate::waker::Inbox;
 
-/// A task and the destination of its result.
-#[derive(Debug)]
-pub(crate) struct Job {
-    pub(crate) inbox: Arc<Inbox>,
-    pub(crate) token: Token,
-    pub(crate) task: Task,
-}
-
-/// A file operation for a helper thread. See [`millrace_io::Op`].
-#[derive(Debug)]
-pub(crate) enum Task {
-    Open(PathBuf, OpenMode),
-    Read { file: FileRef, position: u64, length: u32 },
-    Write { file: FileRef, position: u64, chunks: Vec<Bytes> },
-    Sync(FileRef),
-    Prefetch { file: FileRef, position: u64, length: u64 },
-    Allocate { file: FileRef, position: u64, length: u64 },
-    Truncate { file: FileRef, length: u64 },
-    ReadWhole(PathBuf, u32),
-    WriteWhole(PathBuf, Bytes),
-    Rename { from: PathBuf, to: PathBuf },
-    Remove(PathBuf),
-    Touch(PathBuf),
-    MakeDir { path: PathBuf, is_new: bool },
-    SyncDir(PathBuf),
-    List(PathBuf, Details),
-}
-
-/// A job that produces no completion.
-#[derive(Debug)]
-pub(crate) enum Chore {
-    Close(OwnedFd),
-    Writeback { file: FileRef, position: u64, length: u64 },
-}
-
-/// The job queues of the helper threads.
-#[derive(Debug)]
-pub(crate) struct Helpers {
-    queue: Mutex<Queue>,
-    work: Condvar,
-    pool: BufferPool,
-    cold_max: usize,
-    background: Background,
-    /// The thread for computations that clients wait for.
-    aside: Background,
-}
-
-#[derive(Debug, Default)]
-struct Queue {
-    opens: VecDeque<Job>,
-    quick: VecDeque<Job>,
-    cold: VecDeque<Job>,
-    chores: VecDeque<Chore>,
-    cold_running: usize,
-    closing: bool,
-}
+/// The size of the pool for the metadata log, and of the pool for all remaining paths.
+const SMALL_POOL_THREADS: usize = 4;
 
 /// Stops the threads when dropped, after they have finished the queued jobs.
 #[derive(Debug)]
-pub(crate) struct HelpersGuard {
-    pub(crate) helpers: Arc<Helpers>,
+pub(crate) struct Helpers {
+    /// The first pool takes the paths that no route covers.
+    pools: Vec<Arc<FilePool>>,
+    /// Directories with their pools. A directory precedes those that contain it.
+    routes: Vec<(PathBuf, Arc<FilePool>)>,
     threads: Vec<thread::JoinHandle<()>>,
-}
-
-impl HelpersGuard {
-    /// Starts `count` threads, and at least one for each class of job.
-    pub(crate) fn start(count: usize, pool: BufferPool) -> io::Result<Self> {
-        files::keep_spare();
-        let count = count.max(2);
-        let helpers = Arc::new(Helpers {
-            queue: Mutex::default(),
-            work: Condvar::new(),
-            background: Background::start(pool.clone())?,
-            aside: Background::start_aside(pool.clone())?,
-            pool,
-            cold_max: count / 2,
-        });
-        let threads = (0..count).map(|index| {
-            let helpers = Arc::clone(&helpers);
-            let name = format!("millrace-file-{index}");
-            thread::Builder::new().name(name).spawn(move || helpers.run())
-        });
-        let threads = threads.collect::<io::Result<Vec<_>>>()?;
-        Ok(Self { helpers, threads })
-    }
-}
-
-impl Drop for HelpersGuard {
-    fn drop(&mut self) {
-        self.helpers.lock().closing = true;
-        self.helpers.work.notify_all();
-        self.helpers.background.close();
-        self.helpers.aside.close();
-        for thread in mem::take(&mut self.threads) {
-            // A helper's panic has already been reported, and the other threads must still be
-            // joined.
-            let _ = thread.join();
-        }
-    }
-}
-
-impl Closer for Helpers {
-    fn close(&self, fd: OwnedFd) {
-        self.chore(Chore::Close(fd));
-    }
+    background: Background,
+    /// Runs the computations that requests wait for.
+    requests: Background,
+    handshakes: Background,
 }
 
 impl Helpers {
-    /// Queues the jobs of one turn.
-    pub(crate) fn submit(&self, jobs: &mut Vec<Job>) {
-        let count = jobs.len();
-        if count == 0 {
-            return;
+    pub(crate) fn start(config: &DriverConfig, buffers: &BufferPool) -> io::Result<Self> {
+        files::keep_spare();
+        let mut helpers = Self {
+            pools: Vec::new(),
+            routes: Vec::new(),
+            threads: Vec::new(),
+            background: Background::start(buffers.clone())?,
+            requests: Background::start_aside(buffers.clone())?,
+            handshakes: Background::start_aside(buffers.clone())?,
+        };
+        helpers.start_pool(SMALL_POOL_THREADS, buffers)?;
+
+        for dir in &config.log_dirs {
+            let pool = helpers.start_pool(config.helper_threads, buffers)?;
+            helpers.routes.push((dir.clone(), pool));
         }
-        let mut queue = self.lock();
-        for job in jobs.drain(..) {
-            match job.task {
-                Task::Read { .. } | Task::Prefetch { .. } => queue.cold.push_back(job),
-                Task::Open(..) => queue.opens.push_back(job),
-                Task::Write { .. }
-                | Task::Sync(_)
-                | Task::Allocate { .. }
-                | Task::Truncate { .. }
-                | Task::ReadWhole(..)
-                | Task::WriteWhole(..)
-                | Task::Rename { .. }
-                | Task::Remove(_)
-                | Task::Touch(_)
-                | Task::MakeDir { .. }
-                | Task::SyncDir(_)
-                | Task::List(..) => queue.quick.push_back(job),
-            }
+        if !config.metadata_dirs.is_empty() {
+            let pool = helpers.start_pool(SMALL_POOL_THREADS, buffers)?;
+            pool.set_isolated(true);
+            let routes = config.metadata_dirs.iter().map(|dir| (dir.clone(), Arc::clone(&pool)));
+            helpers.routes.extend(routes);
         }
-        drop(queue);
-        jobs.release_spare();
-        // There are at least `2 * cold_max` threads. Waking more threads than there are jobs is
-        // wasteful.
-        if count < 2 * self.cold_max {
-            (0..count).for_each(|_| self.work.notify_one());
-        } else {
-            self.work.notify_all();
+
+        helpers.routes.sort_by(|left, right| right.0.cmp(&left.0));
+        Ok(helpers)
+    }
+
+    fn start_pool(&mut self, threads: usize, buffers: &BufferPool) -> io::Result<Arc<FilePool>> {
+        let pool = Arc::new(FilePool::new(threads, buffers.clone()));
+        self.pools.push(Arc::clone(&pool));
+
+        for _ in 0..threads {
+            let pool = Arc::clone(&pool);
+            let name = format!("millrace-file-{}", self.threads.len());
+            self.threads.push(thread::Builder::new().name(name).spawn(move || pool.run())?);
+        }
+        Ok(pool)
+    }
+
+    pub(crate) fn pool_at(&self, path: &Path) -> &Arc<FilePool> {
+        let route = self.routes.iter().find(|(dir, _)| path.starts_with(dir));
+        route.map_or(&self.pools[0], |(_, pool)| pool)
+    }
+
+    fn pool_of<'a>(&'a self, task: &'a Task) -> &'a Arc<FilePool> {
+        match task {
+            Task::Read { file, .. }
+            | Task::Write { file, .. }
+            | Task::Sync(file)
+            | Task::Prefetch { file, .. }
+            | Task::Allocate { file, .. }
+            | Task::Truncate { file, .. } => handle(file).pool(),
+            Task::Open(path, _)
+            | Task::ReadWhole(path, _)
+            | Task::WriteWhole(path, _)
+            | Task::Rename { from: path, .. }
+            | Task::Remove(path)
+            | Task::Touch(path)
+            | Task::MakeDir { path, .. }
+            | Task::SyncDir(path)
+            | Task::List(path, _) => self.pool_at(path),
         }
     }
 
-    /// Queues a job that produces no completion.
-    pub(crate) fn chore(&self, chore: Chore) {
-        let mut queue = self.lock();
-        if queue.closing {
-            drop(queue);
-            run_chore(chore);
-            return;
+    /// Queues the jobs of one turn.
+    pub(crate) fn submit(&self, jobs: &mut Vec<Job>) {
+        while let Some(first) = jobs.first() {
+            let pool = Arc::clone(self.pool_of(&first.task));
+            pool.submit(jobs.extract_if(.., |job| Arc::ptr_eq(self.pool_of(&job.task), &pool)));
         }
-        queue.chores.push_back(chore);
-        drop(queue);
-        self.work.notify_one();
+        jobs.release_spare();
     }
 
     /// Queues a low-priority task.
@@ -182,127 +112,36 @@ impl Helpers {
         self.background.submit(inbox, token, task);
     }
 
-    /// Queues a computation that a client waits for.
+    /// Queues a computation that a client or another node waits for.
     pub(crate) fn aside(&self, inbox: &Arc<Inbox>, token: Token, work: Work) {
-        self.aside.submit(inbox, token, BackgroundTask::Compute(work));
+        let class = work.class();
+        let task = BackgroundTask::Compute(work);
+        match class {
+            WorkClass::Request => self.requests.submit(inbox, token, task),
+            WorkClass::IncomingHandshake => self.handshakes.submit(inbox, token, task),
+            WorkClass::OutgoingHandshake => self.handshakes.submit_first(inbox, token, task),
+        }
     }
 
     /// Evicts a range from the page cache after the queued background tasks have run.
     pub(crate) fn forget(&self, file: FileRef, position: u64, length: u64) {
         self.background.forget(file, position, length);
     }
-
-    fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn run(self: Arc<Self>) {
-        let mut queue = self.lock();
-        loop {
-            if let Some(job) = queue.opens.pop_front().or_else(|| queue.quick.pop_front()) {
-                drop(queue);
-                self.run_job(job);
-                queue = self.lock();
-            } else if queue.cold_running < self.cold_max
-                && let Some(job) = queue.cold.pop_front()
-            {
-                queue.cold_running += 1;
-                drop(queue);
-                self.run_job(job);
-                queue = self.lock();
-                queue.cold_running -= 1;
-            } else if let Some(chore) = queue.chores.pop_front() {
-                drop(queue);
-                run_chore(chore);
-                queue = self.lock();
-            } else if queue.closing {
-                return;
-            } else {
-                queue.opens.release_spare();
-                queue.quick.release_spare();
-                queue.cold.release_spare();
-                queue.chores.release_spare();
-                queue = self.work.wait(queue).unwrap_or_else(PoisonError::into_inner);
-            }
-        }
-    }
-
-    fn run_job(self: &Arc<Self>, job: Job) {
-        let Job { inbox, token, task } = job;
-        let outcome = self.run_task(task);
-        inbox.deliver(FileDone { token, outcome });
-    }
-
-    fn run_task(self: &Arc<Self>, task: Task) -> Outcome {
-        let done = |result: io::Result<()>| Outcome::Done(result.map_err(|e| sys::io_error(&e)));
-        match task {
-            Task::Open(path, mode) => {
-                let closer = Arc::<Self>::clone(self);
-                Outcome::Opened(files::open(&path, mode, closer).map_err(|e| sys::io_error(&e)))
-            }
-            Task::Read { file, position, length } => {
-                let read = files::read(handle(&file).as_fd(), position, length, &self.pool);
-                Outcome::Read(read.map_err(|e| sys::io_error(&e)))
-            }
-            Task::Write { file, position, chunks } => {
-                let fd = handle(&file).as_fd();
-                let (_, result) = files::write_all(fd, &chunks, Cursor::default(), position);
-                Outcome::Wrote(chunks, result.map_err(|e| sys::io_error(&e)))
-            }
-            Task::Sync(file) => done(sys::sync_data(handle(&file).as_fd())),
-            Task::Prefetch { file, position, length } => {
-                done(files::prefetch(handle(&file), position, length))
-            }
-            Task::Allocate { file, position, length } => {
-                done(or_unsupported(sys::allocate(handle(&file).as_fd(), position, length)))
-            }
-            Task::Truncate { file, length } => done(sys::truncate(handle(&file).as_fd(), length)),
-            Task::ReadWhole(path, length_max) => {
-                let read = files::with_spare(|| files::read_whole(&path, length_max));
-                Outcome::Read(read.map_err(|e| sys::io_error(&e)))
-            }
-            Task::WriteWhole(path, content) => {
-                done(files::with_spare(|| files::write_whole(&path, &content)))
-            }
-            Task::Rename { from, to } => done(std::fs::rename(from, to)),
-            Task::Remove(path) => done(files::remove(&path)),
-            Task::Touch(path) => done(files::with_spare(|| files::touch(&path))),
-            Task::MakeDir { path, is_new } => done(files::make_dir(&path, is_new)),
-            Task::SyncDir(path) => done(files::with_spare(|| files::sync_dir(&path))),
-            Task::List(path, details) => {
-                let listed = files::with_spare(|| files::list(&path, details));
-                Outcome::Listed(listed.map_err(|e| sys::io_error(&e)))
-            }
-        }
-    }
 }
 
-/// Ignores missing support for preallocation, which is only an optimization.
-fn or_unsupported(result: io::Result<()>) -> io::Result<()> {
-    match result {
-        Err(error) if matches!(error.raw_os_error(), Some(libc::EOPNOTSUPP | libc::ENOSYS)) => {
-            Ok(())
+impl Drop for Helpers {
+    fn drop(&mut self) {
+        for pool in &self.pools {
+            pool.close();
         }
-        other => other,
-    }
-}
+        self.background.close();
+        self.requests.close();
+        self.handshakes.close();
 
-/// The maximum range of one writeback request. A shard that wakes on the same CPU may have to wait
-/// for the call.
-const WRITEBACK_BYTES: u64 = 1 << 20;
-
-/// Runs a chore. Errors are ignored, because nothing depends on the result.
-fn run_chore(chore: Chore) {
-    match chore {
-        Chore::Close(fd) => {
-            drop(fd);
-            files::keep_spare();
-        }
-        Chore::Writeback { file, position, length } => {
-            for (position, length) in slices(position, position + length, WRITEBACK_BYTES) {
-                files::give_way();
-                drop(sys::start_writeback(handle(&file).as_fd(), position, length));
-            }
+        for thread in mem::take(&mut self.threads) {
+            // A helper's panic has already been reported, and the other threads must still be
+            // joined.
+            let _ = thread.join();
         }
     }
 }

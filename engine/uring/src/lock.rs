@@ -46,6 +46,12 @@ impl DirectoryLock {
         self.begin(cache_id)
     }
 
+    /// Writes one byte after the cache id and waits until it is durable, to test the disk.
+    pub fn probe_disk(&self) -> io::Result<()> {
+        self.file.write_all_at(b"\n", text(0).len() as u64)?;
+        self.file.sync_data()
+    }
+
     /// Records that the directory with `cache_id` is new, so it holds no copied files. Later
     /// writers fsync their own files.
     pub fn begin(&self, cache_id: u128) -> io::Result<()> {

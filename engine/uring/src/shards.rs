@@ -8,9 +8,11 @@ use millrace_io::{BufferPool, ShardId};
 use crate::config::{Backend, DriverConfig};
 use crate::counters::{CounterValues, Counters};
 use crate::driver::Driver;
+use crate::file_pool::FilePool;
 use crate::handoff::HandoffSlot;
-use crate::helpers::HelpersGuard;
+use crate::helpers::Helpers;
 use crate::mesh::MeshEnd;
+use crate::monitor::ShardMonitor;
 use crate::oversubscription::Oversubscription;
 use crate::probe::{ProbeReport, probe};
 use crate::waker::Inbox;
@@ -24,6 +26,7 @@ pub struct Mesh<M> {
     stop: StopHandle,
     counters: Vec<Arc<Counters>>,
     report: ProbeReport,
+    file_pools: Vec<Arc<FilePool>>,
 }
 
 /// The resources of one shard, to be moved to its thread.
@@ -33,7 +36,7 @@ pub struct Seat<M> {
     handoffs: Arc<[HandoffSlot<M>]>,
     config: DriverConfig,
     counters: Arc<Counters>,
-    helpers: Arc<HelpersGuard>,
+    helpers: Arc<Helpers>,
     pool: BufferPool,
 }
 
@@ -76,7 +79,9 @@ impl<M: Send> Mesh<M> {
         // This starts a thread, so it must come after the signals are blocked.
         clock::calibrate_in_background();
         let pool = BufferPool::new(config.read_pool_class_bytes);
-        let helpers = Arc::new(HelpersGuard::start(config.helper_threads, pool.clone())?);
+        let helpers = Arc::new(Helpers::start(&config, &pool)?);
+        let file_pools =
+            config.log_dirs.iter().map(|dir| Arc::clone(helpers.pool_at(dir))).collect();
         // `Auto` is kept when it selects io_uring, so that a shard whose own ring fails can still
         // fall back to epoll.
         if report.backend == Backend::Epoll {
@@ -94,7 +99,7 @@ impl<M: Send> Mesh<M> {
             helpers: Arc::clone(&helpers),
             pool: pool.clone(),
         });
-        Ok(Self { seats: seats.collect(), stop, counters, report })
+        Ok(Self { seats: seats.collect(), stop, counters, report, file_pools })
     }
 
     /// Returns the seats in shard order. A second call returns none.
@@ -151,6 +156,7 @@ pub struct Shards<R> {
     stop: StopHandle,
     counters: Vec<Arc<Counters>>,
     report: ProbeReport,
+    file_pools: Vec<Arc<FilePool>>,
 }
 
 impl<R> Shards<R> {
@@ -162,6 +168,21 @@ impl<R> Shards<R> {
     /// Returns the counters of each shard.
     pub fn counters(&self) -> &[Arc<Counters>] {
         &self.counters
+    }
+
+    /// Returns a monitor of each shard's thread.
+    pub fn monitors(&self) -> Vec<ShardMonitor> {
+        let monitor = |(shard, thread)| ShardMonitor {
+            counters: Arc::clone(&self.counters[shard]),
+            inbox: Arc::clone(&self.stop.inboxes[shard]),
+            clock: sys::ThreadClock::of(thread),
+        };
+        self.threads.iter().enumerate().map(monitor).collect()
+    }
+
+    /// Returns the pool of each of [`DriverConfig::log_dirs`].
+    pub fn file_pools(&self) -> &[Arc<FilePool>] {
+        &self.file_pools
     }
 
     /// Returns the sum of the counters of all shards.
@@ -210,6 +231,7 @@ where
         stop: mesh.stop.clone(),
         counters: mesh.counters.clone(),
         report: mesh.report.clone(),
+        file_pools: mesh.file_pools,
     })
 }
 

@@ -14,7 +14,7 @@ pub use process::{
     halt, ignore_broken_pipes, online_cpus, page_bytes, pin_thread, process_cpu_ns, resident_bytes,
     unblock_stop_signals, usage, wait_stop_signal,
 };
-pub(crate) use process::{be_nice, be_preemptible, thread_blocks_read, thread_cpu_ns};
+pub(crate) use process::{ThreadClock, be_nice, be_preemptible, thread_blocks_read, thread_cpu_ns};
 pub use socket::{
     More, accept, listen, no_delay_everywhere, receive_append, receive_discard, send_vectored,
     sendfile, socket_error,

@@ -491,7 +491,8 @@ impl Uring {
                 self.counters.punts.add(u64::from(punted));
                 self.on_wrote(writing, response, completions);
             }
-            Flight::Sync { token, .. } => {
+            Flight::Sync { token, file } => {
+                crate::files::handle(&file).pool().count_sync();
                 let result = response.map(drop).map_err(|error| sys::io_error(&error));
                 completions.push(Completion::Done { token, result });
             }

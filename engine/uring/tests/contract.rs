@@ -9,13 +9,14 @@ mod contract {
     pub(crate) mod costs;
     pub(crate) mod files;
     pub(crate) mod inline_turns;
+    pub(crate) mod isolation;
     pub(crate) mod rig;
     pub(crate) mod shards;
     pub(crate) mod sockets;
     pub(crate) mod storm;
 }
 
-use contract::{costs, files, inline_turns, shards, sockets, storm};
+use contract::{costs, files, inline_turns, isolation, shards, sockets, storm};
 use millrace_uring::Backend;
 
 /// Generates one test per function and backend. If io_uring is unavailable, its tests print a note
@@ -55,6 +56,8 @@ on_both_drivers! {
     files::a_file_outlives_its_name,
     files::what_is_read_behind_leaves_the_page_cache_as_it_was,
     files::what_is_written_behind_is_read,
+    isolation::blocked_directory_delays_neither_metadata_nor_other_directories,
+    isolation::handshakes_do_not_wait_for_requests,
     sockets::small_messages_echo,
     sockets::many_connections_echo,
     sockets::frames_arrive_exactly_at_every_split,

@@ -25,7 +25,8 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use millrace_io::slab::{Key, Slab};
 use millrace_io::{
-    BufferPool, Chunk, Computed, IoError, Op, PooledBuffer, SocketId, Token, Work, recycle,
+    BufferPool, Chunk, Computed, IoError, Op, PooledBuffer, SocketId, Token, Work, WorkClass,
+    recycle,
 };
 
 use crate::records::Records;
@@ -396,6 +397,11 @@ impl Channel {
         let (Some(session), Some(incoming)) = (self.session.take(), self.incoming.take()) else {
             return;
         };
+        let class = if session.is_dialing() {
+            WorkClass::OutgoingHandshake
+        } else {
+            WorkClass::IncomingHandshake
+        };
         let flight = Flight {
             session,
             incoming,
@@ -404,7 +410,10 @@ impl Channel {
             result: Ok(Phase::Opening),
         };
         let token = names.name(self.socket, Part::Handshake);
-        ops.push(Op::ComputeAside { token, work: Work::new(flight, Flight::step) });
+        ops.push(Op::ComputeAside {
+            token,
+            work: Work::new(flight, Flight::step).with_class(class),
+        });
     }
 
     /// Decrypts the received data and delivers it in the connection's receive mode.

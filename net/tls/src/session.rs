@@ -82,6 +82,11 @@ enum Stage {
 }
 
 impl Session {
+    /// Whether this side is the client of a handshake in progress.
+    pub(crate) const fn is_dialing(&self) -> bool {
+        matches!(self.stage, Stage::Dialing(_))
+    }
+
     /// A session that waits for the client's first bytes.
     pub(crate) fn new(config: Arc<ServerConfig>) -> Result<Self, Failure> {
         let connection = UnbufferedServerConnection::new(config).map_err(Failure)?;

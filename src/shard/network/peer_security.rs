@@ -9,7 +9,7 @@
 
 use bytes::Bytes;
 use millrace_client::{Credentials, Security};
-use millrace_io::{Completion, Mono, Op, SocketId, Token, Work};
+use millrace_io::{Completion, Mono, Op, SocketId, Token, Work, WorkClass};
 use millrace_net::header::read_response;
 use millrace_net::messages::sasl_authenticate::SaslAuthenticateRequest;
 use millrace_net::messages::sasl_handshake::SaslHandshakeRequest;
@@ -265,7 +265,8 @@ impl Network {
             .ok_or("it sent a SASL response after authentication had ended")?;
         let token = Token { owner: PEERS_OWNER, seq: link.seq };
         let step = Step { login, reported: response.auth_bytes, result: Ok(None) };
-        cx.ops.push(Op::ComputeAside { token, work: Work::new(step, Step::work_out) });
+        let work = Work::new(step, Step::work_out).with_class(WorkClass::OutgoingHandshake);
+        cx.ops.push(Op::ComputeAside { token, work });
         self.set_channel_deadline(channel, Some(cx.now.mono.plus_ms(GREETING_MS)));
         Ok(())
     }

@@ -74,6 +74,14 @@ impl Sockets {
         }
     }
 
+    /// Returns the ring that performs the I/O of a file, or `None` if helper threads do.
+    pub(super) fn ring_for(&mut self, file: &FileRef) -> Option<&mut Uring> {
+        match self {
+            Self::Uring(uring) if !handle(file).pool().is_isolated() => Some(uring),
+            Self::Uring(_) | Self::Epoll(_) => None,
+        }
+    }
+
     /// Wakes another shard.
     pub(super) fn wake(&mut self, inbox: &Inbox, counters: &Counters) {
         counters.wakes_sent.bump();

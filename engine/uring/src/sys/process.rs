@@ -1,6 +1,8 @@
 //! System calls for processes and threads: affinity, scheduling, signals and resource usage.
 
 use std::io;
+use std::os::unix::thread::JoinHandleExt as _;
+use std::thread::JoinHandle;
 
 use super::{check_int, errno};
 
@@ -106,6 +108,26 @@ pub(crate) fn thread_cpu_ns() -> u64 {
     super::clock(libc::CLOCK_THREAD_CPUTIME_ID)
 }
 
+/// The CPU clock of another thread.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ThreadClock(libc::clockid_t);
+
+impl ThreadClock {
+    /// Returns `None` if the thread has exited.
+    pub(crate) fn of<T>(thread: &JoinHandle<T>) -> Option<Self> {
+        let mut clock = 0;
+        // SAFETY: the borrowed handle keeps the thread from being joined or detached, so its id is
+        // valid. `clock` is writable for the length of the call.
+        let error = unsafe { libc::pthread_getcpuclockid(thread.as_pthread_t(), &raw mut clock) };
+        (error == 0).then_some(Self(clock))
+    }
+
+    /// Returns `None` if the thread has exited.
+    pub(crate) fn read_ns(self) -> Option<u64> {
+        cpu_clock_ns(self.0).ok()
+    }
+}
+
 /// The resource usage of the whole process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
@@ -161,6 +183,10 @@ fn rusage(who: libc::c_int) -> libc::rusage {
 /// The clock ID is computed as in `clock_getcpuclockid(3)`.
 pub fn process_cpu_ns(pid: u32) -> io::Result<u64> {
     let clock = libc::clockid_t::try_from(pid).map_or(0, |pid| (!pid << 3) | 2);
+    cpu_clock_ns(clock)
+}
+
+fn cpu_clock_ns(clock: libc::clockid_t) -> io::Result<u64> {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: `time` is a valid timespec for the length of the call.
     check_int(unsafe { libc::clock_gettime(clock, &raw mut time) })?;

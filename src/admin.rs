@@ -12,6 +12,7 @@
 )]
 
 mod clients;
+mod connections;
 mod console;
 mod groups;
 mod health;
@@ -27,30 +28,19 @@ mod quotas;
 mod resources;
 mod slowest;
 
-use std::io::{self, Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::io;
+use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread;
-use std::time::{Duration, Instant};
 
-use http::{HEAD_BYTES_MAX, Head, Reply};
+use connections::{Connections, Responder};
+use http::{Head, Reply};
 use millrace_sasl::Secret;
 
-use crate::logging::target;
 use crate::metrics::cluster::ClusterView;
 use crate::metrics::counters::Counters;
 use crate::setup::Setup;
-
-/// The maximum number of concurrent connections. Further ones receive status 503.
-const CONNECTIONS_MAX: usize = 16;
-/// The timeout for a client to send its request, and to read the response.
-const CLIENT_TIME_MAX: Duration = Duration::from_secs(5);
-/// The pause after an accept fails for lack of descriptors or memory.
-const ACCEPT_RETRY: Duration = Duration::from_millis(100);
-/// The stack size of a connection's thread.
-const STACK_BYTES: usize = 256 << 10;
 
 /// The data that the admin port reports.
 #[derive(Clone, Debug, Default)]
@@ -130,88 +120,16 @@ impl Admin {
     ///
     /// Fails if the thread cannot be created.
     pub fn serve(self, sources: MetricSources, password: Option<Secret>) -> io::Result<()> {
+        let mut connections = Connections::new(self.listener, password)?;
         let sources = Arc::new(sources);
-        let accept = move || self.accept(&sources, password.as_ref());
-        thread::Builder::new().name("millrace-admin".to_owned()).spawn(accept).map(drop)
-    }
-
-    fn accept(self, sources: &Arc<MetricSources>, password: Option<&Secret>) {
-        let open = Arc::new(AtomicUsize::new(0));
-        let mut failed_before = false;
-        loop {
-            let stream = match self.listener.accept() {
-                Ok((stream, _)) => stream,
-                Err(error) => {
-                    // Only the first of consecutive failures is logged.
-                    if !failed_before {
-                        tracing::warn!(target: target::ADMIN, %error, "cannot accept a connection on the admin port");
-                    }
-                    failed_before = true;
-                    thread::sleep(ACCEPT_RETRY);
-                    continue;
-                }
-            };
-            failed_before = false;
-            if open.load(Ordering::Acquire) >= CONNECTIONS_MAX {
-                refuse(&stream);
-                continue;
+        let serve = move || {
+            let responder: Responder = Arc::new(move |target| reply_of(target, &sources));
+            loop {
+                connections.poll(None, &responder);
             }
-            open.fetch_add(1, Ordering::AcqRel);
-            let (sources, guard) = (Arc::clone(sources), OpenGuard(Arc::clone(&open)));
-            let password = password.cloned();
-            let converse = move || {
-                let _guard = guard;
-                // A client that disconnects or times out is not an error of the broker.
-                let _ = converse(&stream, &sources, password.as_ref());
-            };
-            let builder = thread::Builder::new().name("millrace-admin-client".to_owned());
-            // If the thread cannot be created, the connection and the guard are dropped and the
-            // loop continues.
-            let _ = builder.stack_size(STACK_BYTES).spawn(converse);
-        }
+        };
+        thread::Builder::new().name("millrace-admin".to_owned()).spawn(serve).map(drop)
     }
-}
-
-/// Counts a connection until it is dropped.
-struct OpenGuard(Arc<AtomicUsize>);
-
-impl Drop for OpenGuard {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::AcqRel);
-    }
-}
-
-/// Responds that there are too many connections, without blocking.
-fn refuse(stream: &TcpStream) {
-    let reply = Reply::unavailable("too many connections\n".to_owned());
-    if stream.set_nonblocking(true).is_ok() {
-        let mut stream = stream;
-        let _ = stream.write(&reply.bytes());
-    }
-}
-
-fn converse(
-    mut stream: &TcpStream,
-    sources: &MetricSources,
-    password: Option<&Secret>,
-) -> io::Result<()> {
-    let deadline = Instant::now() + CLIENT_TIME_MAX;
-    let reply = match read_head(stream, password, deadline)? {
-        Some(head) => response(&head, sources),
-        None => return Ok(()),
-    };
-    stream.set_write_timeout(Some(CLIENT_TIME_MAX))?;
-    stream.write_all(&reply.bytes())?;
-    stream.shutdown(std::net::Shutdown::Write)?;
-    // Closing with unread bytes would reset the connection and could discard the response.
-    let mut rest = [0; 4096];
-    while let Some(left) = time_left(deadline) {
-        stream.set_read_timeout(Some(left))?;
-        if stream.read(&mut rest)? == 0 {
-            break;
-        }
-    }
-    Ok(())
 }
 
 /// Whether the bytes are a complete request head. This is the fuzzing entry point for
@@ -219,54 +137,6 @@ fn converse(
 pub(crate) fn is_request(bytes: &[u8]) -> bool {
     let head = Head::read(bytes, Some(&Secret::new("password")));
     head == Head::Unauthorized || head.path().is_ok()
-}
-
-/// Reads the request head. Returns `None` if the client disconnects before the head is complete.
-fn read_head(
-    mut stream: &TcpStream,
-    password: Option<&Secret>,
-    deadline: Instant,
-) -> io::Result<Option<Head>> {
-    let mut buffer = [0; HEAD_BYTES_MAX];
-    let mut filled = 0;
-    loop {
-        let head = Head::read(&buffer[..filled], password);
-        if head != Head::Partial {
-            return Ok(Some(head));
-        }
-        if filled == buffer.len() {
-            return Ok(Some(Head::TooLarge));
-        }
-        let Some(left) = time_left(deadline) else {
-            return Ok(Some(Head::TooSlow));
-        };
-        stream.set_read_timeout(Some(left))?;
-        match stream.read(&mut buffer[filled..]) {
-            Ok(0) => return Ok(None),
-            Ok(bytes) => filled += bytes,
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error)
-                if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut) =>
-            {
-                return Ok(Some(Head::TooSlow));
-            }
-            Err(error) => return Err(error),
-        }
-    }
-}
-
-/// Returns the time until the deadline, or `None` if it has passed. It never returns zero, which is
-/// not a valid socket timeout.
-fn time_left(deadline: Instant) -> Option<Duration> {
-    Some(deadline.saturating_duration_since(Instant::now())).filter(|left| !left.is_zero())
-}
-
-fn response(head: &Head, sources: &MetricSources) -> Reply {
-    match head.path() {
-        Ok(path) if matches!(head, Head::Bodyless(_)) => reply_of(path, sources).without_body(),
-        Ok(path) => reply_of(path, sources),
-        Err(reply) => reply,
-    }
 }
 
 fn reply_of(target: &str, sources: &MetricSources) -> Reply {

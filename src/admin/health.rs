@@ -1,50 +1,43 @@
 //! The health checks of the admin port, from the start of the process on.
 
-use std::io::{self, Write as _};
-use std::net::TcpStream;
+use std::io;
+use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use super::http::{Head, Reply};
-use super::{Admin, MetricSources, read_head};
+use super::connections::{Connections, Responder};
+use super::http::Reply;
+use super::{Admin, MetricSources};
 
-/// How often a node that waits for its cluster looks for connections.
-const POLL: Duration = Duration::from_millis(100);
-/// The request timeout in that state. It is short because one client is served at a time.
-const WAITING_CLIENT_TIME_MAX: Duration = Duration::from_secs(1);
+/// How often a node that waits for its cluster looks for requests.
+const POLL: Duration = Duration::from_millis(20);
 
 impl Admin {
     /// Runs `wait`, and meanwhile reports the node as alive but not ready. A node may wait minutes
     /// for its cluster, and a liveness probe must not end it for that.
     pub fn serve_during<T>(&self, wait: impl FnOnce() -> T) -> io::Result<T> {
-        self.listener.set_nonblocking(true)?;
-        let result = thread::scope(|scope| {
+        let mut connections = Connections::new(self.listener.try_clone()?, None)?;
+        let responder: Responder = Arc::new(reply_while_waiting);
+
+        thread::scope(|scope| {
             let (_waiting, ended) = mpsc::channel::<()>();
             let serve = move || {
-                let mut pause = POLL;
-                while ended.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
-                    let served = self.listener.accept().and_then(|it| respond_waiting(&it.0));
-                    pause = if served.is_ok() { Duration::ZERO } else { POLL };
+                while ended.recv_timeout(POLL) == Err(RecvTimeoutError::Timeout) {
+                    connections.poll(Some(Duration::ZERO), &responder);
                 }
             };
             thread::Builder::new().spawn_scoped(scope, serve).map(|_| wait())
-        });
-        self.listener.set_nonblocking(false)?;
-        result
+        })
     }
 }
 
-fn respond_waiting(mut stream: &TcpStream) -> io::Result<()> {
-    let deadline = Instant::now() + WAITING_CLIENT_TIME_MAX;
-    let Some(head) = read_head(stream, None, deadline)? else { return Ok(()) };
-    let reply = match head.path() {
-        Ok(target) if target.split('?').next() == Some("/healthz") => alive(),
-        Ok(_) => not_ready("this node is waiting for its cluster"),
-        Err(reply) => reply,
-    };
-    let reply = if matches!(head, Head::Bodyless(_)) { reply.without_body() } else { reply };
-    stream.write_all(&reply.bytes())
+fn reply_while_waiting(target: &str) -> Reply {
+    if target.split('?').next() == Some("/healthz") {
+        alive()
+    } else {
+        not_ready("this node is waiting for its cluster")
+    }
 }
 
 /// Responds to `/healthz`.

@@ -64,6 +64,12 @@ impl Head {
         }
     }
 
+    /// Whether the response is short and needs no work: that of a health check, or an error.
+    pub(super) fn is_immediate(&self) -> bool {
+        let Ok(target) = self.path() else { return true };
+        target.split('?').next().is_some_and(|path| HEALTH_CHECKS.contains(&path))
+    }
+
     /// Returns the requested path, or the error response for an invalid request.
     pub(super) fn path(&self) -> Result<&str, Reply> {
         let refuse = |status, body: &str| Err(Reply::new(status, body.to_owned()));

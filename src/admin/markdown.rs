@@ -22,8 +22,9 @@ The admin port is set by `--admin HOST:PORT` or `millrace.admin.listener`; the d
 If another process has the default port, the broker logs a warning and uses a free port. If a configured
 address cannot be bound, the broker does not start. An empty value disables the port.
 
-The port serves HTTP/1.1 GET and HEAD: one request per connection, at most 16 connections at a time, and
-5 seconds for each. It has no TLS. It requires no authentication unless `millrace.admin.password` is set;
+The port serves HTTP/1.1 GET and HEAD: one request per connection, and 5 seconds for each. Health checks
+always get a response, and at most 16 other requests run at a time. Beyond 64 idle connections, the oldest is
+closed. The port has no TLS. It requires no authentication unless `millrace.admin.password` is set;
 then every path except the health checks needs that password, by HTTP Basic authentication or as a bearer token.
 
 | Path | Response |

@@ -95,19 +95,30 @@ fn malformed_requests_are_rejected_and_the_port_keeps_serving() {
     broker.wait_ready();
 }
 
-/// The broker is new, because an earlier connection could free its slot for the last one.
 #[test]
-fn connections_beyond_the_limit_are_refused() {
+fn health_checks_pass_while_connections_beyond_the_limits_are_refused() {
     let broker = Broker::start();
-    let idle: Vec<TcpStream> =
-        (0..40).map(|_| TcpStream::connect(&broker.admin).unwrap()).collect();
-    let mut last = idle.last().unwrap();
-    last.set_read_timeout(Some(TIMEOUT)).unwrap();
-    let mut refusal = String::new();
-    last.read_to_string(&mut refusal).unwrap();
-    assert!(refusal.starts_with("HTTP/1.1 503 "), "{refusal}");
-    drop(idle);
     broker.wait_ready();
+    let connect = |request: &str| {
+        let mut stream = TcpStream::connect(&broker.admin).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        stream.write_all(request.as_bytes()).unwrap();
+        stream
+    };
+
+    // A complete request occupies a worker until the client closes the connection.
+    for request in ["", "GET /metr", "GET / HTTP/1.1\r\n\r\n"] {
+        let streams: Vec<TcpStream> = (0..100).map(|_| connect(request)).collect();
+        for path in ["/healthz", "/readyz", "/caughtup", "/insync"] {
+            assert_eq!(broker.admin_get(path).0, "HTTP/1.1 200 OK", "{path} beside {request:?}");
+        }
+
+        let is_refused = |mut stream: &TcpStream| {
+            let mut status = [0; 12];
+            stream.read_exact(&mut status).is_ok() && status.ends_with(b"503")
+        };
+        assert!(streams.iter().any(is_refused), "no limit applies to {request:?}");
+    }
 }
 
 #[test]

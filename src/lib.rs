@@ -6,6 +6,7 @@ pub mod admin;
 pub mod config;
 pub mod decoders;
 mod error_map;
+pub mod health;
 pub mod logging;
 pub mod memory;
 pub mod metrics;

@@ -11,6 +11,7 @@ mod memory;
 mod store;
 mod token_keys;
 mod turns;
+mod watchdog;
 
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::sync::{Arc, Barrier, OnceLock};
@@ -28,6 +29,7 @@ use self::addresses::Wanted;
 use self::cpus::{PinnedCpus, helper_threads};
 use self::directories::Directories;
 use self::turns::ShardSlots;
+use self::watchdog::Observations;
 use crate::admin::MetricSources;
 use crate::config::{AdvertisedHost, BrokerConfig, Loaded, TABLES, View};
 use crate::logging::{self, target};
@@ -58,7 +60,7 @@ pub struct Server {
     ready: Arc<OnceLock<Result<Bound, String>>>,
     counters: Vec<Arc<OnceLock<Arc<Counters>>>>,
     /// The log directories stay locked while these handles are open.
-    _locks: Vec<DirectoryLock>,
+    _locks: Vec<Arc<DirectoryLock>>,
     _cpus: PinnedCpus,
 }
 
@@ -114,7 +116,8 @@ impl Server {
         let counters: Vec<Arc<OnceLock<Arc<Counters>>>> =
             (0..shards).map(|_| Arc::default()).collect();
         let stop: Arc<OnceLock<StopHandle>> = Arc::default();
-        let slots = ShardSlots::new(shards);
+        let observations = Arc::new(Observations::new(&directories));
+        let slots = ShardSlots::new(shards, Arc::clone(&observations));
         let (loaded, wanted) = (Arc::new(loaded), Arc::new(wanted));
         let threads = start_shards(&driver, |id| {
             let (ready, barrier) = (Arc::clone(&ready), Arc::clone(&barrier));
@@ -166,9 +169,9 @@ impl Server {
         // The handle must be set before any shard runs. No other code sets it.
         let _ = stop.set(threads.stop_handle());
         barrier.wait();
-        if let Some(Err(error)) = ready.get() {
-            return Err(error.clone());
-        }
+        let bound = ready.get().expect("shard 0 binds before the barrier").clone()?;
+        watchdog::start(&bound.setup, &threads, &locks, &observations)
+            .map_err(|error| format!("cannot start the watchdog: {error}"))?;
         Ok(Self { shards: threads, ready, counters, _locks: locks, _cpus: cpus })
     }
 

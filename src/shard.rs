@@ -36,6 +36,7 @@ use millrace_io::{Completion, Mono, Now, Op, ShardId, Token};
 use millrace_quorum::metadata_log::MetadataLog;
 use millrace_replication::Image;
 
+use crate::health::Stalls;
 use crate::metrics::counters::Counters;
 use crate::setup::Setup;
 use crate::shard::api::{Api, Handler};
@@ -311,7 +312,7 @@ impl Shard {
             ReplicaNotice::Propose(id, proposal) => self.metadata().on_propose(from, id, proposal),
             ReplicaNotice::Reports(reports) => self.metadata().on_reports(from, reports),
             ReplicaNotice::Configure(name, value) => self.metadata().configure_cluster(name, value),
-            ReplicaNotice::Applied => self.metadata().on_applied(),
+            ReplicaNotice::Applied => self.metadata().on_shard_applied(from),
             ReplicaNotice::Chosen(id, dir) => self.metadata().on_directory_chosen((id, dir)),
             ReplicaNotice::StepAside => self.metadata().on_step_aside(),
         }
@@ -522,6 +523,14 @@ impl Shard {
     pub fn set_disk_space(&mut self, space: Vec<Option<DiskSpace>>) {
         self.cx.disk_space = space;
         self.supervisor().avoid_read_only_dirs();
+    }
+
+    /// Reports which disks and shards make no progress. The next turn of shard 0 acts on it.
+    pub fn set_stalls(&mut self, stalls: Arc<Stalls>) {
+        if self.cx.health.stalls != stalls {
+            self.cx.health.stalls = stalls;
+            self.metadata().check_health_soon();
+        }
     }
 
     /// Reports that the directory with this index in [`Setup::dirs`] was unmounted or replaced.

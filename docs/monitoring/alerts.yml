@@ -90,6 +90,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has offline partitions or log directories"
           description: "A log directory is missing or unreadable. Check that its disk is mounted."
+      - alert: MillraceNodeStalled
+        expr: millrace_log_dirs_stalled > 0 or millrace_shards_stalled > 0 or millrace_broker_unreachable > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} is stalled or unreachable"
+          description: "The node has given up its leaderships. Its log names the disk, shard or listener."
       - alert: MillraceDiskFull
         expr: millrace_disk_full > 0
         for: 1m

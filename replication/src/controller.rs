@@ -13,6 +13,7 @@ mod controllers;
 mod directories;
 mod elect_leaders;
 mod features;
+mod health;
 mod heartbeats;
 mod leaderships;
 pub mod mirror;
@@ -46,6 +47,7 @@ pub use features::{
     METADATA_VERSION_LEVEL, SHARE_VERSION, STREAMS_VERSION, UpgradeType, bootstrap, feature_level,
     metadata_version_check, supported_features, update_features,
 };
+pub use health::{HealthReport, depends_on, plan_handover, witnesses};
 pub use heartbeats::{HeartbeatOutcome, HeartbeatRequest, Heartbeats, heartbeat};
 pub use leaderships::{
     ELECTIONS_PER_BALANCE_MAX, fence_broker, plan_leader_balance, plan_unclean_elections,

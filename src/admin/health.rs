@@ -49,8 +49,25 @@ fn not_ready(why: &str) -> Reply {
     Reply::unavailable(format!("not ready: {why}\n"))
 }
 
+/// Returns why the node has given up its work, if it has.
+fn sickness(sources: &MetricSources) -> Option<&'static str> {
+    if sources.sum(|shard| shard.log_dirs_stalled.get()) > 0 {
+        Some("a disk is stalled")
+    } else if sources.sum(|shard| shard.shards_stalled.get()) > 0 {
+        Some("a shard is stalled")
+    } else if sources.sum(|shard| shard.broker_unreachable.get()) > 0 {
+        Some("the other brokers cannot reach this one")
+    } else {
+        None
+    }
+}
+
 /// Responds to `/readyz`, `/caughtup` or `/insync`.
 pub(super) fn readiness(path: &str, sources: &MetricSources) -> Reply {
+    if let Some(why) = sickness(sources) {
+        return not_ready(why);
+    }
+
     let (serving, all) = (sources.serving_count(), sources.shards.len());
     let offline = sources.sum(|it| it.partitions_offline.get());
     let behind = offline + sources.sum(|it| it.replicas_out_of_sync.get());

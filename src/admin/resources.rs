@@ -159,7 +159,13 @@ pub(super) fn text(out: &mut String, sources: &MetricSources) {
         .dirs()
         .enumerate()
         .filter(|(at, _)| view.log_dirs.get(*at).is_none_or(|it| it.size >= 0));
-    let dirs = online.filter_map(|(_, dir)| {
+    // A scrape must report a stall, and not hang with the file system.
+    let has_stall = sources.sum(|shard| shard.log_dirs_stalled.get()) > 0;
+    let dirs = online.filter_map(|(index, dir)| {
+        if has_stall {
+            let last = view.log_dirs.get(index)?;
+            return Some((dir.name.as_str(), last.size as u64, last.free as u64));
+        }
         let info = sys::fs_info_at(&dir.path).ok()?;
         Some((dir.name.as_str(), info.bytes_total, info.bytes_free))
     });

@@ -333,6 +333,12 @@ counters! {
     Counter isr_expansions,
     /// Log directories that are missing or unreadable.
     Gauge log_dirs_offline,
+    /// Log or metadata directories whose disk has stopped completing writes and has not recovered yet.
+    Gauge log_dirs_stalled,
+    /// Shards whose thread has stopped running and has not recovered yet.
+    Gauge shards_stalled,
+    /// 1 if this broker reaches the controller, but the other brokers cannot reach it.
+    Gauge broker_unreachable,
     /// Log directories that take no new replicas because of `cordoned.log.dirs`.
     Gauge log_dirs_cordoned,
     /// Replicas that are being moved to another log directory or are waiting for that.

@@ -16,6 +16,9 @@ type Gauge = fn(&Counters) -> &Counter;
 /// The gauges that are zero on a healthy node.
 const FAULTS: &[(Gauge, &str)] = &[
     (|it| &it.log_dirs_offline, "offline log directories"),
+    (|it| &it.log_dirs_stalled, "stalled disks"),
+    (|it| &it.shards_stalled, "stalled shards"),
+    (|it| &it.broker_unreachable, "listeners that other brokers cannot reach"),
     (|it| &it.disk_full, "partitions without disk space"),
     (|it| &it.logs_failed, "failed logs"),
     (|it| &it.segments_corrupt, "corrupt segments"),

@@ -7,6 +7,7 @@ use std::fs::Metadata;
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use millrace_engine::partition_metadata::META_PROPERTIES_FILE;
@@ -42,7 +43,7 @@ impl Directories {
     pub(super) fn lock(
         loaded: &Loaded,
         machine: &Machine,
-    ) -> Result<(Self, Vec<DirectoryLock>), String> {
+    ) -> Result<(Self, Vec<Arc<DirectoryLock>>), String> {
         let config = &loaded.config;
         let mut directories =
             Self { log_dirs: Vec::new(), metadata_dir: None, metadata_dir_index: None };
@@ -73,7 +74,7 @@ impl Directories {
                 Ok(Some(lock)) => {
                     dir.keeps_reservations = keeps_reservations(&dir.path);
                     dir.cache_id = settle(&dir.path, &lock, machine);
-                    locks.push(lock);
+                    locks.push(Arc::new(lock));
                 }
                 Ok(None) => {
                     return Err(format!(

@@ -6,10 +6,8 @@ use millrace_io::spare::Spare as _;
 use millrace_io::{Completion, Mono, Now, Op, ShardId};
 use millrace_uring::{Driver, InlineRunner, sys};
 
-use super::directories::has_gone;
-use crate::setup::LogDir;
-use crate::shard::MessageBatch;
-use crate::shard::{DiskSpace, Shard};
+use super::watchdog::Observations;
+use crate::shard::{MessageBatch, Shard};
 
 /// Holds all shards. The locks are never contended, because the drivers let only one thread at a
 /// time run a shard's turn.
@@ -17,23 +15,27 @@ use crate::shard::{DiskSpace, Shard};
 pub(super) struct ShardSlots {
     /// One slot per shard. A slot is occupied while its shard is running.
     all: Arc<[Mutex<Option<ShardSlot>>]>,
+    observations: Arc<Observations>,
 }
 
 struct ShardSlot {
     shard: Shard,
-    disk_space_due: Mono,
+    observations: Arc<Observations>,
+    /// The version of the observations that the shard has.
+    reported_version: u64,
 }
 
 impl ShardSlots {
-    pub(super) fn new(shards: u16) -> Self {
-        Self { all: (0..shards).map(|_| Mutex::new(None)).collect() }
+    pub(super) fn new(shards: u16, observations: Arc<Observations>) -> Self {
+        Self { all: (0..shards).map(|_| Mutex::new(None)).collect(), observations }
     }
 
     /// Runs a shard on this thread until it finishes. Returns the reason as an error if the shard
     /// failed.
     pub(super) fn run(&self, shard: Shard, mut driver: Driver<MessageBatch>) -> Result<(), String> {
         let id = driver.shard();
-        *self.lock(id) = Some(ShardSlot { shard, disk_space_due: Mono(0) });
+        let observations = Arc::clone(&self.observations);
+        *self.lock(id) = Some(ShardSlot { shard, observations, reported_version: 0 });
         if self.all.len() > 1 {
             driver.inline_turn_with(self.inline_turn());
         }
@@ -97,9 +99,10 @@ impl ShardSlot {
         completions: &mut Vec<Completion<MessageBatch>>,
         ops: &mut Vec<Op<MessageBatch>>,
     ) -> Option<Mono> {
-        if now.mono >= self.disk_space_due {
-            self.look_at_disks();
-            self.disk_space_due = now.mono.plus_ms(DISK_SPACE_MS);
+        let version = self.observations.version();
+        if version != self.reported_version {
+            self.reported_version = version;
+            self.observations.report_to(&mut self.shard);
         }
         let shard = &mut self.shard;
         if !shard.is_finished() {
@@ -109,14 +112,6 @@ impl ShardSlot {
         completions.release_spare();
 
         if shard.is_finished() { Some(Mono(0)) } else { shard.next_deadline() }
-    }
-
-    fn look_at_disks(&mut self) {
-        let setup = self.shard.setup();
-        self.shard.set_disk_space(setup.log_dirs.iter().map(disk_space).collect());
-        for (index, _) in setup.dirs().enumerate().filter(|(_, dir)| has_gone(dir)) {
-            self.shard.lose_dir(index);
-        }
     }
 }
 
@@ -137,20 +132,6 @@ fn timed_step(
     shard.note_step_time(u64::try_from(begun.elapsed().as_nanos()).unwrap_or(u64::MAX));
 }
 
-fn disk_space(dir: &LogDir) -> Option<DiskSpace> {
-    if dir.failure.is_some() {
-        return None;
-    }
-    let info = sys::fs_info_at(&dir.path).ok()?;
-    Some(DiskSpace {
-        bytes_total: info.bytes_total,
-        bytes_usable: info.bytes_free,
-        is_read_only: info.is_read_only,
-    })
-}
-
-/// The refresh interval of the disk space that is reported to clients.
-const DISK_SPACE_MS: u64 = 1_000;
 /// A thread that runs at most [`QUIET_TURNS_MAX`] turns in this period is idle enough to return
 /// free memory to the operating system.
 const QUIET_MS: u64 = 1_000;

@@ -6,6 +6,7 @@
 
 mod admin;
 mod backpressure;
+mod health;
 mod known;
 pub(crate) mod messages;
 mod metadata_log;
@@ -20,6 +21,7 @@ mod topics;
 pub(crate) use admin::{
     AdminRequest, AdminResponse, BrokerRequest, Charge, Decided, Forwarded, Via,
 };
+pub(crate) use health::{NodeCondition, NodeHealth};
 pub(crate) use known::{
     Known, Location, LogOffsets, checkpoint_name, checkpointed_shard, note_offsets, other_replicas,
 };
@@ -139,6 +141,7 @@ pub(crate) struct Context {
     pub directory_ids: Vec<Option<Uuid>>,
     /// The capacity of each log directory, where the server has measured it.
     pub disk_space: Vec<Option<DiskSpace>>,
+    pub health: NodeHealth,
     /// The index in [`Setup::dirs`] of the directory with the metadata log (shard 0 only).
     pub metadata_dir: usize,
     /// Messages to other shards.
@@ -175,6 +178,7 @@ impl Context {
             has_peers: is_member,
             directory_ids: Vec::new(),
             disk_space: Vec::new(),
+            health: NodeHealth::default(),
             metadata_dir: 0,
             outbox: Outbox::new(setup.shards),
             responses: VecDeque::new(),
@@ -196,6 +200,14 @@ impl Context {
     /// Returns true if this node belongs to a quorum-controlled cluster instead of running alone.
     pub(crate) fn is_member(&self) -> bool {
         self.control != Control::Own
+    }
+
+    /// Whether another broker has taken over a partition, although the image does not show it.
+    #[inline]
+    pub(crate) fn is_handed_over(&self, id: PartitionId) -> bool {
+        let partition = || self.image.topic_by_id(id.topic)?.partition(id.index);
+        self.health.condition == NodeCondition::Outdated
+            && partition().is_some_and(|it| it.isr.len() > 1)
     }
 
     /// The epoch of this broker's registration, or -1 if it has none.

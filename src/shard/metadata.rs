@@ -5,6 +5,7 @@ mod actions;
 pub(crate) mod controller;
 mod controller_role;
 mod forward;
+mod health;
 mod identity;
 mod local_controller;
 mod member;
@@ -17,6 +18,7 @@ mod registration;
 mod reports;
 mod restart;
 mod view;
+mod witness;
 
 pub(crate) use controller::snapshot::BOOTSTRAP_FILE;
 pub(crate) use controller::{Registration, snapshot};
@@ -35,10 +37,11 @@ use millrace_replication::{BrokerId, Image, ImageDelta, Record};
 
 use crate::shard::context::{
     ComponentMessage, Context, Control, Decided, Forwarded, Identity, MetadataLogRequest,
-    MetadataLogResponse, PartitionId,
+    MetadataLogResponse, NodeCondition, PartitionId,
 };
 use crate::shard::metadata::controller::Controller;
 use crate::shard::metadata::forward::What;
+use crate::shard::metadata::health::Health;
 use crate::shard::metadata::local_controller::{LocalClient, Proposed};
 use crate::shard::metadata::member::Member;
 use crate::shard::metadata::observers::Observers;
@@ -63,6 +66,8 @@ enum Timer {
     Sessions,
     /// Requests to a remote controller time out.
     Forwarding,
+    /// The health of this node and of other brokers is checked.
+    Health,
 }
 
 #[derive(Debug)]
@@ -77,6 +82,8 @@ pub(crate) enum MetadataMessage {
     Controls(Arc<[ApiVersion]>),
     /// What this node reports to the probes of other nodes.
     Identity(Arc<Identity>),
+    /// The node has become sick or has recovered.
+    Condition(NodeCondition),
 }
 
 impl ComponentMessage for MetadataMessage {}
@@ -141,6 +148,7 @@ pub(crate) struct Metadata {
     formatted: Option<Vec<Record>>,
     observers: Observers,
     probes: Probes,
+    health: Health,
     identity: Arc<Identity>,
     collected: CollectedReports,
     /// The API versions of the active controller, if that is another node.
@@ -165,6 +173,7 @@ impl Metadata {
             formatted: None,
             observers: Observers::default(),
             probes: Probes::default(),
+            health: Health::new(cx),
             identity: Arc::new(Identity::new(seed)),
             collected: CollectedReports::default(),
             controller_apis: None,
@@ -229,6 +238,7 @@ impl MetadataMut<'_> {
             MetadataMessage::ActiveController(id) => self.cx.active_controller = id,
             MetadataMessage::Controls(apis) => self.state.controller_apis = Some(apis),
             MetadataMessage::Identity(identity) => self.state.identity = identity,
+            MetadataMessage::Condition(condition) => self.cx.health.condition = condition,
         }
     }
 
@@ -242,6 +252,7 @@ impl MetadataMut<'_> {
             Timer::Heartbeat => self.on_heartbeat_due(),
             Timer::Observers => self.on_observers_due(),
             Timer::Forwarding => self.on_forwarding_due(),
+            Timer::Health => self.on_health_due(),
             Timer::Sessions => self.on_sessions_due(),
         }
     }

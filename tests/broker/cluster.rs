@@ -7,6 +7,7 @@
 //! `MILLRACE_KILLS` sets the number of kills.
 
 mod replicas;
+mod stalls;
 
 use std::net::SocketAddr;
 use std::process::Command;

@@ -34,14 +34,14 @@ enum Way {
 
 /// The type of the small filesystem.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+pub(crate) enum Kind {
     Tmpfs,
     /// In a file, through a loop device.
     Ext4,
 }
 
 /// A temporary filesystem, unmounted when dropped.
-struct Disk {
+pub(crate) struct Disk {
     dir: tempfile::TempDir,
     /// Holds the image of an ext4.
     _image: tempfile::TempDir,
@@ -49,7 +49,7 @@ struct Disk {
 
 impl Disk {
     /// `None` where mounting is not possible.
-    fn mount(kind: Kind) -> Option<Self> {
+    pub(crate) fn mount(kind: Kind) -> Option<Self> {
         let (dir, image) = (tempfile::tempdir().ok()?, tempfile::tempdir().ok()?);
         let size = format!("size={DISK_MIB}m");
         let run = |program: &str, arguments: &[&str]| {
@@ -70,7 +70,7 @@ impl Disk {
         Some(Self { dir, _image: image })
     }
 
-    fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         self.dir.path()
     }
 }

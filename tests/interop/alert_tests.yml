@@ -181,6 +181,19 @@ tests:
               description: "A log directory is missing or unreadable. Check that its disk is mounted."
   - interval: 1m
     input_series:
+      - { series: 'millrace_log_dirs_stalled{job="a",instance="n1"}', values: '0x4 1x2 0x5' }
+    alert_rule_test:
+      - { alertname: MillraceNodeStalled, eval_time: 5m, exp_alerts: [] }
+      - { alertname: MillraceNodeStalled, eval_time: 8m, exp_alerts: [] }
+      - alertname: MillraceNodeStalled
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { severity: critical, job: a, instance: n1 }
+            exp_annotations:
+              summary: "n1 is stalled or unreachable"
+              description: "The node has given up its leaderships. Its log names the disk, shard or listener."
+  - interval: 1m
+    input_series:
       - { series: 'millrace_disk_full{job="a",instance="n1"}', values: '0x4 2x2 0x5' }
     alert_rule_test:
       - { alertname: MillraceDiskFull, eval_time: 5m, exp_alerts: [] }

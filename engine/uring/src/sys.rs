@@ -60,6 +60,14 @@ pub fn mono() -> Mono {
     Mono(clock(libc::CLOCK_MONOTONIC))
 }
 
+/// Returns the number of writes that a block device has completed, or `None` if `device` is not one.
+///
+/// Source: the kernel's Documentation/block/stat.rst.
+pub fn device_writes(device: u64) -> Option<u64> {
+    let path = format!("/sys/dev/block/{}:{}/stat", libc::major(device), libc::minor(device));
+    std::fs::read_to_string(path).ok()?.split_whitespace().nth(4)?.parse().ok()
+}
+
 /// Makes mimalloc return this thread's free memory to the kernel. It otherwise does so only while
 /// it allocates.
 pub fn give_back_memory() {

@@ -37,6 +37,10 @@ pub struct BrokerHeartbeatRequest {
     pub cordoned_log_dirs: Option<Vec<Uuid>>,
     /// All versions; tag 10000.
     pub replica_states: Vec<ReplicaState>,
+    /// All versions; tag 10001.
+    pub is_sick: bool,
+    /// All versions; tag 10002.
+    pub unreachable_brokers: Vec<i32>,
 }
 
 impl Default for BrokerHeartbeatRequest {
@@ -50,6 +54,8 @@ impl Default for BrokerHeartbeatRequest {
             offline_log_dirs: Vec::new(),
             cordoned_log_dirs: None,
             replica_states: Vec::new(),
+            is_sick: false,
+            unreachable_brokers: Vec::new(),
         }
     }
 }
@@ -83,6 +89,8 @@ impl BrokerHeartbeatRequest {
                 10000 => it.replica_states = field::read_array(reader, Form::Compact, 43, |reader| {
                     ReplicaState::decode(reader, version)
                 })?,
+                10001 => it.is_sick = reader.bool()?,
+                10002 => it.unreachable_brokers = field::read_array(reader, Form::Compact, 4, Reader::i32)?,
                 _ => {}
             }
             Ok(())
@@ -126,6 +134,18 @@ impl BrokerHeartbeatRequest {
                 });
             });
         }
+        if self.is_sick {
+            tagged.add(10001, |writer| {
+                writer.bool(self.is_sick);
+            });
+        }
+        if !self.unreachable_brokers.is_empty() {
+            tagged.add(10002, |writer| {
+                field::write_array(writer, Form::Compact, &self.unreachable_brokers, |writer, item| {
+                    writer.i32(*item);
+                });
+            });
+        }
         tagged.finish(writer);
     }
 }
@@ -143,6 +163,8 @@ pub struct BrokerHeartbeatResponse {
     pub is_fenced: bool,
     /// All versions.
     pub should_shut_down: bool,
+    /// All versions; tag 10000.
+    pub is_unreachable: bool,
 }
 
 impl Default for BrokerHeartbeatResponse {
@@ -153,6 +175,7 @@ impl Default for BrokerHeartbeatResponse {
             is_caught_up: false,
             is_fenced: true,
             should_shut_down: false,
+            is_unreachable: false,
         }
     }
 }
@@ -179,7 +202,13 @@ impl BrokerHeartbeatResponse {
         it.is_caught_up = reader.bool()?;
         it.is_fenced = reader.bool()?;
         it.should_shut_down = reader.bool()?;
-        reader.skip_tagged_fields()?;
+        reader.tagged_fields(|tag, reader| {
+            match tag {
+                10000 => it.is_unreachable = reader.bool()?,
+                _ => {}
+            }
+            Ok(())
+        })?;
         Ok(it)
     }
 
@@ -197,7 +226,13 @@ impl BrokerHeartbeatResponse {
         writer.bool(self.is_caught_up);
         writer.bool(self.is_fenced);
         writer.bool(self.should_shut_down);
-        writer.no_tagged_fields();
+        let mut tagged = field::TaggedFields::new();
+        if self.is_unreachable {
+            tagged.add(10000, |writer| {
+                writer.bool(self.is_unreachable);
+            });
+        }
+        tagged.finish(writer);
     }
 }
 

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use super::METADATA_VERSION;
 use super::features::{ELR_VERSION, MIN_ISR};
+use super::health::HealthReports;
 use super::recovery::Reports;
 use super::replica_index::{PartitionKey, ReplicaIndex};
 use crate::image::{Image, ImageDelta, ImageDraft, Partition, ReplayError, Topic};
@@ -32,13 +33,14 @@ pub struct ClusterState {
     rules: ReplicaRules,
     pub(super) replicas: ReplicaIndex,
     pub(super) reports: Reports,
+    pub(super) health: HealthReports,
 }
 
 impl ClusterState {
     /// Builds the state when a node becomes the active controller. O(partitions).
     pub fn new(image: Arc<Image>, rules: ReplicaRules) -> Self {
         let replicas = ReplicaIndex::of(&image);
-        Self { image, rules, replicas, reports: Reports::default() }
+        Self { image, rules, replicas, reports: Reports::default(), health: HealthReports::new() }
     }
 
     /// Returns the image as of the last decision.

@@ -20,6 +20,7 @@ use millrace_wire::Uuid;
 
 use super::cluster_state::ClusterState;
 use super::directories::{cordon, plan_lost_directories};
+use super::health::plan_handover;
 use super::leaderships::{fence_broker, plan_leave, unchanged, unfence_broker};
 use super::{Refusal, RefusalKind};
 use crate::image::{BrokerRegistration, Image};
@@ -88,6 +89,8 @@ pub struct HeartbeatOutcome {
     pub is_fenced: bool,
     /// Whether the controlled shutdown is complete, so that the broker may exit.
     pub should_shut_down: bool,
+    /// Whether the other brokers report that they cannot reach this one.
+    pub is_unreachable: bool,
 }
 
 /// A broker's lifecycle state.
@@ -265,13 +268,17 @@ pub fn heartbeat(
 ) -> Result<(HeartbeatOutcome, Vec<Record>), Refusal> {
     let broker = check_epoch(state.image(), request.broker, request.broker_epoch)?;
     heartbeats.follow(state.image(), now_ms);
-    heartbeats.touch(broker.id, request.applied_offset, now_ms);
+    let is_sick = state.is_sick(broker.id);
+    // A sick broker may apply no metadata, and the shutdown of another must not wait for that.
+    let applied_offset = if is_sick { i64::MAX } else { request.applied_offset };
+    heartbeats.touch(broker.id, applied_offset, now_ms);
     let is_caught_up = request.applied_offset >= broker.epoch;
     let before = standing(broker);
     let response = |after: Standing| HeartbeatOutcome {
         is_caught_up,
         is_fenced: matches!(after, Standing::Fenced | Standing::Stopped),
         should_shut_down: after == Standing::Stopped,
+        is_unreachable: state.is_unreachable(broker.id),
     };
     // Failed directories are handled first. The next heartbeat repeats any requested state change.
     let remaining = online(broker, &request.offline_log_dirs);
@@ -282,8 +289,10 @@ pub fn heartbeat(
     let has_failed = remaining.is_empty() && !broker.log_dirs.is_empty();
     let can_serve = !has_failed && !broker.endpoints.is_empty();
     let left_offset = heartbeats.contacts.get(&broker.id).map_or(-1, |it| it.left_offset);
+    // The request of a sick broker may be based on outdated metadata.
+    let want_fence = if is_sick { !state.is_indispensable(broker.id) } else { request.want_fence };
     let after = before.next(Wants {
-        fence: request.want_fence || !can_serve,
+        fence: want_fence || !can_serve,
         shut_down: request.want_shut_down,
         is_caught_up,
         leads: state.replicas.leads(broker.id),
@@ -298,7 +307,8 @@ pub fn heartbeat(
             std::iter::once(change.into()).chain(moved).collect()
         }
         (_, Standing::Fenced | Standing::Stopped) => fence_broker(state, broker.id),
-        (_, Standing::Unfenced | Standing::ControlledShutdown) => Vec::new(),
+        (_, Standing::Unfenced) => plan_handover(state, broker.id),
+        (_, Standing::ControlledShutdown) => Vec::new(),
     };
     if let Some(contact) = heartbeats.contacts.get_mut(&broker.id) {
         if before != after && after == Standing::ControlledShutdown {

@@ -47,7 +47,7 @@ pub(super) fn plan_loss(state: &ClusterState, broker: BrokerId) -> Vec<Record> {
     })
 }
 
-fn plan_own(
+pub(super) fn plan_own(
     state: &ClusterState,
     broker: BrokerId,
     passing: Passing,

@@ -6,6 +6,7 @@
 mod brokers;
 mod directories;
 mod elections;
+mod health;
 mod isr_changes;
 mod model;
 mod placement;

@@ -478,6 +478,8 @@ pub const BROKER: &[ConfigKey] = keys! {
         "Number of shards, each with one thread. 0 means one less than the number of CPUs that the process may use, and at least one.";
     "millrace.small.request.max.bytes" Int Some("4194304"), AtLeast(65536), ReadOnly, Used,
         "Maximum size of a request other than Produce, in bytes. A larger request closes its connection.";
+    "millrace.stall.timeout.ms" Int Some("7000"), AtLeast(0), ReadOnly, Used,
+        "How long a disk or a shard may make no progress, or the other brokers may fail to reach this one, before the node gives up its leaderships, in milliseconds; 0 disables the checks.";
     "millrace.telemetry.advertise" String Some("auto"), OneOf(&["auto", "always", "never"]), ClusterWide, Used,
         "When new connections are offered the client telemetry APIs. auto offers them while a client metrics subscription exists.";
     "millrace.telemetry.series.max" Int Some("50000"), AtLeast(0), ClusterWide, Used,

@@ -16,6 +16,7 @@ use crate::shard::api::Handler;
 use crate::shard::api::handlers::fetch_metadata::names_metadata;
 use crate::shard::api::handlers::produce;
 use crate::shard::api::table::{self, Routing, When};
+use crate::shard::context::NodeCondition;
 use crate::shard::network::{ReplyTo, Request, request_work_ns};
 
 /// The most parked requests before those of clients are refused. The rest is reserved for nodes.
@@ -117,7 +118,10 @@ impl Handler<'_> {
     }
 
     pub(crate) fn run(&mut self, request: &Request) {
-        if self.handle_if_authorized(request).is_err() {
+        // These responses would lead the client back here. It tries another broker instead.
+        let is_misleading = self.cx.health.condition == NodeCondition::Outdated
+            && matches!(request.to.api, ApiKey::Metadata | ApiKey::FindCoordinator);
+        if is_misleading || self.handle_if_authorized(request).is_err() {
             self.refuse_frame(request.to.client, &request.frame);
         }
     }

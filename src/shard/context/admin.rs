@@ -10,9 +10,9 @@ use millrace_net::messages::alter_partition::ResponsePartitionData;
 use millrace_net::quota::InDebt;
 use millrace_replication::controller::{
     AclFilter, AlterQuota, AlterResource, CreatedTopic, ElectionType, FactorChange, FeatureUpdate,
-    FoundReplica, HeartbeatOutcome, HeartbeatRequest, IsrChange, Mode, NewPartitions, NewTopic,
-    ProducerIdBlock, Reassignment, Refusal, RegistrationRequest, TokenChange, TokenRefused,
-    TopicRef, UserResponses,
+    FoundReplica, HealthReport, HeartbeatOutcome, HeartbeatRequest, IsrChange, Mode, NewPartitions,
+    NewTopic, ProducerIdBlock, Reassignment, Refusal, RegistrationRequest, TokenChange,
+    TokenRefused, TopicRef, UserResponses,
 };
 use millrace_replication::image::{AccessControlEntry, DelegationToken, Partition};
 use millrace_replication::isr::Proposal;
@@ -100,8 +100,8 @@ pub(crate) enum AdminResponse {
 pub(crate) enum BrokerRequest {
     /// Registers a broker.
     Register(Box<RegistrationRequest>),
-    /// A broker's heartbeat, its replica reports, and the connection on which they arrived.
-    Heartbeat(HeartbeatRequest, Vec<ReplicaReport>, Via),
+    /// A broker's heartbeat, its reports, and the connection on which they arrived.
+    Heartbeat(HeartbeatRequest, Vec<ReplicaReport>, HealthReport, Via),
     /// The broker in this process, which sends no heartbeats, reports replicas that need a
     /// decision.
     Report {

@@ -132,6 +132,7 @@ impl MetadataMut<'_> {
             | Channel::Transactions(_)
             | Channel::Shares(_)
             | Channel::Repair(_)
+            | Channel::Witness(_)
             | Channel::Source(..) => return None,
         };
         // The recorded address of this node may be one that it no longer has.
@@ -148,6 +149,9 @@ impl MetadataMut<'_> {
         use Channel::{Controller, Forwarding, Isr, Probe, Server, Voter};
         use PeerEvent::{Lost, NeedsRoute, Ready, Response};
         match (channel, event) {
+            (Channel::Witness(broker), event) => {
+                self.state.health.witness.on_event(self.cx, self.network, broker, &event);
+            }
             (_, NeedsRoute) => {
                 let route = self.route_of(channel);
                 self.network.dial(self.cx, channel, route);

@@ -461,7 +461,7 @@ impl MetadataMut<'_> {
         self.settle_quorum();
     }
 
-    fn resign_quorum(&mut self) {
+    pub(super) fn resign_quorum(&mut self) {
         if let Some(log) = self.state.quorum.as_mut().and_then(|quorum| quorum.log()) {
             log.resign(self.cx.now, &mut self.cx.ops);
         }

@@ -31,6 +31,7 @@ use crate::config::View;
 use crate::logging::target;
 use crate::shard::context::{Context, PartitionId};
 use crate::shard::metadata::controller::Registration;
+use crate::shard::metadata::health::is_last_replica;
 use crate::shard::metadata::{MetadataMut, MetadataNotice, Timer};
 use crate::shard::network::{Channel, Sent};
 
@@ -158,15 +159,20 @@ impl MetadataMut<'_> {
 
     fn send_heartbeat(&mut self) {
         let Some(member) = &self.state.member else { return };
+        let health = self.state.health.for_heartbeat();
+        // Apache Kafka and earlier versions ignore `is_sick`, and need the request to be fenced.
+        let is_dispensable = health.is_sick && !is_last_replica(self.cx);
         let request = BrokerHeartbeatRequest {
             broker_id: self.cx.setup.node_id,
             broker_epoch: member.epoch,
             current_metadata_offset: member.applied,
-            want_fence: member.steps_aside,
+            want_fence: member.steps_aside || is_dispensable,
             want_shut_down: member.phase == Phase::Leaving,
             offline_log_dirs: member.lost_dirs.clone(),
             cordoned_log_dirs: cordoned_ids(self.cx),
             replica_states: self.state.collected.for_heartbeat(),
+            is_sick: health.is_sick,
+            unreachable_brokers: health.unreachable.iter().map(|broker| broker.0).collect(),
         };
         self.network.call(self.cx, Channel::Controller, &request, (0, TIMEOUT_MS));
     }
@@ -250,6 +256,7 @@ impl MetadataMut<'_> {
             sent.response::<BrokerHeartbeatRequest>(frame).map(|response| {
                 if response.error_code == 0 {
                     self.on_heartbeat(response.is_fenced, response.should_shut_down);
+                    self.on_health_acknowledged(response.is_unreachable);
                 }
                 response.error_code
             })
@@ -320,7 +327,7 @@ impl MetadataMut<'_> {
                 self.next_heartbeat(regular_ms);
             }
             Phase::Fenced | Phase::Leaving => self.next_heartbeat(SOON_MS * 10),
-            Phase::Serving if is_fenced || member.steps_aside => {
+            Phase::Serving if is_fenced && !self.state.health.is_sick() || member.steps_aside => {
                 self.next_heartbeat(SOON_MS * 10);
             }
             Phase::Serving

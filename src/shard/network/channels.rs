@@ -55,6 +55,8 @@ pub(crate) enum Channel {
     Server(usize),
     /// Probes an address to learn which process listens there (shard 0 only).
     Probe(u32),
+    /// Checks whether a broker responds at its inter-broker listener (shard 0 only).
+    Witness(BrokerId),
     /// Connects the mirror task with this number to its source, as an ordinary client.
     Source(u32, SourceChannel),
 }

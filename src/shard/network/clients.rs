@@ -96,7 +96,16 @@ impl Network {
     pub(crate) fn place(&mut self, cx: &mut Context, arrival: Arrival) {
         let listener = cx.setup.listeners.get(usize::from(arrival.listener.0));
         let requested = listener.and_then(|listener| listener.shard);
-        let shard = requested.unwrap_or_else(|| least_loaded(&self.loads, arrival.peer.port()));
+        let shard = requested.unwrap_or_else(|| {
+            // An unresponsive shard would never serve the connection.
+            let mut loads = self.loads.clone();
+            for (shard, load) in loads.iter_mut().enumerate() {
+                if cx.health.stalls.is_shard_unresponsive(shard) {
+                    *load = u32::MAX;
+                }
+            }
+            least_loaded(&loads, arrival.peer.port())
+        });
         self.loads[usize::from(shard.0)] += 1;
         if shard == cx.id {
             self.take_client(cx, arrival);

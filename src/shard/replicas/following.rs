@@ -31,7 +31,7 @@ use millrace_replication::{BrokerId, Image};
 use tracing::error;
 
 use crate::logging::target;
-use crate::shard::context::{Context, PartitionId, Recipient};
+use crate::shard::context::{Context, NodeCondition, PartitionId, Recipient};
 use crate::shard::network::{Channel, Network, Sent};
 use crate::shard::replicas::leading::Role;
 use crate::shard::replicas::partitions::{Partition, Partitions};
@@ -173,6 +173,11 @@ impl Replicas {
         if fetcher.partitions.is_empty() {
             self.followers.fetchers.remove(&leader);
             return network.close_channel(cx, channel);
+        }
+        if cx.health.condition != NodeCondition::Healthy {
+            // A fetch would make the leader add this replica to the ISR that it is leaving.
+            let later = cx.now.mono.plus_ms(cx.setup.replicas.backoff_ms.max(SOON_MS));
+            return self.deadlines.reset(&mut fetcher.wake_at, Some(later), Timer::Follow(leader));
         }
         let held_ms = self.held_ms(cx, cx.now.mono, Side::Follower);
         let me = BrokerId(cx.setup.node_id);

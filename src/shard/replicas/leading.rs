@@ -412,7 +412,8 @@ impl Replicas {
         }
     }
 
-    pub(crate) fn on_follower_fetch(&mut self, cx: &Context, follower: BrokerId) {
+    pub(crate) fn on_follower_fetch(&mut self, cx: &mut Context, follower: BrokerId) {
+        cx.health.follower_fetched_at = Some(cx.now.mono);
         self.fetched_ms.insert(follower, lag_time(cx).0);
     }
 

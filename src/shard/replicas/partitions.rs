@@ -396,7 +396,8 @@ impl Replicas {
             cx.respond(ticket, refuse(request, ErrorCode::KafkaStorageError));
             return None;
         }
-        let refusal = if partition.waits_for_tier {
+        let is_handed_over = cx.is_handed_over(id) && !matches!(request, OwnerRequest::Size);
+        let refusal = if partition.waits_for_tier || is_handed_over {
             Some(ErrorCode::NotLeaderOrFollower)
         } else {
             partition.replica.as_ref().and_then(|it| it.refusal(request))

@@ -22,9 +22,11 @@ mod plant;
 mod rules;
 mod script;
 mod share;
+mod sickness;
 mod terms;
 pub mod tier;
 mod troubles;
+mod watchdog;
 
 use millrace_replication::Image;
 use millrace_world::{Next, Rng};

@@ -4,6 +4,7 @@ mod clients;
 mod file_ops;
 mod note;
 mod sockets;
+mod stalls;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
@@ -14,6 +15,7 @@ use crate::net::Net;
 use crate::{Broken, ClientId, Disk, Faults, Rng, Store, Trace};
 use file_ops::handle;
 use sockets::NetEvent;
+pub use stalls::DiskStall;
 
 /// The initial configuration of a world.
 #[derive(Clone, Debug)]
@@ -79,6 +81,7 @@ pub struct World<M> {
     pub(crate) broken: Vec<(Broken, PathBuf)>,
     /// The syncs whose completions have not been delivered, with their file IDs.
     syncs: Vec<(ShardId, Token, u64)>,
+    disk_stall: Option<DiskStall>,
     events: BTreeMap<(u64, u64), Event<M>>,
     next_event: u64,
     shards: Vec<Shard<M>>,
@@ -152,6 +155,7 @@ impl<M> World<M> {
             breaks: Vec::new(),
             broken: Vec::new(),
             syncs: Vec::new(),
+            disk_stall: None,
             events: BTreeMap::new(),
             next_event: 0,
             shards: (0..config.shards).map(|_| shard()).collect(),
@@ -193,7 +197,7 @@ impl<M> World<M> {
         if self.rng.chance(self.faults.stall) {
             pause += self.rng.below(self.faults.stall_ms_max.max(1) * 1_000_000);
         }
-        self.shards[index(shard)].busy_until = self.time + pause;
+        self.stall_shard(shard, self.time + pause);
     }
 
     /// Appends the shard's ready completions and returns the time. Time does not advance.
@@ -459,7 +463,7 @@ impl<M> World<M> {
             return;
         };
         let Op::MessageBatch { to, message_batch } = op else {
-            let at = self.time + self.delay() + self.store_latency(&op);
+            let at = self.start_time(shard, &op) + self.delay() + self.store_latency(&op);
             self.schedule(at, Event::Apply(shard, op, 0));
             return;
         };

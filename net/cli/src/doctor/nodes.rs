@@ -37,7 +37,7 @@ const SEVERAL_CLUSTERS: Check = error(
 );
 const BROKER_DOWN: Check = error(
     "broker-down",
-    "A broker is down or cut off from the controller.",
+    "A broker is down, stalled or cut off from the other nodes.",
     "Start it, or read its log. If it is gone for good, run `millrace cluster drain ID --execute` and \
      `millrace cluster leave ID`.",
 );
@@ -85,7 +85,24 @@ const CERTIFICATE: Check = warning(
 );
 const MIRROR_REMEDY: &str = "Run `millrace mirror status NAME` for the cause.";
 /// Each of these metrics of the admin port shows a problem if it is above zero.
-const METRICS: [(&str, Check); 8] = [
+const METRICS: [(&str, Check); 11] = [
+    (
+        "millrace_log_dirs_stalled",
+        error(
+            "disk-stalled",
+            "A disk does not complete writes, so its node has given up its leaderships.",
+            "The node's log names the directory. Check the device, and whether its file system is frozen.",
+        ),
+    ),
+    (
+        "millrace_shards_stalled",
+        error(
+            "shard-stalled",
+            "A shard's thread does not run, so its node has given up its leaderships.",
+            "If no disk is stalled, check the kernel's log for blocked tasks, and restart the node.",
+        ),
+    ),
+    ("millrace_broker_unreachable", BROKER_UNREACHABLE),
     ("millrace_disk_full", DISK_FULL),
     (
         "millrace_logs_failed_total",

@@ -22,7 +22,8 @@ use millrace_net::messages::unregister_controller::{
 };
 use millrace_replication::BrokerId;
 use millrace_replication::controller::{
-    self, HeartbeatRequest, Refusal, RefusalKind, RegistrationRequest, unregister_controller,
+    self, HealthReport, HeartbeatRequest, Refusal, RefusalKind, RegistrationRequest,
+    unregister_controller,
 };
 use millrace_replication::image::{Endpoint, FeatureRange};
 use millrace_replication::record::RegisterControllerRecord;
@@ -124,7 +125,9 @@ impl Handler<'_> {
             cordoned_log_dirs: body.cordoned_log_dirs,
         };
         let reports = body.replica_states.iter().filter_map(report).collect();
-        let query = BrokerRequest::Heartbeat(heartbeat, reports, (self.cx.id, to.client));
+        let unreachable = body.unreachable_brokers.into_iter().map(BrokerId).collect();
+        let health = HealthReport { is_sick: body.is_sick, unreachable };
+        let query = BrokerRequest::Heartbeat(heartbeat, reports, health, (self.cx.id, to.client));
         self.request_for_broker(to, query, |handler, to, result| {
             let error_code = result.outcome().0;
             let mut response = BrokerHeartbeatResponse { error_code, ..Default::default() };
@@ -132,6 +135,7 @@ impl Handler<'_> {
                 response.is_caught_up = outcome.is_caught_up;
                 response.is_fenced = outcome.is_fenced;
                 response.should_shut_down = outcome.should_shut_down;
+                response.is_unreachable = outcome.is_unreachable;
             }
             handler.reply(to, &response);
         });

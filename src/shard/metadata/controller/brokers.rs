@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use millrace_io::Now;
 use millrace_replication::controller::{
-    self, BrokerRegistrationRequest, ClusterState, HeartbeatRequest, Heartbeats, Refusal,
-    RegistrationRequest, ReplicaRules, supported_features,
+    self, BrokerRegistrationRequest, ClusterState, HealthReport, HeartbeatRequest, Heartbeats,
+    Refusal, RegistrationRequest, ReplicaRules, supported_features,
 };
 use millrace_replication::{BrokerId, Image, ImageDelta, Record};
 use millrace_wire::Uuid;
@@ -96,6 +96,19 @@ fn new_heartbeats(view: &View<'_>, session_ms: u64) -> Heartbeats {
     Heartbeats::new(session_ms).with_reconnect_grace(grace_ms)
 }
 
+fn record_health(state: &mut ClusterState, request: &HeartbeatRequest, health: HealthReport) {
+    let broker = request.broker;
+    let was_sick = state.is_sick(broker);
+    state.set_health(broker, request.broker_epoch, health);
+
+    if !was_sick && state.is_sick(broker) {
+        warn!(
+            target: target::CONTROLLER,
+            "broker {broker} is stalled or unreachable; moving its leaderships to other brokers"
+        );
+    }
+}
+
 fn balance_wait_ms(view: &View<'_>) -> u64 {
     view.unsigned("leader.imbalance.check.interval.seconds").saturating_mul(1000).max(1000)
 }
@@ -178,6 +191,24 @@ impl Controller {
     /// Returns the records that unfence this node's broker, or none if it is already unfenced.
     pub(super) fn let_own_in(&mut self, now: Now) -> Vec<Record> {
         self.own_heartbeat(now, false).1
+    }
+
+    /// Takes the health report of this node's broker, which sends no heartbeats. Returns whether the
+    /// other brokers cannot reach it.
+    pub(crate) fn on_own_health(&mut self, now: Now, ops: &mut Ops, report: HealthReport) -> bool {
+        let me = self.me();
+        let (Some(brokers), Some(own)) = (&mut self.brokers, self.image.broker(me)) else {
+            return false;
+        };
+        brokers.state.set_health(me, own.epoch, report);
+        let is_unreachable = brokers.state.is_unreachable(me);
+
+        // If another change is in flight, the next report repeats this.
+        let records = controller::plan_handover(&brokers.state, me);
+        if !records.is_empty() && matches!(self.change, Change::None) {
+            self.append(now, ops, Requester::Nobody, records.into());
+        }
+        is_unreachable
     }
 
     /// Starts this broker's controlled shutdown. Returns false if no other broker could take over.
@@ -325,7 +356,8 @@ impl Controller {
                 state.set_reports(broker, epoch, reports);
                 done(Vec::new())
             }
-            BrokerRequest::Heartbeat(request, reports, via) => {
+            BrokerRequest::Heartbeat(request, reports, health, via) => {
+                record_health(state, &request, health);
                 state.set_reports(request.broker, request.broker_epoch, reports);
                 heard.insert(request.broker, via);
                 let (outcome, records) =

@@ -54,6 +54,8 @@ pub(super) struct Network {
     corrupt_until: [u64; PLAYED],
     /// For each direction, when the corrupt batches sent so far would be due at the highest permitted rate.
     corrupt_due: Directions,
+    /// Until when each broker's listener refuses connections from other nodes.
+    refused_until: [u64; PLAYED],
 }
 
 impl Network {
@@ -67,6 +69,7 @@ impl Network {
             partitioned_until: Directions::default(),
             corrupt_until: [0; PLAYED],
             corrupt_due: Directions::default(),
+            refused_until: [0; PLAYED],
         }
     }
 
@@ -128,13 +131,25 @@ impl Network {
 }
 
 impl Cluster {
+    /// Puts a firewall before a broker's listener. The connections that the node has dialed remain.
+    pub(super) fn block_listener(&mut self, index: usize, until: u64) {
+        self.network.refused_until[index] = until;
+        for (link, (peer, _)) in &self.network.peers {
+            if link.0 == index && matches!(peer, Peer::Dialler(_)) {
+                self.nodes[index].world.break_connection(link.1);
+            }
+        }
+    }
+
     /// A machine may have connected to somebody.
     pub(super) fn connect_dialled(&mut self, from: usize) {
         for (client, (host, port)) in self.nodes[from].world.take_dialled() {
             let to = node::index_of(&host);
             if to == PLAYED {
                 self.network.add((from, client), Peer::Controller);
-            } else if self.nodes[to].is_up() && (port != node::PORT || host == self.nodes[to].host)
+            } else if self.nodes[to].is_up()
+                && (port != node::PORT
+                    || host == self.nodes[to].host && self.network.refused_until[to] <= self.now)
             {
                 let other = self.nodes[to].world.connect(ListenerId(port - node::PORT));
                 self.network.add((from, client), Peer::Server((to, other)));

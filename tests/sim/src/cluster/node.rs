@@ -19,6 +19,7 @@ use millrace_world::{Faults, Next, Rng, World, WorldConfig};
 use super::SECOND;
 use super::controller::{SESSION_MS, TOPIC};
 use super::terms::{Control, Scenario, Terms};
+use super::watchdog::Watchdog;
 use crate::{moves, setup};
 
 /// Of the first of [`LISTENERS`]; the other one has the next.
@@ -54,6 +55,9 @@ pub(super) struct Node {
     shards: Vec<Shard>,
     deadlines: Vec<Option<Mono>>,
     rng: Rng,
+    watchdog: Option<Watchdog>,
+    /// A shard may be blocked until this time.
+    pub(super) stalled_until: u64,
     /// Nothing runs on it before this time.
     paused_until: u64,
     /// This process has met a full disk, and may end by it.
@@ -66,7 +70,8 @@ pub(super) struct Node {
 impl Node {
     pub(super) fn new(index: usize, terms: Terms, seed: u64, reports: bool) -> Self {
         let mut rng = Rng::new(seed);
-        let shards = 1 + u16::from(rng.chance(250));
+        let shards =
+            1 + u16::from(rng.chance(if terms.scenario == Scenario::Sickness { 700 } else { 250 }));
         let mut world = World::new(WorldConfig { shards, ..WorldConfig::new(seed) });
         if reports {
             world.trace_mut().report();
@@ -90,6 +95,8 @@ impl Node {
             deadlines: vec![None; shards.into()],
             paused_until: rng.below(SECOND / 10),
             rng,
+            watchdog: None,
+            stalled_until: 0,
             was_full: false,
             completions: Vec::new(),
             ops: Vec::new(),
@@ -140,6 +147,7 @@ impl Node {
             ("transaction.state.log.num.partitions", "2"),
         ];
         let mut settings = settings.map(|(name, value)| (name, value.to_owned())).to_vec();
+        super::sickness::adjust_settings(self.terms, &mut settings);
         if self.terms.has_share_group {
             settings.extend(super::share::settings(self.terms));
         }
@@ -185,6 +193,7 @@ impl Node {
         // A node uses a wiped disk again only if it is a mount point.
         let second = LogDir { is_mount: true, ..LogDir::at(moves::LOG_DIRS[1], self.boot_id) };
         setup.log_dirs.extend(self.terms.has_moves.then_some(second));
+        super::sickness::adjust_setup(self.terms, &mut setup);
         setup
     }
 
@@ -194,6 +203,7 @@ impl Node {
         let shard = |id| Shard::new(ShardId(id), Arc::clone(&setup), seed);
         self.shards = (0..setup.shards).map(shard).collect();
         self.deadlines.fill(Some(Mono(0)));
+        self.watchdog = Watchdog::new(&setup, self.terms.plant);
         self.incarnations += 1;
         self.was_full = self.world.faults().disk_bytes_max < u64::MAX;
     }
@@ -236,8 +246,8 @@ impl Node {
     }
 
     /// When it last began to run.
-    pub(super) const fn runs_since(&self) -> u64 {
-        self.paused_until
+    pub(super) fn runs_since(&self) -> u64 {
+        self.paused_until.max(self.stalled_until)
     }
 
     /// The process dies and comes back under another name.
@@ -295,17 +305,22 @@ impl Node {
     /// When something happens here next.
     pub(super) fn wake(&self) -> u64 {
         let process = if self.is_up() { self.world.next_turn(&self.deadlines) } else { 0 };
-        process.max(self.paused_until).min(self.world.next_event())
+        let check = self.watchdog.as_ref().map_or(u64::MAX, |watchdog| watchdog.due);
+        process.min(check).max(self.paused_until).min(self.world.next_event())
     }
 
     /// Lets that happen, and what follows until somebody can move, up to a time.
-    pub(super) fn advance(&mut self, until: u64) -> Next {
+    pub(super) fn advance(&mut self, mut until: u64) -> Next {
         let now = self.world.time();
         if self.paused_until > now {
             return self.world.stand_still(now);
         }
         if !self.is_up() {
             self.boot();
+        }
+        if let Some(watchdog) = &mut self.watchdog {
+            watchdog.check(&self.world, &mut self.deadlines);
+            until = until.min(watchdog.due);
         }
         self.world.advance(&self.deadlines, until)
     }
@@ -314,7 +329,11 @@ impl Node {
         self.turns += 1;
         let now = self.world.deliver(id, &mut self.completions);
         let shard = &mut self.shards[usize::from(id.0)];
+        if let Some(watchdog) = &mut self.watchdog {
+            watchdog.before_turn(id, shard);
+        }
         if shard.is_finished() {
+            self.deadlines[usize::from(id.0)] = None;
             return self.completions.clear();
         }
         let records =

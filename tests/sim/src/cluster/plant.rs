@@ -26,11 +26,13 @@ pub enum Plant {
     PausedPeers,
     /// Partly received frames do not count against the request budget.
     UncountedFrames,
+    /// The probe of a disk does not reach the device, so a stall goes unnoticed.
+    CachedProbe,
 }
 
 impl Plant {
     /// All variants.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::None,
         Self::HastyAck,
         Self::ForgottenEpoch,
@@ -38,6 +40,7 @@ impl Plant {
         Self::AnyBrokerEpoch,
         Self::PausedPeers,
         Self::UncountedFrames,
+        Self::CachedProbe,
     ];
 }
 

@@ -34,6 +34,8 @@ pub(super) enum Scenario {
     Flapping,
     /// All nodes crash, and one comes back with a wiped disk or an older copy of it.
     Restore,
+    /// One node stalls or becomes unreachable, and must give up its work (`sickness.rs`).
+    Sickness,
     /// The nodes have an object store, and `tier.rs` supplies the client and the faults.
     Tiered,
     /// The cluster mirrors another, and `mirror.rs` supplies the client and the faults.
@@ -84,7 +86,10 @@ impl Terms {
             _ => Control::First,
         };
         let mut terms = Self::new(seed, Plant::None, control, Scenario::Failovers);
-        if matches!(terms.scenario, Scenario::TroubledStart | Scenario::Restore) {
+        if matches!(
+            terms.scenario,
+            Scenario::TroubledStart | Scenario::Restore | Scenario::Sickness
+        ) {
             terms.scenario = Scenario::Mixed;
         }
         Self { has_share_group: true, has_transactions: false, ..terms }
@@ -113,7 +118,7 @@ impl Terms {
     pub fn has_overload(&self) -> bool {
         self.seed % 7 == 3
             && self.control != Control::Played
-            && self.scenario != Scenario::TroubledStart
+            && !matches!(self.scenario, Scenario::TroubledStart | Scenario::Sickness)
             && !self.is_scripted()
     }
 
@@ -131,6 +136,7 @@ impl Terms {
             3 | 4 => Scenario::Failovers,
             // The played controller, like Kafka's, ignores the brokers' reports.
             5 if control != Control::Played => Scenario::Restore,
+            6 if seed.is_multiple_of(3) => Scenario::Sickness,
             _ => Scenario::Mixed,
         };
         let transactions = match control {
@@ -148,11 +154,20 @@ impl Terms {
             is_synced: rng.chance(333)
                 && !matches!(scenario, Scenario::Amnesia | Scenario::Restore),
             has_transactions: rng.chance(transactions)
-                && !matches!(scenario, Scenario::TroubledStart | Scenario::Restore),
+                && !matches!(
+                    scenario,
+                    Scenario::TroubledStart | Scenario::Restore | Scenario::Sickness
+                ),
             has_share_group: false,
             is_legacy: rng.chance(400),
             has_moves: false,
         }
+    }
+
+    /// Replaces the scenario with that of a sick node.
+    #[must_use]
+    pub const fn with_sick_node(self) -> Self {
+        Self { scenario: Scenario::Sickness, has_transactions: false, ..self }
     }
 
     /// Adds moves between log directories.

@@ -29,6 +29,8 @@ impl Cluster {
             let mut pause = self.rng.below(self.terms.troubled / 3);
             match self.terms.scenario {
                 Scenario::Mixed if self.rng.chance(300) => self.operational_trouble(until)?,
+                Scenario::Mixed if self.rng.chance(150) => self.stall_any_node(until),
+                Scenario::Sickness => return self.play_sickness(),
                 Scenario::Restore => return self.restore_after_crash(),
                 Scenario::Mixed
                 | Scenario::TroubledStart
@@ -180,7 +182,7 @@ impl Cluster {
         self.network.cut((index, self.rng.index(self.terms.nodes)), until);
     }
 
-    fn quorum_leader(&self) -> Option<usize> {
+    pub(super) fn quorum_leader(&self) -> Option<usize> {
         self.nodes
             .iter()
             .position(|node| node.quorum().is_some_and(|it| it.role() == RoleName::Leader))

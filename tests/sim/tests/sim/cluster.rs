@@ -31,6 +31,22 @@ fn nodes_that_elect_their_controller_lose_nothing_and_become_whole() {
 }
 
 #[test]
+fn sick_node_gives_up_its_work_and_returns() {
+    for seed in 0..12 {
+        let terms = Terms::of_quorum(seed, Plant::None).with_sick_node();
+        assert_eq!(play(terms, None).violation, None);
+    }
+}
+
+#[test]
+fn unnoticed_disk_stall_is_found() {
+    let mut terms =
+        (0..50).map(|seed| Terms::of_brokers(seed, Plant::CachedProbe).with_sick_node());
+    let violation = terms.find_map(|terms| play(terms, None).violation);
+    assert!(violation.as_ref().is_some_and(|it| it.contains("still in an ISR")), "{violation:?}");
+}
+
+#[test]
 fn a_share_group_delivers_each_record_until_it_is_acknowledged() {
     let mut confirmed = 0;
     for seed in 0..SEEDS {

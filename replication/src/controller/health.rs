@@ -1,0 +1,98 @@
+//! Takes the work away from a sick broker: one that sends heartbeats, but has a stalled disk or shard
+//! or cannot be reached.
+//!
+//! A sick broker is fenced, unless a partition has no healthy replica that could lead. It then stays
+//! unfenced for that partition, and leaves every ISR that has a healthy member.
+
+use std::collections::BTreeMap;
+
+use super::cluster_state::ClusterState;
+use super::leaderships::plan_own;
+use super::partition_plan::Passing;
+use crate::image::{Image, Partition};
+use crate::record::Record;
+use crate::types::BrokerId;
+
+/// The most brokers that check whether one broker can be reached.
+const WITNESSES_MAX: usize = 3;
+
+/// What a broker repeats in each heartbeat.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct HealthReport {
+    /// Whether the broker asks to be relieved of its work.
+    pub is_sick: bool,
+    /// The brokers that do not respond to this one, among those for which it is a witness.
+    pub unreachable: Vec<BrokerId>,
+}
+
+/// The latest report of each broker, with the broker epoch of its sender.
+pub(super) type HealthReports = BTreeMap<BrokerId, (i64, HealthReport)>;
+
+/// Returns the brokers that check whether `target` can be reached: the next live ones by id.
+pub fn witnesses(image: &Image, target: BrokerId) -> impl Iterator<Item = BrokerId> {
+    let live = || image.live_brokers().map(|broker| broker.id);
+    let higher = live().filter(move |id| *id > target);
+    higher.chain(live().filter(move |id| *id < target)).take(WITNESSES_MAX)
+}
+
+/// Whether fencing `broker` could leave the partition without a leader. `can_lead` selects the other
+/// ISR members that may take over.
+pub fn depends_on(
+    partition: &Partition,
+    broker: BrokerId,
+    can_lead: impl Fn(BrokerId) -> bool,
+) -> bool {
+    if partition.leader == BrokerId::NONE {
+        return partition.replicas.contains(&broker);
+    }
+    partition.isr.contains(&broker)
+        && !partition.isr.iter().any(|id| *id != broker && can_lead(*id))
+}
+
+impl ClusterState {
+    /// Replaces a broker's report. That of a process other than the registered one is ignored.
+    pub fn set_health(&mut self, broker: BrokerId, epoch: i64, report: HealthReport) {
+        if self.image().broker(broker).is_some_and(|registered| registered.epoch == epoch) {
+            self.health.insert(broker, (epoch, report));
+        }
+    }
+
+    fn health_of(&self, broker: BrokerId) -> Option<&HealthReport> {
+        let (epoch, report) = self.health.get(&broker)?;
+        (self.image().broker(broker)?.epoch == *epoch).then_some(report)
+    }
+
+    /// Whether the broker's last report says that it is sick.
+    pub fn is_sick(&self, broker: BrokerId) -> bool {
+        self.health_of(broker).is_some_and(|report| report.is_sick)
+    }
+
+    /// Whether the broker has witnesses, and none of them reaches it. Apache Kafka and earlier versions
+    /// do not report, and so count as reaching it.
+    pub fn is_unreachable(&self, broker: BrokerId) -> bool {
+        let mut reports = witnesses(self.image(), broker).map(|id| self.health_of(id)).peekable();
+        reports.peek().is_some()
+            && reports.all(|report| report.is_some_and(|it| it.unreachable.contains(&broker)))
+    }
+
+    fn has_no_substitute(&self, partition: &Partition, broker: BrokerId) -> bool {
+        depends_on(partition, broker, |id| self.can_lead(partition, id) && !self.is_sick(id))
+    }
+
+    /// Whether a sick broker must be unfenced for the sake of some partition.
+    pub(super) fn is_indispensable(&self, broker: BrokerId) -> bool {
+        let mut partitions =
+            self.replicas.replicas_of(broker).filter_map(|key| self.partition(key));
+        partitions.any(|(_, partition)| self.has_no_substitute(partition, broker))
+    }
+}
+
+/// Returns the records that remove a sick broker from each ISR that has a healthy member.
+pub fn plan_handover(state: &ClusterState, broker: BrokerId) -> Vec<Record> {
+    if !state.is_sick(broker) {
+        return Vec::new();
+    }
+    plan_own(state, broker, Passing::Gone(broker), |partition| {
+        partition.isr.contains(&broker) && !state.has_no_substitute(partition, broker)
+    })
+}

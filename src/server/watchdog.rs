@@ -1,0 +1,215 @@
+//! The threads that examine the disks and the shards, so that no shard has to wait for either.
+//!
+//! Each directory has a thread that measures its free space and probes its disk with a synced write.
+//! That thread hangs with the disk. The watchdog's own thread only reads counters, and passes them
+//! to the [`StallDetector`].
+
+#![expect(clippy::disallowed_methods, reason = "these threads sleep, and no shard waits for them")]
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use std::{io, thread};
+
+use millrace_uring::{DirectoryLock, FilePool, ShardMonitor, Shards, sys};
+
+use super::directories::{Directories, has_gone};
+use crate::health::{Sample, StallDetector, StallTimeout, Stalls};
+use crate::setup::{LogDir, Setup};
+use crate::shard::{DiskSpace, Shard};
+
+/// The interval between two measurements of a directory while the stall detection is disabled.
+const MEASURE_MS: u64 = 1_000;
+
+/// The latest results of all threads, which the shards read between their turns.
+#[derive(Debug)]
+pub(super) struct Observations {
+    version: AtomicU64,
+    /// The lock is never held during a system call.
+    latest: Mutex<Snapshot>,
+}
+
+#[derive(Clone, Debug)]
+struct Snapshot {
+    dirs: Vec<Measurement>,
+    stalls: Arc<Stalls>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Measurement {
+    space: Option<DiskSpace>,
+    has_gone: bool,
+}
+
+impl Measurement {
+    fn take(dir: &LogDir) -> Self {
+        let info = dir.failure.is_none().then(|| sys::fs_info_at(&dir.path).ok()).flatten();
+        let space = info.map(|info| DiskSpace {
+            bytes_total: info.bytes_total,
+            bytes_usable: info.bytes_free,
+            is_read_only: info.is_read_only,
+        });
+        Self { space, has_gone: has_gone(dir) }
+    }
+}
+
+impl Observations {
+    /// Measures the directories once, so that the first turn of each shard knows their space.
+    pub(super) fn new(directories: &Directories) -> Self {
+        let dirs = directories.all().map(Measurement::take).collect();
+        let latest = Mutex::new(Snapshot { dirs, stalls: Arc::default() });
+        Self { version: AtomicU64::new(1), latest }
+    }
+
+    /// Returns a number above 0 that increases with each update.
+    pub(super) fn version(&self) -> u64 {
+        self.version.load(Ordering::Acquire)
+    }
+
+    #[cold]
+    pub(super) fn report_to(&self, shard: &mut Shard) {
+        let Snapshot { dirs, stalls } = self.lock().clone();
+        let log_dirs = &dirs[..shard.setup().log_dirs.len()];
+
+        shard.set_stalls(stalls);
+        shard.set_disk_space(log_dirs.iter().map(|dir| dir.space).collect());
+        for (index, _) in dirs.iter().enumerate().filter(|(_, dir)| dir.has_gone) {
+            shard.lose_dir(index);
+        }
+    }
+
+    fn update(&self, change: impl FnOnce(&mut Snapshot)) {
+        change(&mut self.lock());
+        self.version.fetch_add(1, Ordering::Release);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Snapshot> {
+        self.latest.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Starts the threads, which end once `observations` is dropped. `locks` has an entry for each
+/// directory that is usable.
+pub(super) fn start<R>(
+    setup: &Arc<Setup>,
+    shards: &Shards<R>,
+    locks: &[Arc<DirectoryLock>],
+    observations: &Arc<Observations>,
+) -> io::Result<()> {
+    let timeout = StallTimeout::of(setup);
+    let mut locks = locks.iter();
+    let mut disks = Vec::new();
+
+    for (index, dir) in setup.dirs().cloned().enumerate() {
+        let probes = Arc::new(AtomicU64::new(0));
+        disks.push(Disk {
+            probes: Arc::clone(&probes),
+            pool: Arc::clone(&shards.file_pools()[index]),
+            device: dir.identity.map(|(device, _)| device),
+            device_writes: 0,
+        });
+
+        let lock = if dir.failure.is_none() { locks.next().map(Arc::downgrade) } else { None };
+        let interval_ms = timeout.map_or(MEASURE_MS, StallTimeout::probe_ms);
+        repeat("millrace-disk", interval_ms, observations, move |observations| {
+            if let Some(lock) = lock.as_ref().and_then(std::sync::Weak::upgrade) {
+                let measurement = Measurement::take(&dir);
+                observations.update(|latest| latest.dirs[index] = measurement);
+
+                if timeout.is_some() && !measurement.has_gone {
+                    // A disk that returns an error is not stalled. The logs handle their own errors.
+                    let _ = lock.probe_disk();
+                }
+            }
+            probes.fetch_add(1, Ordering::Relaxed);
+        })?;
+    }
+
+    let Some(timeout) = timeout else { return Ok(()) };
+    let mut watchdog = Watchdog {
+        setup: Arc::clone(setup),
+        detector: StallDetector::new(setup, timeout),
+        disks,
+        shards: shards.monitors(),
+    };
+    repeat("millrace-watch", timeout.sample_ms(), observations, move |observations| {
+        watchdog.check(observations);
+    })
+}
+
+fn repeat(
+    name: &str,
+    interval_ms: u64,
+    observations: &Arc<Observations>,
+    mut task: impl FnMut(&Observations) + Send + 'static,
+) -> io::Result<()> {
+    let observations = Arc::downgrade(observations);
+    let run = move || {
+        loop {
+            thread::sleep(Duration::from_millis(interval_ms));
+            let Some(observations) = observations.upgrade() else { return };
+            task(&observations);
+        }
+    };
+    thread::Builder::new().name(name.to_owned()).spawn(run).map(drop)
+}
+
+struct Disk {
+    probes: Arc<AtomicU64>,
+    pool: Arc<FilePool>,
+    device: Option<u64>,
+    device_writes: u64,
+}
+
+impl Disk {
+    fn sample(&mut self) -> Sample {
+        // Network and overlay file systems have no block device, so only their fsyncs count.
+        if let Some(writes) = self.device.and_then(sys::device_writes) {
+            self.device_writes = writes;
+        }
+        Sample {
+            completions: self.probes.load(Ordering::Relaxed),
+            activity: self.device_writes.wrapping_add(self.pool.syncs()),
+        }
+    }
+}
+
+struct Watchdog {
+    setup: Arc<Setup>,
+    detector: StallDetector,
+    disks: Vec<Disk>,
+    shards: Vec<ShardMonitor>,
+}
+
+impl Watchdog {
+    fn check(&mut self, observations: &Observations) {
+        let sample = |shard: &ShardMonitor| {
+            Some(Sample { completions: shard.turns(), activity: shard.cpu_ns()? })
+        };
+        // A shard's thread exits only when the process is about to end.
+        let Some(shards) = self.shards.iter().map(sample).collect::<Option<Vec<_>>>() else {
+            return;
+        };
+        let dirs: Vec<Sample> = self.disks.iter_mut().map(Disk::sample).collect();
+        let stalls = self.detector.observe(sys::mono(), &dirs, &shards);
+
+        for (disk, status) in self.disks.iter().zip(&stalls.dirs) {
+            disk.pool.set_isolated(status.is_unresponsive || status.is_stalled);
+        }
+        // This thread is the only writer of these gauges, because shard 0 itself may be stalled.
+        if let Some(counters) = self.setup.shard_counters[0].get() {
+            counters.log_dirs_stalled.set(stalls.stalled_dirs() as u64);
+            counters.shards_stalled.set(stalls.stalled_shards() as u64);
+        }
+
+        if observations.lock().stalls != stalls {
+            observations.update(|latest| latest.stalls = stalls);
+            self.shards[0].wake();
+        }
+        for (index, shard) in self.shards.iter().enumerate() {
+            if self.detector.needs_turn(index) {
+                shard.wake();
+            }
+        }
+    }
+}

@@ -1,0 +1,27 @@
+//! What the components of a shard know about the health of their node.
+
+use std::sync::Arc;
+
+use millrace_io::Mono;
+
+use crate::health::Stalls;
+
+/// Shard 0 decides the condition and sends it to all shards (`metadata/health.rs`).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum NodeCondition {
+    #[default]
+    Healthy,
+    /// A disk or a shard is stalled, or the node is unreachable. Its followers do not fetch.
+    Sick,
+    /// The node is sick and has lost its leaderships, but its image cannot show that, because the
+    /// metadata log is stalled. It serves neither metadata nor replicated partitions.
+    Outdated,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct NodeHealth {
+    pub condition: NodeCondition,
+    pub stalls: Arc<Stalls>,
+    /// When a follower last fetched from any shard, which proves that the node can be reached.
+    pub follower_fetched_at: Option<Mono>,
+}

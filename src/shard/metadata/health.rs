@@ -1,0 +1,263 @@
+//! Gives up the work of a sick node: one with a stalled disk or shard, or one that the other brokers
+//! cannot reach.
+//!
+//! Shard 0 resigns as the quorum's leader and reports the sickness in every heartbeat, so that the
+//! controller moves the partitions. If shard 0 itself is stalled, the heartbeats stop instead.
+
+use millrace_io::{Mono, ShardId};
+use millrace_quorum::RoleName;
+use millrace_replication::BrokerId;
+use millrace_replication::controller::{HealthReport, depends_on};
+use tracing::{error, info, warn};
+
+use crate::health::{Progress, StallTimeout, Tracker};
+use crate::logging::target;
+use crate::shard::context::{Context, NodeCondition};
+use crate::shard::metadata::registration::Phase;
+use crate::shard::metadata::witness::Witness;
+use crate::shard::metadata::{MetadataMessage, MetadataMut, Timer};
+
+/// The most images that are queued for a stalled shard. Then all shards wait for it.
+const QUEUED_IMAGES_MAX: u64 = 1_000;
+
+/// The number of images that one shard has applied, and the number that count as applied.
+#[derive(Clone, Copy, Debug, Default)]
+struct AppliedImages {
+    actual: u64,
+    counted: u64,
+}
+
+#[derive(Debug)]
+pub(super) struct Health {
+    /// This is `None` if the checks are disabled, and on all shards but shard 0.
+    timeout: Option<StallTimeout>,
+    deadline: Option<Mono>,
+    pub(super) witness: Witness,
+    reachability: Tracker,
+    report: HealthReport,
+    /// The report in the last heartbeat.
+    sent: HealthReport,
+    /// Whether the controller has responded to a heartbeat that reported the sickness.
+    is_relieved: bool,
+    /// The number of stalls when this node last resigned. It resigns once for each, so that a quorum of
+    /// sick voters keeps a leader.
+    resigned_stalls: usize,
+    applied: Vec<AppliedImages>,
+}
+
+impl Health {
+    pub(super) fn new(cx: &Context) -> Self {
+        Self {
+            timeout: StallTimeout::of(&cx.setup).filter(|_| cx.id == ShardId(0)),
+            deadline: None,
+            witness: Witness::default(),
+            reachability: Tracker::default(),
+            report: HealthReport::default(),
+            sent: HealthReport::default(),
+            is_relieved: false,
+            resigned_stalls: 0,
+            applied: vec![AppliedImages::default(); cx.setup.shards.into()],
+        }
+    }
+
+    pub(super) const fn is_sick(&self) -> bool {
+        self.report.is_sick
+    }
+
+    /// Returns the report for the heartbeat that is being sent.
+    pub(super) fn for_heartbeat(&mut self) -> HealthReport {
+        self.sent.clone_from(&self.report);
+        self.report.clone()
+    }
+}
+
+/// Whether fencing this broker could leave a partition without a leader.
+pub(super) fn is_last_replica(cx: &Context) -> bool {
+    let mut partitions = cx.image.topics().flat_map(|topic| topic.partitions());
+    partitions.any(|partition| depends_on(partition, BrokerId(cx.setup.node_id), |_| true))
+}
+
+impl MetadataMut<'_> {
+    /// Schedules a check, which then repeats. A single node has no other to give its work to.
+    pub(crate) fn check_health_soon(&mut self) {
+        let health = &mut self.state.health;
+        if self.cx.has_peers && health.timeout.is_some() {
+            self.state.deadlines.reset(&mut health.deadline, Some(self.cx.now.mono), Timer::Health);
+        }
+    }
+
+    pub(super) fn on_health_due(&mut self) {
+        let health = &mut self.state.health;
+        let timeout = health.timeout.expect("the timer is set only if the checks are enabled");
+        health.deadline = None;
+        let has_left = self.state.member.as_ref().is_some_and(|member| member.phase == Phase::Left);
+        if has_left || self.cx.is_stopping() {
+            return;
+        }
+
+        let next = self.cx.now.mono.plus_ms(timeout.probe_ms());
+        self.state.deadlines.reset(&mut health.deadline, Some(next), Timer::Health);
+        if self.cx.is_serving() {
+            health.report.unreachable = health.witness.check(self.cx, self.network, timeout);
+        }
+
+        self.update_condition();
+        self.skip_unresponsive_shards();
+        self.resign_if_stalled();
+        self.report_health(timeout);
+    }
+
+    fn report_health(&mut self, timeout: StallTimeout) {
+        let health = &self.state.health;
+        if self.state.member.is_some() {
+            if health.report != health.sent {
+                self.heartbeat_within(0);
+            }
+        } else if let Some(controller) =
+            self.state.controller.as_mut().filter(|_| self.cx.is_serving())
+        {
+            let report = health.report.clone();
+            let is_unreachable = controller.on_own_health(self.cx.now, &mut self.cx.ops, report);
+            self.execute_actions();
+            self.observe_reachability(timeout, is_unreachable);
+        }
+    }
+
+    /// Handles the response to a heartbeat.
+    pub(super) fn on_health_acknowledged(&mut self, is_unreachable: bool) {
+        let health = &mut self.state.health;
+        let Some(timeout) = health.timeout else { return };
+        health.is_relieved = health.sent.is_sick;
+        self.observe_reachability(timeout, is_unreachable);
+
+        if is_unreachable || self.state.health.is_sick() {
+            self.heartbeat_within(timeout.sample_ms());
+        }
+    }
+
+    fn heartbeat_within(&mut self, ms: u64) {
+        let due = self.state.member.as_ref().and_then(|member| member.heartbeat);
+        if due.is_none_or(|due| due > self.cx.now.mono.plus_ms(ms)) {
+            self.next_heartbeat(ms);
+        }
+    }
+
+    fn observe_reachability(&mut self, timeout: StallTimeout, is_unreachable: bool) {
+        let now = self.cx.now.mono;
+        // A broker that still serves a follower is only slow to accept or to respond.
+        let fetched_at = self.cx.health.follower_fetched_at;
+        let has_follower = fetched_at.is_some_and(|at| at.plus_ms(timeout.unresponsive_ms()) > now);
+        let is_failing = is_unreachable && !has_follower && self.cx.is_serving();
+        let progress = if is_failing { Progress::None } else { Progress::Completed };
+
+        let tracker = &mut self.state.health.reachability;
+        if tracker.observe(timeout, now, progress) {
+            let is_unreachable = tracker.status().is_stalled;
+            self.cx.counters.broker_unreachable.set(is_unreachable.into());
+            if is_unreachable {
+                error!(
+                    target: target::CLUSTER,
+                    "the other brokers cannot reach listener {}; check advertised.listeners, its \
+                     certificate and the firewall",
+                    self.cx.setup.inter_broker
+                );
+            }
+        }
+        self.update_condition();
+    }
+
+    fn stall_count(&self) -> usize {
+        self.cx.health.stalls.stalled_dirs() + self.cx.health.stalls.stalled_shards()
+    }
+
+    fn update_condition(&mut self) {
+        let is_sick = self.stall_count() > 0 || self.state.health.reachability.status().is_stalled;
+        let was_sick = std::mem::replace(&mut self.state.health.report.is_sick, is_sick);
+        if is_sick && !was_sick {
+            warn!(
+                target: target::CLUSTER,
+                "this node gives up its leaderships and leaves the ISRs that have a healthy replica"
+            );
+        } else if was_sick && !is_sick {
+            info!(target: target::CLUSTER, "this node is healthy again and rejoins its ISRs");
+        }
+
+        let condition = if !is_sick {
+            NodeCondition::Healthy
+        } else if self.state.health.is_relieved && self.is_image_stuck() {
+            NodeCondition::Outdated
+        } else {
+            NodeCondition::Sick
+        };
+        if std::mem::replace(&mut self.cx.health.condition, condition) != condition {
+            self.cx.send_all(|| MetadataMessage::Condition(condition));
+        }
+    }
+
+    /// Whether the shards cannot learn what the controller on another node decides.
+    fn is_image_stuck(&self) -> bool {
+        let disk = self.cx.health.stalls.dirs.get(self.cx.metadata_dir);
+        let is_log_stalled =
+            self.state.has_quorum() && disk.is_some_and(|it| it.is_stalled && it.is_unresponsive);
+        let is_queue_full =
+            self.state.health.applied.iter().any(|it| it.counted >= it.actual + QUEUED_IMAGES_MAX);
+        (is_log_stalled || is_queue_full) && !self.state.has_controller()
+    }
+
+    /// Resigns as the quorum's leader if the other voters can elect one without this node.
+    fn resign_if_stalled(&mut self) {
+        let stalls = self.stall_count();
+        if stalls <= self.state.health.resigned_stalls {
+            self.state.health.resigned_stalls = stalls;
+            return;
+        }
+        let Some(log) = self.state.quorum_log() else { return };
+
+        let voters = log.quorum().voters();
+        let others = voters.all.iter().filter(|voter| {
+            voter.id.0 != self.cx.setup.node_id
+                && self.state.probes.reaches(self.network, voter.id, voter.directory_id)
+        });
+        if log.quorum().role() == RoleName::Leader && others.count() >= voters.majority() {
+            warn!(target: target::QUORUM, "resigning as the quorum's leader because of a stall");
+            self.state.health.resigned_stalls = stalls;
+            self.resign_quorum();
+            self.settle_quorum();
+        }
+    }
+
+    /// Handles a shard's notice that it has applied an image.
+    pub(crate) fn on_shard_applied(&mut self, shard: ShardId) {
+        let applied = &mut self.state.health.applied[usize::from(shard.0)];
+        applied.actual += 1;
+        if applied.actual > applied.counted {
+            applied.counted = applied.actual;
+            self.on_applied();
+        }
+        self.skip_unresponsive_shards();
+
+        // The checks begin with the first image in which this node has peers.
+        if self.state.health.deadline.is_none() {
+            self.check_health_soon();
+        }
+    }
+
+    /// Counts the image that shard 0 has applied as applied by the unresponsive shards of a sick node.
+    /// The other shards would otherwise get no more images, and would not learn of the new leaders.
+    fn skip_unresponsive_shards(&mut self) {
+        if !self.state.health.is_sick() {
+            return;
+        }
+
+        let images = self.state.health.applied[0].actual;
+        for shard in 1..self.state.health.applied.len() {
+            let applied = &mut self.state.health.applied[shard];
+            if applied.counted < images.min(applied.actual + QUEUED_IMAGES_MAX)
+                && self.cx.health.stalls.is_shard_unresponsive(shard)
+            {
+                applied.counted += 1;
+                self.on_applied();
+            }
+        }
+    }
+}

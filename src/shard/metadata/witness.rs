@@ -1,0 +1,102 @@
+//! Checks whether a few other brokers respond at their inter-broker listeners.
+//!
+//! Heartbeats leave on a connection that the broker opens, so they continue when a firewall or a
+//! wrong address keeps everyone from connecting to it.
+
+use std::collections::BTreeMap;
+
+use millrace_io::Mono;
+use millrace_replication::BrokerId;
+use millrace_replication::controller::witnesses;
+
+use crate::health::StallTimeout;
+use crate::shard::context::Context;
+use crate::shard::network::{Channel, Network, PeerEvent, greeting};
+
+/// The request number of a check. The greeting of a channel has number 0.
+const REQUEST: u64 = 1;
+/// A connection that is silent for this long is replaced, because TCP may take much longer to notice
+/// that the network works again.
+const REDIAL_MS: u64 = 4_000;
+
+#[derive(Debug)]
+struct Target {
+    responded_at: Mono,
+    dialed_at: Mono,
+}
+
+/// The brokers for which this one is a witness (shard 0 only).
+#[derive(Debug, Default)]
+pub(super) struct Witness {
+    targets: BTreeMap<BrokerId, Target>,
+}
+
+impl Witness {
+    /// Sends the next requests, and returns the brokers that have not responded recently.
+    pub(super) fn check(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        timeout: StallTimeout,
+    ) -> Vec<BrokerId> {
+        self.update_targets(cx, network);
+
+        let now = cx.now.mono;
+        let mut unreachable = Vec::new();
+        for (&broker, target) in &mut self.targets {
+            let channel = Channel::Witness(broker);
+            if target.responded_at.max(target.dialed_at).plus_ms(REDIAL_MS) <= now {
+                target.dialed_at = now;
+                network.lose_channel(cx, channel);
+            } else if network.peers().is_ready(channel) && network.peers().is_quiet(channel) {
+                network.send_request(cx, channel, (&greeting(), 3), (REQUEST, REDIAL_MS));
+            }
+
+            if target.responded_at.plus_ms(timeout.unresponsive_ms()) <= now {
+                unreachable.push(broker);
+            }
+        }
+        unreachable
+    }
+
+    fn update_targets(&mut self, cx: &mut Context, network: &mut Network) {
+        let me = BrokerId(cx.setup.node_id);
+        // A broker lacks the listener while a rolling restart changes it.
+        let dialable =
+            cx.image.brokers().filter(|it| it.endpoint(&cx.setup.inter_broker).is_some());
+        let wanted: Vec<BrokerId> = dialable
+            .map(|broker| broker.id)
+            .filter(|broker| witnesses(&cx.image, *broker).any(|witness| witness == me))
+            .collect();
+
+        for (broker, _) in self.targets.extract_if(.., |broker, _| !wanted.contains(broker)) {
+            network.close_channel(cx, Channel::Witness(broker));
+        }
+        for broker in wanted {
+            let now = cx.now.mono;
+            self.targets.entry(broker).or_insert(Target { responded_at: now, dialed_at: now });
+            network.open_channel(cx, Channel::Witness(broker));
+        }
+    }
+
+    pub(super) fn on_event(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        broker: BrokerId,
+        event: &PeerEvent,
+    ) {
+        let Some(target) = self.targets.get_mut(&broker) else {
+            debug_assert!(false, "the closed channel to broker {broker} has an event");
+            return;
+        };
+        match event {
+            PeerEvent::NeedsRoute => {
+                target.dialed_at = cx.now.mono;
+                network.dial_broker(cx, Channel::Witness(broker), broker);
+            }
+            PeerEvent::Ready | PeerEvent::Response(..) => target.responded_at = cx.now.mono,
+            PeerEvent::Lost => {}
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! Stalled disks, stalled shards and unreachable brokers.
+//!
+//! The mixed scenario injects them among its other faults. [`Scenario::Sickness`] injects one into a
+//! healthy cluster that has the default timeouts, and checks these rules:
+//!
+//! - After 15 s, the sick node is in no ISR and does not lead the quorum, until it recovers.
+//! - Producers then get acknowledgements, and no healthy broker is fenced.
+//! - While shard 0 runs, the node keeps the partition of which it has the only replica.
+
+use millrace::setup::Setup;
+use millrace_io::ShardId;
+use millrace_net::messages::create_topics::{
+    CreatableReplicaAssignment, CreatableTopic, CreateTopicsRequest,
+};
+use millrace_quorum::RoleName;
+use millrace_world::DiskStall;
+
+use super::controller::partitions_of;
+use super::node::id_of;
+use super::script::Script as _;
+use super::terms::{Control, Scenario, Terms};
+use super::{Cluster, MS, SECOND};
+use crate::moves::LOG_DIRS;
+
+const HANDOVER_NS: u64 = 15 * SECOND;
+/// How long the rules are checked after that.
+const OBSERVATION_NS: u64 = 5 * SECOND;
+const UNREPLICATED_TOPIC: &str = "unreplicated";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Fault {
+    Disk { blocks_shards: bool },
+    Shard(ShardId),
+    Unreachable,
+}
+
+/// Restores the default session for the checked scenario. Elsewhere, some seeds get a timeout that
+/// short stalls exceed.
+pub(super) fn adjust_settings(terms: Terms, settings: &mut Vec<(&'static str, String)>) {
+    if terms.scenario == Scenario::Sickness {
+        settings.retain(|(name, _)| !name.starts_with("broker."));
+    } else if terms.scenario == Scenario::Mixed && terms.seed.is_multiple_of(3) {
+        settings.push(("millrace.stall.timeout.ms", "700".to_owned()));
+    }
+}
+
+pub(super) fn adjust_setup(terms: Terms, setup: &mut Setup) {
+    if terms.scenario != Scenario::Sickness {
+        return;
+    }
+    setup.replicas.lag_ms_max = 30_000;
+
+    // The model of Kafka's controller has a fixed, short session.
+    if let Some(membership) = setup.membership.as_mut().filter(|_| terms.control != Control::Played)
+    {
+        membership.heartbeat_ms = 2_000;
+    }
+}
+
+impl Cluster {
+    pub(super) fn stall_any_node(&mut self, until: u64) {
+        let index = self.rng.index(self.terms.nodes);
+        self.inject_sickness(index, until);
+    }
+
+    fn inject_sickness(&mut self, index: usize, until: u64) -> Fault {
+        let node = &mut self.nodes[index];
+        node.stalled_until = node.stalled_until.max(until);
+
+        match self.rng.below(4) {
+            // Kafka's controller ignores the reports of witnesses.
+            0 if self.terms.control != Control::Played && index < self.terms.brokers() => {
+                self.block_listener(index, until);
+                Fault::Unreachable
+            }
+            1 => {
+                let shard = ShardId(node.world.shard_count() - 1);
+                node.world.stall_shard(shard, until);
+                Fault::Shard(shard)
+            }
+            _ => {
+                let dir =
+                    LOG_DIRS[usize::from(self.terms.has_moves && self.rng.chance(500))].into();
+                let blocks_shards = self.rng.chance(400);
+                node.world.stall_disk(DiskStall { dir, until, blocks_shards });
+                Fault::Disk { blocks_shards }
+            }
+        }
+    }
+
+    pub(super) fn play_sickness(&mut self) -> Result<(), String> {
+        // No other node can replace a controller without a quorum.
+        let first = usize::from(self.terms.control == Control::First);
+        let any = first + self.rng.index(self.terms.brokers() - first);
+        let victim = self.quorum_leader().filter(|_| self.rng.chance(400)).unwrap_or(any);
+        if self.terms.control != Control::Played && self.rng.chance(500) {
+            self.create_unreplicated_topic(victim)?;
+        }
+
+        let until = self.now + HANDOVER_NS + OBSERVATION_NS;
+        let fault = self.inject_sickness(victim, until);
+        let describe =
+            |violation| format!("sick node {} with {fault:?}: {violation}", id_of(victim));
+        self.run(HANDOVER_NS)?;
+
+        let acknowledged = self.client.acknowledged();
+        while self.now < until {
+            self.check_handover(victim, fault).map_err(describe)?;
+            self.run(50 * MS)?;
+        }
+        if self.client.acknowledged() == acknowledged {
+            return Err(describe("producers make no progress"));
+        }
+        Ok(())
+    }
+
+    fn check_handover(&self, victim: usize, fault: Fault) -> Result<(), &'static str> {
+        let id = id_of(victim);
+        if partitions_of(self.image()).any(|partition| partition.isr.contains(&id)) {
+            return Err("it is still in an ISR");
+        }
+        if self.image().brokers().any(|broker| broker.fenced && broker.id != id) {
+            return Err("a healthy broker is fenced");
+        }
+
+        // A controller listener is reachable although the broker's listener is not.
+        let may_control = fault == Fault::Unreachable && self.terms.control == Control::Configured;
+        let others = self.nodes.iter().filter(|node| node.index != victim || may_control);
+        let has_leader =
+            others.filter_map(|node| node.quorum()).any(|quorum| quorum.role() == RoleName::Leader);
+        if matches!(self.terms.control, Control::Joined | Control::Configured) && !has_leader {
+            return Err("no healthy node leads the quorum");
+        }
+
+        let may_be_silent =
+            matches!(fault, Fault::Shard(ShardId(0)) | Fault::Disk { blocks_shards: true });
+        let unreplicated =
+            self.image().topic(UNREPLICATED_TOPIC).and_then(|topic| topic.partition(0));
+        if unreplicated.is_some_and(|partition| partition.leader != id) && !may_be_silent {
+            return Err("its last replica is offline");
+        }
+        Ok(())
+    }
+
+    fn create_unreplicated_topic(&mut self, index: usize) -> Result<(), String> {
+        let broker_ids = vec![id_of(index).0];
+        let topic = CreatableTopic {
+            name: UNREPLICATED_TOPIC.to_owned(),
+            num_partitions: -1,
+            replication_factor: -1,
+            assignments: vec![CreatableReplicaAssignment { partition_index: 0, broker_ids }],
+            configs: Vec::new(),
+        };
+        let request = CreateTopicsRequest { topics: vec![topic], ..CreateTopicsRequest::default() };
+        self.call_node(0, &request, 5).map(drop)
+    }
+}

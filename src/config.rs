@@ -48,7 +48,7 @@ pub(crate) use layers::base_name;
 pub use layers::{ConfigError, Flags, Inputs, Loaded, Origin, Setting, Statics, load};
 pub use listeners::{AdvertisedHost, Listener, Listeners};
 pub use logging::logging_despite_errors;
-pub use membership::{ControllerRole, Membership};
+pub use membership::{ControllerQuorum, ControllerRole, Membership};
 pub use millrace_properties::{self as properties, decode};
 pub use peers::{PeerConfig, PeerLogin};
 pub use sasl::SaslConfig;

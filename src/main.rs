@@ -65,10 +65,11 @@ fn start(loaded: Loaded, flags: Serve) -> Result<(), String> {
     let admin = bind_admin(&loaded.config)?;
     let may_wait = loaded.config.membership.is_some();
     let join = || join(loaded, flags, &machine);
-    let loaded = match admin.as_ref().filter(|_| may_wait) {
+    let mut loaded = match admin.as_ref().filter(|_| may_wait) {
         Some(admin) => admin.serve_during(join).map_err(|error| format!("admin port: {error}"))?,
         None => join(),
     }?;
+    startup::founding::resolve_bootstrap_server(&mut loaded);
     run(loaded, admin, &machine)
 }
 

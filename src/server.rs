@@ -361,6 +361,7 @@ fn setup(
             .and_then(|it| secured.get(&it.to_controllers.listener).cloned()),
         token_keys: names().map(|name| token_keys.get(name).cloned()).collect(),
         membership: config.membership.clone(),
+        controller_quorum: config.controller_quorum.clone(),
         to_brokers: config.to_brokers.clone(),
         discovery: config.discovery.clone(),
         replicas: config.replicas,

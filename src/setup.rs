@@ -15,7 +15,8 @@ use millrace_replication::config_key::ConfigTables;
 use millrace_replication::image::{Endpoint, FeatureRange};
 
 use crate::config::{
-    ControllerRole, DelegationConfig, ListenerSecurity, Membership, PeerConfig, Replicas,
+    ControllerQuorum, ControllerRole, DelegationConfig, ListenerSecurity, Membership, PeerConfig,
+    Replicas,
 };
 use crate::memory::Memory;
 use crate::metrics::counters::Counters;
@@ -126,8 +127,11 @@ pub struct Setup {
     pub secured_controllers: Option<Arc<secured::ListenerTls>>,
     /// The keys that verify OAuth tokens at each listener, in the order of `listeners`.
     pub token_keys: token_keys::Listeners,
-    /// The cluster that this node belongs to. `None` for a standalone node.
+    /// The cluster that the settings make this node a member of. `None` if its stored state decides.
+    /// Shards call the method of the same name, which covers both cases.
     pub membership: Option<Membership>,
+    /// The quorum that the node may enter in that case.
+    pub controller_quorum: ControllerQuorum,
     /// The security settings for connections to other brokers, or an error that names what is
     /// missing. A standalone node does not need them.
     pub to_brokers: Result<PeerConfig, String>,
@@ -206,15 +210,26 @@ pub struct Setup {
 }
 
 impl Setup {
+    /// Returns how the node reaches its controllers. `None` if it is its own controller, or finds a
+    /// cluster that was formed with `--join` by its stored state alone.
+    pub(crate) fn membership(&self) -> Option<&Membership> {
+        self.membership.as_ref().or_else(|| self.controller_quorum.entered())
+    }
+
+    /// Returns this node's endpoint on a listener, if that is a controller listener.
+    pub(crate) fn controller_endpoint(&self, listener: &str) -> Option<&Endpoint> {
+        self.controller_endpoints.iter().find(|endpoint| endpoint.name == listener)
+    }
+
     /// Returns the node's controller role, if its cluster uses dedicated controller listeners.
     pub(crate) fn controller_role(&self) -> Option<&ControllerRole> {
-        self.membership.as_ref()?.controller_role.as_ref()
+        self.membership()?.controller_role.as_ref()
     }
 
     /// Whether the node runs alone or uses `--join`. Such a cluster assigns its own votes and has only Millrace
     /// controllers.
     pub(crate) fn manages_own_quorum(&self) -> bool {
-        self.membership.as_ref().is_none_or(|it| it.is_joining)
+        self.membership().is_none_or(|it| it.is_joining)
     }
 
     /// Returns the features that tell the controller that this broker can mirror, and whether it has
@@ -231,7 +246,7 @@ impl Setup {
 
     /// Returns the name of the listener that voters use to reach each other.
     pub(crate) fn quorum_listener(&self) -> &str {
-        self.membership.as_ref().map_or(&self.inter_broker, |it| &it.to_controllers.listener)
+        self.membership().map_or(&self.inter_broker, |it| &it.to_controllers.listener)
     }
 
     /// Returns this node's endpoint on the quorum listener, if it is advertised.
@@ -242,7 +257,7 @@ impl Setup {
 
     /// Returns the settings for dialing other nodes at a listener.
     pub(crate) fn peer_config(&self, listener: &str) -> Option<&PeerConfig> {
-        let to_controllers = self.membership.as_ref().map(|it| &it.to_controllers);
+        let to_controllers = self.membership().map(|it| &it.to_controllers);
         let mut usual = to_controllers.into_iter().chain(self.to_brokers.as_ref());
         usual.find(|it| it.listener == listener).or_else(|| self.discovery.listeners.get(listener))
     }

@@ -39,7 +39,7 @@ pub(super) fn assumed(view: &View<'_>, config: &BrokerConfig) -> Vec<String> {
         lines.extend(
             config.to_brokers.as_ref().err().map(|why| format!("no node can join this one: {why}")),
         );
-    } else if is_secured && listeners.bound.len() > 1 {
+    } else if is_secured && listeners.of_broker().count() > 1 {
         lines
             .push(format!("{} is not set; other nodes are expected at listener {inner}", names[0]));
     }

@@ -76,7 +76,7 @@ pub(super) fn open_listeners(
     }
     vec![format!(
         "{SUPER_USERS} has {anonymous}: every client of listener {} is a super user. Apache Kafka \
-         needs that entry for an unauthenticated controller listener; Millrace does not",
+         needs that entry for an unauthenticated controller listener; a single Millrace node does not",
         names.join(" and ")
     )]
 }

@@ -11,7 +11,7 @@ use super::cordon::{self, CORDONED};
 use super::delegation::DelegationConfig;
 use super::layers::ConfigError;
 use super::listeners::Listeners;
-use super::membership::Membership;
+use super::membership::{ControllerQuorum, Membership};
 use super::peers::PeerConfig;
 use super::view::View;
 use crate::setup::SHARD_ID_STEP;
@@ -54,8 +54,10 @@ pub struct BrokerConfig {
     pub delegation: Option<DelegationConfig>,
     /// The limits on connections.
     pub connections: ConnectionLimits,
-    /// The cluster that this node belongs to. `None` for a standalone node.
+    /// The cluster that the settings make this node a member of. `None` if its stored state decides.
     pub membership: Option<Membership>,
+    /// The quorum that the node may enter in that case.
+    pub controller_quorum: ControllerQuorum,
     /// The security settings for connections to other brokers, or an error that names what is
     /// missing. A standalone node does not need them.
     pub to_brokers: Result<PeerConfig, String>,
@@ -99,6 +101,7 @@ impl BrokerConfig {
         Ok(Self {
             node_id,
             membership: Membership::resolve(view, &listeners, BrokerId(node_id))?,
+            controller_quorum: ControllerQuorum::resolve(view, &listeners),
             to_brokers: listeners.to_brokers(view).map_err(|error| error.to_string()),
             discovery: listeners.discovery(view),
             replicas: replicas(view),

@@ -11,7 +11,7 @@ use millrace_replication::SecurityProtocol;
 use millrace_replication::config_key::split_list;
 
 use super::layers::ConfigError;
-use super::membership::{has_role, listens_as_controller};
+use super::membership::has_role;
 use super::peers::PeerConfig;
 use super::security::ListenerSecurity;
 use super::view::View;
@@ -98,7 +98,7 @@ pub struct Listeners {
     pub security: BTreeMap<String, ListenerSecurity>,
     /// The advertised listeners. Each corresponds to one in `bound`.
     pub advertised: Vec<Advertised>,
-    /// The controller listeners. They are also in `bound` only if other nodes connect to them.
+    /// The controller listeners. They are also in `bound` if the node has the controller role.
     pub controller: Vec<Listener>,
     /// The name of the inter-broker listener.
     pub inter_broker: String,
@@ -130,7 +130,7 @@ impl Listeners {
             between = inter_broker(view, &reported)?;
         }
         let of_shards = of_shards(view, &map, &reported)?;
-        if listens_as_controller(view) {
+        if has_role(view, "controller") {
             let named = endpoints(view, "advertised.listeners", &map)?;
             for own in &controller {
                 reported.push(Advertised::of(
@@ -193,6 +193,19 @@ impl Listeners {
             founding_peers: 0,
             listeners: listeners.collect(),
         }
+    }
+
+    /// Returns the bound listeners other than the controller listeners.
+    pub(super) fn of_broker(&self) -> impl Iterator<Item = &Listener> {
+        self.bound.iter().filter(|listener| !self.controller.contains(listener))
+    }
+
+    /// Whether the settings alone show that an address is one of this node's controller listeners.
+    pub(super) fn is_own_controller(&self, host: &str, port: u16) -> bool {
+        self.controller.iter().any(|own| {
+            let advertised = self.advertised(&own.name).map(|it| it.address("localhost", own.port));
+            advertised == Some((host, port)) || own.host == host && own.port == port
+        })
     }
 
     /// Returns the advertised address of the bound listener `name`, if it has one.

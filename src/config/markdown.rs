@@ -56,8 +56,8 @@ read only at startup.
 
 The broker binds `listeners` and advertises `advertised.listeners` to clients. Listener names are arbitrary, and
 `listener.security.protocol.map` gives each its protocol: PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL. A listener
-in `controller.listener.names` is bound by a dedicated controller, or by one of several controllers; a standalone node
-does not need it. If `advertised.listeners` is not set, a listener that is bound to one address advertises that address.
+in `controller.listener.names` is bound by every node with the controller role; a single node does not
+need to have one. If `advertised.listeners` is not set, a listener that is bound to one address advertises that address.
 A listener that is bound to all interfaces advertises the host name or the address that the client connected to. If no
 listener has the name in `security.inter.broker.protocol`, Millrace uses the first listener, whereas Kafka does not start.
 

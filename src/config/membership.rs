@@ -1,6 +1,8 @@
 //! A node's role in its cluster: standalone, a broker with remote controllers, a node that uses
 //! `--join`, or a KRaft controller with a controller listener. Sources: KIP-631, KIP-853.
 
+use std::sync::OnceLock;
+
 use millrace_replication::BrokerId;
 use millrace_wire::Uuid;
 
@@ -40,8 +42,76 @@ pub struct ControllerRole {
     pub has_broker: bool,
 }
 
+/// How the settings of a node with both roles name its controller, if they name at most one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NamedController {
+    /// Neither setting is present.
+    None,
+    /// `controller.quorum.voters` lists only this node.
+    OwnId,
+    /// The only bootstrap server is this node.
+    OwnAddress,
+    /// The only bootstrap server is not known to be this node.
+    OtherAddress,
+}
+
+/// The quorum at the controller listener of a node whose settings also fit a single node. The node
+/// enters it if its stored state requires that, or when another node follows it there.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ControllerQuorum {
+    /// How the settings name the controller.
+    pub named: NamedController,
+    /// The node's part in that quorum, or the setting that prevents it.
+    pub membership: Result<Membership, String>,
+    entered: OnceLock<()>,
+}
+
+impl Default for ControllerQuorum {
+    fn default() -> Self {
+        let reason = "restore its process.roles, its controller listener and the setting that \
+                      names its controllers";
+        Self::new(NamedController::None, Err(reason.to_owned()))
+    }
+}
+
+impl ControllerQuorum {
+    /// Describes a quorum that the node has not entered.
+    pub const fn new(named: NamedController, membership: Result<Membership, String>) -> Self {
+        Self { named, membership, entered: OnceLock::new() }
+    }
+
+    pub(super) fn resolve(view: &View<'_>, listeners: &Listeners) -> Self {
+        let is_joining = !view.list(JOIN).is_empty();
+        if is_joining || !has_role(view, "controller") || listeners.controller.is_empty() {
+            return Self::default();
+        }
+
+        let named = match bootstrap_server(view) {
+            _ if !view.list(VOTERS).is_empty() => NamedController::OwnId,
+            Some((host, port)) if listeners.is_own_controller(&host, port) => {
+                NamedController::OwnAddress
+            }
+            Some(_) => NamedController::OtherAddress,
+            None => NamedController::None,
+        };
+        Self::new(named, Membership::read(view, listeners).map_err(|error| error.to_string()))
+    }
+
+    /// Makes the node a member for the rest of the process, on all shards.
+    pub(crate) fn enter(&self) {
+        assert!(self.membership.is_ok(), "the settings do not allow a quorum");
+        self.entered.get_or_init(|| ());
+    }
+
+    /// Returns the membership, once the node has entered the quorum.
+    pub(crate) fn entered(&self) -> Option<&Membership> {
+        self.entered.get().and(self.membership.as_ref().ok())
+    }
+}
+
 impl Membership {
-    /// Reads the cluster settings. Returns `None` for a standalone node.
+    /// Reads the cluster settings. Returns `None` if they also fit a single node, in which case the
+    /// stored state decides.
     pub(super) fn resolve(
         view: &View<'_>,
         listeners: &Listeners,
@@ -55,20 +125,32 @@ impl Membership {
                 format!("a list of voters that includes this controller, whose node.id is {node}");
             return Err(view.statics.refuse(VOTERS, &right));
         }
-        let named = [JOIN, SERVERS, VOTERS].into_iter().find(|name| !view.list(name).is_empty());
+
+        let is_named = naming_setting(view).is_some();
         let has_broker = has_role(view, "broker");
-        if !has_broker && (is_joining || named.is_none()) {
+        if !has_broker && (is_joining || !is_named) {
             return Err(ConfigError::Together(format!(
                 "a controller-only node finds its quorum through {SERVERS} or {VOTERS}: set one of them, and do \
                  not set {JOIN}"
             )));
         }
-        let Some(name) = named.filter(|_| !is_controller || listens_as_controller(view)) else {
+
+        let names_several = voters.len() > 1 || view.list(SERVERS).len() > 1;
+        if !is_named || is_controller && has_broker && !names_several {
             return Ok(None);
-        };
+        }
+        Self::read(view, listeners).map(Some)
+    }
+
+    /// Reads the settings that a member of a cluster needs.
+    fn read(view: &View<'_>, listeners: &Listeners) -> Result<Self, ConfigError> {
+        let is_joining = !view.list(JOIN).is_empty();
+        let is_controller = has_role(view, "controller") && !is_joining;
+        let name = naming_setting(view).unwrap_or(SERVERS);
         let controllers: Option<Vec<_>> = view.list(name).iter().map(|it| address(it)).collect();
         let controllers = controllers
             .ok_or_else(|| view.statics.refuse(name, "comma-separated host:port pairs"))?;
+
         let to_controllers = listeners.to_controllers(view)?;
         if !listeners.of_shards.is_empty() {
             return Err(ConfigError::Together(
@@ -85,7 +167,8 @@ impl Membership {
             );
             return Err(view.statics.refuse("listeners", &right));
         }
-        Ok(Some(Self {
+
+        Ok(Self {
             controllers,
             to_controllers,
             heartbeat_ms: view.unsigned("broker.heartbeat.interval.ms"),
@@ -93,10 +176,10 @@ impl Membership {
             is_joining,
             controller_role: is_controller.then_some(ControllerRole {
                 listeners,
-                voters,
-                has_broker,
+                voters: voters(view)?,
+                has_broker: has_role(view, "broker"),
             }),
-        }))
+        })
     }
 
     /// Whether this node is only a broker, so that it does not bind the controllers' listener.
@@ -105,12 +188,14 @@ impl Membership {
     }
 }
 
-/// Whether the controller listeners are bound. A combined node with a single configured controller
-/// is that controller, and runs standalone.
-pub(super) fn listens_as_controller(view: &View<'_>) -> bool {
-    let has_others = [SERVERS, VOTERS].iter().any(|name| view.list(name).len() > 1);
-    !has_role(view, "broker")
-        || has_role(view, "controller") && has_others && view.list(JOIN).is_empty()
+/// Returns the setting through which the node finds its controllers.
+fn naming_setting(view: &View<'_>) -> Option<&'static str> {
+    [JOIN, SERVERS, VOTERS].into_iter().find(|name| !view.list(name).is_empty())
+}
+
+/// Returns the first entry of `controller.quorum.bootstrap.servers`.
+pub(crate) fn bootstrap_server(view: &View<'_>) -> Option<(String, u16)> {
+    address(view.list(SERVERS).first()?)
 }
 
 /// Whether `process.roles` includes a role.

@@ -156,7 +156,7 @@ pub(crate) struct Context {
 
 impl Context {
     pub(crate) fn new(id: ShardId, setup: Arc<Setup>, seed: u64) -> Self {
-        let is_member = setup.membership.is_some();
+        let is_member = setup.membership().is_some();
         Self {
             id,
             image: Arc::new(Image::empty()),
@@ -307,7 +307,7 @@ impl Context {
 
     /// Returns true if a partition has replicas on other brokers or could get them at any time.
     pub(crate) fn is_shared(&self, id: PartitionId) -> bool {
-        if !self.has_peers || self.setup.membership.is_some() {
+        if !self.has_peers || self.setup.membership().is_some() {
             return self.has_peers;
         }
         let topic = self.image.topic_by_id(id.topic);

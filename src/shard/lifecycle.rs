@@ -32,6 +32,7 @@ mod founding;
 mod image;
 mod locations;
 mod lost;
+mod membership;
 mod metadata_log;
 mod moves;
 mod offsets;
@@ -236,6 +237,9 @@ impl Supervisor<'_> {
             MetadataNotice::Control(control, cluster_id) => {
                 self.cx.control = control;
                 self.cx.cluster_id = cluster_id;
+                if self.cx.setup.membership().is_some() {
+                    self.expect_peers();
+                }
                 self.network.open_listeners(self.cx);
             }
             MetadataNotice::Probed(caller) => self.on_probed(&caller),

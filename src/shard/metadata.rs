@@ -201,6 +201,10 @@ impl Metadata {
         self.formatted = self.formatted.take().or(records);
     }
 
+    pub(crate) const fn has_bootstrap_records(&self) -> bool {
+        self.formatted.is_some()
+    }
+
     /// Marks the controlled shutdown as complete, so that another stop request acts immediately.
     pub(crate) const fn on_left(&mut self) {
         self.is_leaving = true;

@@ -10,7 +10,7 @@
     reason = "it runs before there is a shard"
 )]
 
-use std::net::{ToSocketAddrs, UdpSocket};
+use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -19,8 +19,8 @@ use millrace_net::messages::api_versions::{ApiVersionsRequest, Caller, Responder
 
 use super::join::{WAIT_MAX, id_of_directory, id_of_joined};
 use super::{CLIENT_ID, security};
-use crate::config::BrokerConfig;
-use crate::config::membership::host_and_port;
+use crate::config::membership::{NamedController, bootstrap_server, host_and_port};
+use crate::config::{BrokerConfig, Listener, Loaded, View};
 use crate::setup::METADATA_DIRECTORY;
 use crate::shard::network::channels::greeting;
 
@@ -113,19 +113,46 @@ fn call(address: &str, security: &Security, caller: &Caller) -> Result<Responder
 
 /// Whether an entry of `--join` leads to this node's inter-broker listener under another name.
 fn is_bound_here(config: &BrokerConfig, (host, port): &(String, u16)) -> bool {
-    let resolve =
-        |host: &str| (host, 0).to_socket_addrs().into_iter().flatten().collect::<Vec<_>>();
     let mut listeners = config.listeners.bound.iter();
-    let Some(own) =
-        listeners.find(|it| it.name == config.listeners.inter_broker && it.port == *port)
-    else {
-        return false;
+    let own = listeners.find(|it| it.name == config.listeners.inter_broker && it.port == *port);
+    own.is_some_and(|own| resolve(host).iter().any(|address| listens_at(own, address)))
+}
+
+/// Recognizes a sole bootstrap server that is this node under another name. A name that also has
+/// the addresses of other hosts is not this node.
+pub fn resolve_bootstrap_server(loaded: &mut Loaded) {
+    let config = &mut loaded.config;
+    let is_undecided = config.membership.is_none()
+        && config.controller_quorum.named == NamedController::OtherAddress
+        && !has_metadata_log(config);
+    if !is_undecided {
+        return;
+    }
+
+    let (host, port) = bootstrap_server(&View::of(&loaded.statics)).expect("it is named");
+    let addresses = resolve(&host);
+    let is_own = |listener: &Listener| {
+        // `localhost` has an address in each family, and a listener may have only one of them.
+        let is_local = |address: &SocketAddr| {
+            listens_at(listener, address) || address.is_ipv6() && address.ip().is_loopback()
+        };
+        listener.port == port && !addresses.is_empty() && addresses.iter().all(is_local)
     };
-    let addresses = resolve(host);
-    if own.is_wildcard() {
-        addresses.iter().any(|it| UdpSocket::bind(it).is_ok())
+    if config.listeners.controller.iter().any(is_own) {
+        config.controller_quorum.named = NamedController::OwnAddress;
+    }
+}
+
+/// Returns the addresses of a host, with port 0. There are none if it does not resolve.
+fn resolve(host: &str) -> Vec<SocketAddr> {
+    (host, 0).to_socket_addrs().into_iter().flatten().collect()
+}
+
+fn listens_at(listener: &Listener, address: &SocketAddr) -> bool {
+    if listener.is_wildcard() {
+        UdpSocket::bind(address).is_ok()
     } else {
-        resolve(&own.host).iter().any(|it| addresses.contains(it))
+        resolve(&listener.host).contains(address)
     }
 }
 

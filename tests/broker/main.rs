@@ -33,6 +33,7 @@ mod log_dirs;
 mod logging;
 mod logging_output;
 mod logins;
+mod membership;
 mod metadata_log;
 mod monitoring;
 mod moves;

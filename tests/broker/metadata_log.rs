@@ -19,6 +19,7 @@ use millrace_replication::record::{
 use millrace_replication::{BrokerId, Record};
 use millrace_wire::Uuid;
 
+pub(crate) const CLUSTER_ID: &str = "bWlsbHJhY2Utb3JhY2xlMQ";
 const LOG: &str = "__cluster_metadata-0/00000000000000000000.log";
 
 /// The records as one batch.
@@ -83,17 +84,27 @@ fn control_batch(base_offset: i64, records: &[ControlRecord]) -> Bytes {
 
 /// Where a Kafka release stores the bootstrap records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Release {
+pub(crate) enum Release {
     /// In a file of its own.
     V4_3,
     /// In the first snapshot, after the voters.
     V4_4,
 }
 
-/// Writes what `kafka-storage format --standalone` writes: `meta.properties`, the voters and the bootstrap records.
-fn format(dir: &Path, release: Release, voters: &[ControlRecord], first: &[Record]) {
-    let text = "version=1\ncluster.id=bWlsbHJhY2Utb3JhY2xlMQ\nnode.id=1\n\
-        directory.id=AAAAAAAAAAAAAAAAAAAABQ\n";
+pub(crate) fn directory_id(node: u16) -> Uuid {
+    Uuid(1_000 + u128::from(node))
+}
+
+/// Writes what `kafka-storage format` writes: `meta.properties`, any voters and the bootstrap records.
+pub(crate) fn format_node(
+    dir: &Path,
+    node: u16,
+    release: Release,
+    voters: &[ControlRecord],
+    first: &[Record],
+) {
+    let id = directory_id(node);
+    let text = format!("version=1\ncluster.id={CLUSTER_ID}\nnode.id={node}\ndirectory.id={id}\n");
     std::fs::write(dir.join("meta.properties"), text).expect("written");
     std::fs::create_dir(dir.join("__cluster_metadata-0")).expect("made");
     let snapshot = |controls: &[ControlRecord], records: &[Record]| {
@@ -107,14 +118,16 @@ fn format(dir: &Path, release: Release, voters: &[ControlRecord], first: &[Recor
     };
     let behind_voters = if release == Release::V4_4 { first } else { &[] };
     let name = "__cluster_metadata-0/00000000000000000000-0000000000.checkpoint";
-    std::fs::write(dir.join(name), snapshot(voters, behind_voters)).expect("written");
+    if release == Release::V4_4 || !voters.is_empty() {
+        std::fs::write(dir.join(name), snapshot(voters, behind_voters)).expect("written");
+    }
     if release == Release::V4_3 {
         let path = dir.join("bootstrap.checkpoint");
         std::fs::write(path, snapshot(&[], first)).expect("written");
     }
 }
 
-fn level(name: &str, feature_level: i16) -> Record {
+pub(crate) fn level(name: &str, feature_level: i16) -> Record {
     FeatureLevelRecord { name: name.to_owned(), feature_level }.into()
 }
 
@@ -129,7 +142,7 @@ fn begin_formatted(release: Release) {
     let dir = tempfile::tempdir().expect("a directory");
     let voter = Voter {
         id: BrokerId(1),
-        directory_id: Uuid(5),
+        directory_id: directory_id(1),
         endpoints: vec![("CONTROLLER".to_owned(), "localhost".to_owned(), 9093)],
         kraft_versions: (0, 1),
     };
@@ -143,7 +156,7 @@ fn begin_formatted(release: Release) {
         iterations: 4096,
     };
     let first = [level("metadata.version", 25), level("group.version", 1), user.into()];
-    format(dir.path(), release, &voters, &first);
+    format_node(dir.path(), 1, release, &voters, &first);
     let broker = Broker::start(
         dir.path(),
         &["--set", "metadata.log.max.record.bytes.between.snapshots=500"],
@@ -202,7 +215,7 @@ fn begin_formatted(release: Release) {
 #[test]
 fn a_cluster_of_a_newer_kafka_is_refused_with_the_reason() {
     let dir = tempfile::tempdir().expect("a directory");
-    format(dir.path(), Release::V4_3, &[], &[level("metadata.version", 99)]);
+    format_node(dir.path(), 1, Release::V4_3, &[], &[level("metadata.version", 99)]);
     let output = std::process::Command::new(env!("CARGO_BIN_EXE_millrace"))
         .args(["--listen", "127.0.0.1:0", "--data-dir"])
         .arg(dir.path())

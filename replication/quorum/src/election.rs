@@ -80,6 +80,37 @@ impl ElectionState {
     }
 }
 
+/// The contents of the file, with what they reveal about the node's quorum.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StoredElection {
+    /// The last election.
+    pub state: ElectionState,
+    /// Whether the file has the version for voters in the log.
+    pub is_dynamic: bool,
+    /// The configured voters at that time, if the file lists them.
+    pub static_voters: Vec<BrokerId>,
+}
+
+impl StoredElection {
+    /// Parses the contents of the file. Returns `None` if they are invalid.
+    pub fn from_json(text: &str) -> Option<Self> {
+        let value: Value = serde_json::from_str(text).ok()?;
+        let listed = value["currentVoters"].as_array().into_iter().flatten();
+        let ids = listed.filter_map(|voter| i32::try_from(voter["voterId"].as_i64()?).ok());
+        Some(Self {
+            state: ElectionState::from_json(text).ok()?,
+            is_dynamic: value["data_version"] != 0,
+            static_voters: ids.map(BrokerId).collect(),
+        })
+    }
+
+    /// Returns every node that the file shows to be a voter, possibly more than once.
+    pub fn known_voters(&self) -> impl Iterator<Item = BrokerId> {
+        let candidate = self.state.voted.map(|key| key.id);
+        self.static_voters.iter().copied().chain(self.state.leader).chain(candidate)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use millrace_replication::control::Voter;

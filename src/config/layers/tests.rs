@@ -97,7 +97,7 @@ fn a_kraft_nodes_file_starts_without_a_warning() {
     assert_eq!(loaded.config.log_dirs, ["/var/lib/one", "/var/lib/two"]);
     assert_eq!(loaded.config.metadata_log_dir, "/var/lib/one");
     assert_eq!(crate::config::View::of(&loaded.statics).int("num.partitions"), 4);
-    assert_eq!(loaded.config.listeners.bound.len(), 1);
+    assert_eq!(loaded.config.listeners.bound.len(), 2);
     assert_eq!(loaded.accepted, ["num.network.threads", "num.recovery.threads.per.data.dir"]);
 }
 
@@ -425,14 +425,14 @@ fn a_file_with_logins_and_rights_starts_as_it_is_and_each_line_counts() {
 }
 
 #[test]
-fn a_controller_of_several_listens_as_one() {
+fn a_controller_listener_is_bound_however_many_controllers_are_named() {
     let both = "log.dirs=/d\nlisteners=PLAINTEXT://a:9092,CTL://:9093\n\
                 controller.listener.names=CTL";
     let bound = |text: &str| {
         let loaded = load(&Inputs { file: Some(text), ..Inputs::default() });
         loaded.unwrap().config.listeners.bound.len()
     };
-    assert_eq!(bound(&format!("{both}\ncontroller.quorum.voters=1@:9093")), 1);
+    assert_eq!(bound(&format!("{both}\ncontroller.quorum.voters=1@:9093")), 2);
     assert_eq!(bound(&format!("{both}\ncontroller.quorum.voters=1@a:9093,2@b:9093")), 2);
     assert_eq!(bound(&format!("{both}\ncontroller.quorum.bootstrap.servers=a:1,b:1")), 2);
     for (text, part) in [

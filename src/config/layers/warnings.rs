@@ -40,7 +40,7 @@ pub(super) fn of_no_listener(statics: &Statics, listeners: &Listeners) -> Vec<St
     // Remote controllers have a listener that this node does not bind.
     let controllers = split_list(statics.get("controller.listener.names").unwrap_or_default());
     let names = || {
-        let own = listeners.bound.iter().filter(|it| !listeners.controller.contains(it));
+        let own = listeners.of_broker();
         let own = own.map(|it| it.name.as_str());
         own.chain(controllers.iter().copied())
     };

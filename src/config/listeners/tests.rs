@@ -35,15 +35,14 @@ fn names_are_free_bound_and_advertised_addresses_differ() {
     let listeners = resolve([
         ("listeners", "INSIDE://:9092,OUTSIDE://[::1]:9094,CTL://:9093"),
         ("advertised.listeners", "OUTSIDE://kafka.example:19094,INSIDE://10.0.0.1:9092"),
-        ("listener.security.protocol.map", "INSIDE:PLAINTEXT,outside:plaintext,CTL:SSL"),
+        ("listener.security.protocol.map", "INSIDE:PLAINTEXT,outside:plaintext,CTL:PLAINTEXT"),
         ("inter.broker.listener.name", "INSIDE"),
         ("controller.listener.names", "CTL"),
     ])
     .unwrap();
     let names: Vec<_> = listeners.bound.iter().map(|one| one.name.as_str()).collect();
-    assert_eq!(names, ["INSIDE", "OUTSIDE"]);
+    assert_eq!(names, ["INSIDE", "OUTSIDE", "CTL"]);
     assert_eq!(listeners.bound[1].host, "::1");
-    // The controller listener is recognized but not bound, whatever its protocol.
     assert_eq!(listeners.controller[0].port, 9093);
     let outside = listeners.advertised("OUTSIDE").unwrap();
     assert_eq!(outside.address("", 9094), ("kafka.example", 19094));

@@ -79,7 +79,7 @@ pub const BROKER: &[ConfigKey] = keys! {
     "controlled.shutdown.enable" Boolean Some("true"), Any, ReadOnly, Used,
         "Whether the broker moves its partition leadership to other brokers before it shuts down.";
     "controller.listener.names" List None, SetNotEmpty(&[]), ReadOnly, Used,
-        "Names of the controller listeners. A standalone node does not bind them.";
+        "Names of the controller listeners. Every node with the controller role binds them.";
     "controller.performance.always.log.threshold.ms" Long Some("2000"), AtLeast(0), ReadOnly, Internal,
         "Controller events slower than this are logged, in milliseconds.";
     "controller.performance.sample.period.ms" Long Some("60000"), AtLeast(100), ReadOnly, Internal,

@@ -70,6 +70,8 @@ pub(crate) struct Follow {
     pub bytes_max: u32,
     /// When the fetch responds with whatever is available.
     pub until: Mono,
+    /// Whether the fetch arrived on a controller listener.
+    pub is_at_controller: bool,
 }
 
 /// A fetch of one chunk of a snapshot.

@@ -26,6 +26,8 @@ pub(super) struct Found {
     pub names: BTreeSet<String>,
     /// Whether it holds a non-empty metadata log.
     pub has_metadata_log: bool,
+    /// Whether that log has more than what formatting writes.
+    pub has_metadata_records: bool,
     /// One of its partition directories. This is searched for only if there is no metadata log.
     pub partition: Option<String>,
     /// Why the directory is unusable.
@@ -74,7 +76,9 @@ pub(super) fn judge(setup: &Setup, found: &[Found]) -> Result<Belonging, String>
     let metadata = match with_log[..] {
         [only] => only,
         // The controllers hold the log. Any local one is a copy that Apache Kafka left.
-        _ if setup.membership.is_some() && !is_controller => with_log.first().copied().unwrap_or(0),
+        _ if setup.membership().is_some() && !is_controller => {
+            with_log.first().copied().unwrap_or(0)
+        }
         // This controller fetches the log from the others.
         [] if is_controller => planned_metadata_dir(setup, found),
         [] => new_metadata_dir(setup, found)?,
@@ -88,7 +92,7 @@ pub(super) fn judge(setup: &Setup, found: &[Found]) -> Result<Belonging, String>
             ));
         }
     };
-    if !with_log.is_empty() && cluster_id.is_none() && setup.membership.is_none() {
+    if !with_log.is_empty() && cluster_id.is_none() && setup.membership().is_none() {
         return Err(format!(
             "{} has a metadata log, but no log directory has a {META_PROPERTIES_FILE} with the \
              cluster ID; restore that file, or start once with CLUSTER_ID=… in the environment",
@@ -127,7 +131,7 @@ fn cluster_id(setup: &Setup, found: &[Found]) -> Result<Option<String>, String> 
         }
         if properties.node_id != setup.node_id {
             let has_joined =
-                setup.membership.is_none() && !found.iter().any(|dir| dir.has_metadata_log);
+                setup.membership().is_none() && !found.iter().any(|dir| dir.has_metadata_log);
             let joined =
                 "; a node that has joined a cluster must always be started with --join HOST:PORT";
             return Err(format!(

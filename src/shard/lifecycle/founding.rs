@@ -96,12 +96,22 @@ impl Supervisor<'_> {
         }
         let is_same_cluster = *caller.cluster_id == *self.cx.cluster_id;
         let is_stale = is_same_cluster && caller.has_voters;
+        let is_waiting = matches!(self.lifecycle.founding, Founding::Waiting { .. });
+        let is_controller = self.cx.setup.controller_endpoint(&caller.listener).is_some();
+        if is_waiting && is_controller && caller.has_voters {
+            return self.cx.fail_all(format!(
+                "this node is a member of a cluster and must not run alone: its metadata log is \
+                 empty, but the controller at {address} has a quorum; list the other controllers \
+                 in controller.quorum.bootstrap.servers or controller.quorum.voters"
+            ));
+        }
+
         let is_conflict = match self.lifecycle.founding {
             Founding::Waiting { .. } => true,
             Founding::Done => !is_same_cluster || is_stale,
             Founding::No => is_stale && self.cx.setup.discovery.wait_ms > 0,
         };
-        if is_conflict && caller.expected_id >= 0 && self.cx.setup.membership.is_none() {
+        if is_conflict && caller.expected_id >= 0 && self.cx.setup.membership().is_none() {
             let (id, cluster) = (caller.expected_id, &caller.cluster_id);
             let reason = format!(
                 "the node at {address} knows this address as node {id} of cluster {cluster}"

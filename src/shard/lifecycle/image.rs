@@ -16,13 +16,18 @@ impl Supervisor<'_> {
     /// Switches to multi-broker operation when the image first contains another broker.
     fn note_peers(&mut self) {
         let me = BrokerId(self.cx.setup.node_id);
-        if !self.cx.has_peers && self.cx.image.brokers().any(|broker| broker.id != me) {
-            self.cx.has_peers = true;
-            if self.cx.is_serving() {
-                self.replicas.look_at_replicas_later(self.cx);
-                // Replication throttles apply from now on.
-                self.update_quotas();
-            }
+        if self.cx.image.brokers().any(|broker| broker.id != me) {
+            self.expect_peers();
+        }
+    }
+
+    /// Switches to multi-broker operation.
+    pub(super) fn expect_peers(&mut self) {
+        let had_peers = std::mem::replace(&mut self.cx.has_peers, true);
+        if !had_peers && self.cx.is_serving() {
+            self.replicas.look_at_replicas_later(self.cx);
+            // Replication throttles apply from now on.
+            self.update_quotas();
         }
     }
 

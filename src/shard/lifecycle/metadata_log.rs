@@ -14,9 +14,10 @@ use tracing::warn;
 use crate::logging::target;
 use crate::setup::METADATA_LEADER_EPOCH;
 use crate::shard::context::{CONTROLLER_OWNER, METADATA_OWNER, MessageBatch};
+use crate::shard::lifecycle::membership::StartMode;
 use crate::shard::lifecycle::start::What;
 use crate::shard::lifecycle::{Supervisor, Timer};
-use crate::shard::metadata::{controller, has_quorum, metadata_log_config, snapshot};
+use crate::shard::metadata::{controller, metadata_log_config, snapshot};
 
 /// The size of one read of the metadata log.
 const REPLAY_BYTES: u32 = 4 << 20;
@@ -24,7 +25,7 @@ const REPLAY_BYTES: u32 = 4 << 20;
 impl Supervisor<'_> {
     /// Reads the bootstrap records, in case this controller becomes the cluster's first leader.
     pub(super) fn read_formatted(&mut self) {
-        if self.cx.setup.controller_role().is_none() {
+        if self.cx.setup.controller_endpoints.is_empty() {
             return;
         }
         let directory = self.cx.metadata_directory();
@@ -187,23 +188,29 @@ impl Supervisor<'_> {
 
     /// Continues startup with the replayed image, or with the quorum if the node belongs to one.
     fn end_replay(&mut self) {
-        let start = &mut self.lifecycle.start;
-        let Some(draft) = start.draft.take() else { return };
+        let Some(draft) = self.lifecycle.start.draft.take() else { return };
         let image = draft.finish().0;
-        let follows = start.is_led && image.quorum().voters.is_none();
-        if follows || has_quorum(&self.cx.setup, &image) {
-            // Some of these records may be uncommitted, which only the quorum can determine.
-            let log = start.log.take();
-            let directory = self.plan_directory_id();
-            return self.metadata().start_in_quorum(directory, &image, log);
-        }
-        if self.cx.setup.membership.is_some() {
+        let stored = self.stored_state(&image);
+        if self.cx.setup.membership().is_some() && !stored.is_joined(&self.cx.setup) {
             // The node was standalone so far. The controllers confirm that the cluster matches.
-            start.log = None;
+            self.lifecycle.start.log = None;
             return self.learn();
         }
-        start.image = Some(image);
-        self.next_stage();
+
+        match stored.start_mode(&self.cx.setup) {
+            Err(error) => return self.cx.fail(error.to_string()),
+            Ok(StartMode::OwnController) => {
+                self.lifecycle.start.image = Some(image);
+                return self.next_stage();
+            }
+            Ok(StartMode::ControllerQuorum) => self.enter_controller_quorum(),
+            Ok(StartMode::JoinedQuorum) => {}
+        }
+
+        // Some of these records may be uncommitted, which only the quorum can determine.
+        let log = self.lifecycle.start.log.take();
+        let directory = self.plan_directory_id();
+        self.metadata().start_in_quorum(directory, &image, log);
     }
 
     fn replay_metadata(&mut self, result: Result<Bytes, IoError>) {

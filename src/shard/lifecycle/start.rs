@@ -20,20 +20,21 @@ use millrace_engine::partition_metadata::{
 };
 use millrace_engine::{LeaderEpoch, Log, ShardCheckpoint};
 use millrace_io::{Completion, Details, DirEntry, IoError, IoErrorKind, Op, Token};
-use millrace_quorum::election::{ElectionState, FILE_NAME};
+use millrace_quorum::election::{FILE_NAME, StoredElection};
 use millrace_replication::{Image, ImageDraft};
 use millrace_wire::Uuid;
-use tracing::warn;
+use tracing::{info, warn};
 
 use crate::logging::target;
 use crate::setup::METADATA_DIRECTORY;
 use crate::shard::context::{Known, MessageBatch, PartitionId, checkpointed_shard, note_offsets};
 use crate::shard::lifecycle::dirs::{self, Found};
+use crate::shard::lifecycle::membership::{self, StartMode, StoredState};
 use crate::shard::lifecycle::postponed::Job;
 use crate::shard::lifecycle::replay::Replays;
 use crate::shard::lifecycle::strays::{self, Suspect};
 use crate::shard::lifecycle::{LifecycleMessage, Supervisor, token};
-use crate::shard::metadata::{has_quorum, snapshot as metadata_snapshot};
+use crate::shard::metadata::{BOOTSTRAP_FILE, has_quorum, snapshot as metadata_snapshot};
 
 /// The size limit of a text file. It allows for the offsets of several hundred thousand partitions.
 const TEXT_BYTES_MAX: u32 = 64 << 20;
@@ -124,8 +125,8 @@ pub(super) struct Start {
     pub(super) image: Option<Arc<Image>>,
     /// The offset of the next metadata batch to replay.
     pub(super) replay_at: i64,
-    /// Whether `quorum-state` shows that this node followed another leader of a dynamic quorum.
-    pub(super) is_led: bool,
+    /// The contents of `quorum-state`.
+    election: Option<StoredElection>,
     /// The id that the metadata directory will get, if it was needed before being written.
     pub(super) planned_id: Option<Uuid>,
     /// Whether the nodes in `--join` were reached and form a quorum of their own.
@@ -135,9 +136,13 @@ pub(super) struct Start {
 
 impl Start {
     fn note_metadata_entries(&mut self, dir: usize, entries: Vec<DirEntry>) {
-        self.found[dir].has_metadata_log = entries.iter().any(|it| {
-            it.length > 0 && matches!(it.name.rsplit_once('.'), Some((_, "log" | "checkpoint")))
+        let mut files = entries.iter().filter(|file| {
+            file.length > 0 && matches!(file.name.rsplit_once('.'), Some((_, "log" | "checkpoint")))
         });
+        self.found[dir].has_metadata_log = files.clone().next().is_some();
+        self.found[dir].has_metadata_records =
+            files.any(|file| metadata_snapshot::parse_name(&file.name) != Some(0));
+
         let parse = |it: DirEntry| metadata_snapshot::parse_name(&it.name).map(|at| (at, it.name));
         if let Some(newest) = entries.into_iter().filter_map(parse).max() {
             self.snapshots.insert(dir, newest);
@@ -291,11 +296,11 @@ impl Supervisor<'_> {
             }
             (What::Election, Outcome::Read(bytes)) => {
                 // A corrupt file is reported later, by the code that needs it.
-                let text = String::from_utf8_lossy(&bytes);
-                let leader = ElectionState::from_json(&text).ok().and_then(|it| it.leader);
-                // A static quorum, as Apache Kafka may have had, stores no directory ids here.
-                start.is_led = leader.is_some_and(|leader| leader.0 != self.cx.setup.node_id)
-                    && text.contains("votedDirectoryId");
+                start.election = StoredElection::from_json(&String::from_utf8_lossy(&bytes));
+                if let Some(election) = &start.election {
+                    membership::check_static_voters(&self.cx.setup, election)
+                        .map_err(|error| error.to_string())?;
+                }
             }
             _ => {}
         }
@@ -340,6 +345,11 @@ impl Supervisor<'_> {
             Stage::Replay | Stage::Done => Stage::Done,
         };
         let stage = start.stage;
+        let is_empty = start.found.iter().all(|dir| !dir.has_metadata_log);
+        if stage == Stage::Metadata || stage == Stage::Read && is_empty {
+            self.enter_quorum_before_replay();
+        }
+
         match stage {
             Stage::Make => {}
             Stage::Look => self.look(),
@@ -384,12 +394,42 @@ impl Supervisor<'_> {
         }
     }
 
+    /// Combines the metadata that has been read with what else the directories show.
+    pub(super) fn stored_state<'a>(&'a self, image: &'a Image) -> StoredState<'a> {
+        let start = &self.lifecycle.start;
+        StoredState {
+            image,
+            election: start.election.as_ref(),
+            has_records: start.found.iter().any(|dir| dir.has_metadata_records),
+            is_formatted: self.metadata.has_bootstrap_records()
+                || start.found.iter().any(|dir| dir.names.contains(BOOTSTRAP_FILE)),
+        }
+    }
+
+    /// Enters the quorum if the snapshot or the lack of a log requires it. Every other outcome needs
+    /// the whole log.
+    fn enter_quorum_before_replay(&self) {
+        let empty = Image::empty();
+        let image = self.lifecycle.start.draft.as_ref().map_or(&empty, ImageDraft::image);
+        if self.cx.setup.membership().is_none()
+            && self.stored_state(image).start_mode(&self.cx.setup)
+                == Ok(StartMode::ControllerQuorum)
+        {
+            self.enter_controller_quorum();
+        }
+    }
+
+    pub(super) fn enter_controller_quorum(&self) {
+        info!(target: target::QUORUM, "this node is not a cluster of its own, so it starts in a quorum");
+        self.cx.setup.controller_quorum.enter();
+    }
+
     /// Whether this node reads a local metadata log, instead of only fetching it from controllers.
     /// A node that uses `--join` has a local log after its first startup.
     fn has_own_log(&self) -> bool {
         let start = &self.lifecycle.start;
         let has_log = start.found[self.cx.metadata_dir].has_metadata_log;
-        let membership = self.cx.setup.membership.as_ref();
+        let membership = self.cx.setup.membership();
         membership.is_none_or(|it| it.controller_role.is_some() || it.is_joining && has_log)
     }
 
@@ -459,7 +499,7 @@ impl Supervisor<'_> {
 
     /// Searches for partitions if there is no metadata log, as `dirs.rs` requires.
     fn find_partitions(&mut self) {
-        let is_member = self.cx.setup.membership.is_some();
+        let is_member = self.cx.setup.membership().is_some();
         if is_member || self.lifecycle.start.found.iter().any(|dir| dir.has_metadata_log) {
             return;
         }
@@ -476,7 +516,7 @@ impl Supervisor<'_> {
             Ok(belonging) => belonging,
             Err(reason) => return self.cx.fail(reason),
         };
-        let is_member = self.cx.setup.membership.is_some();
+        let is_member = self.cx.setup.membership().is_some();
         // A cluster member learns the id from the controllers.
         let cluster_id = belonging.cluster_id.unwrap_or_else(|| {
             if is_member { String::new() } else { self.cx.random.uuid().to_string() }
@@ -505,7 +545,9 @@ impl Supervisor<'_> {
             return;
         }
         self.read_formatted();
-        if self.lifecycle.start.found[metadata].has_metadata_log {
+        // A controller may have voted before it received its first record.
+        let is_controller = !self.cx.setup.controller_endpoints.is_empty();
+        if is_controller || self.lifecycle.start.found[metadata].has_metadata_log {
             self.start_read(What::Election, metadata, self.cx.metadata_directory().join(FILE_NAME));
         }
         if let Some((_, name)) = self.lifecycle.start.snapshots.get(&metadata) {

@@ -2,6 +2,7 @@
 
 use millrace_io::ShardId;
 use millrace_net::messages::api_versions::{Caller, Responder};
+use millrace_replication::image::Endpoint;
 use millrace_wire::Uuid;
 
 use crate::shard::context::Context;
@@ -18,7 +19,11 @@ impl Metadata {
         caller: Caller,
     ) -> Responder {
         let is_authenticated = network.has_logged_in(to.client);
-        let own = own_route(cx).filter(|_| !caller.host.is_empty() && is_authenticated);
+        // A caller at a controller listener must not be directed to the inter-broker listener.
+        let listener = network.listener_of(cx, to.client).filter(|_| cx.setup.manages_own_quorum());
+        let at_controller = listener.and_then(|it| cx.setup.controller_endpoint(&it.name));
+        let own = at_controller.map(route_to).or_else(|| own_route(cx));
+        let own = own.filter(|_| !caller.host.is_empty() && is_authenticated);
         let Some(own) = own else { return Responder::default() };
         let is_node = network.is_node_connection(cx, to);
         let is_same_cluster = *caller.cluster_id == *cx.cluster_id;
@@ -50,6 +55,9 @@ impl Metadata {
 
 /// Returns the address at which other nodes reach this one.
 pub(super) fn own_route(cx: &Context) -> Option<Route> {
-    let own = cx.setup.quorum_endpoint()?;
-    Some(Route { listener: own.name.clone(), host: own.host.clone(), port: own.port })
+    cx.setup.quorum_endpoint().map(route_to)
+}
+
+fn route_to(endpoint: &Endpoint) -> Route {
+    Route { listener: endpoint.name.clone(), host: endpoint.host.clone(), port: endpoint.port }
 }

@@ -203,7 +203,7 @@ impl MetadataMut<'_> {
 
     /// Returns the address to fetch from: the known leader, or else the next bootstrap server.
     pub(super) fn metadata_address(&mut self) -> Option<(String, u16)> {
-        let servers = &self.cx.setup.membership.as_ref()?.controllers;
+        let servers = &self.cx.setup.membership()?.controllers;
         let observer = &mut self.state.member.as_mut()?.observer;
         let known = observer.leader.as_ref().map(|(_, host, port)| (host.clone(), *port));
         observer.requested = known.or_else(|| {
@@ -491,7 +491,7 @@ fn request_for_cluster(cx: &mut Context, network: &mut Network, endpoint_type: i
 
 /// Whether this node was started with `--join`.
 pub(crate) fn is_joining(cx: &Context) -> bool {
-    cx.setup.membership.as_ref().is_some_and(|membership| membership.is_joining)
+    cx.setup.membership().is_some_and(|membership| membership.is_joining)
 }
 
 fn of_another_cluster(cx: &Context) -> String {

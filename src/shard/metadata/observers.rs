@@ -22,7 +22,7 @@ use crate::shard::context::{
     Context, Follow, Found, MetadataLogRequest, MetadataLogResponse, Piece, Standing,
 };
 use crate::shard::metadata::controller::{Controller, snapshot};
-use crate::shard::metadata::quorum::refuse_node;
+use crate::shard::metadata::quorum::{QuorumListener, refuse_node};
 use crate::shard::metadata::{Metadata, MetadataMut, MetadataReply, Timer};
 
 /// A snapshot that has not been read for this long is dropped.
@@ -85,6 +85,13 @@ impl MetadataMut<'_> {
             return self.refer_to_controller(ticket);
         }
         match query {
+            MetadataLogRequest::Log(follow) if self.needs_controller_quorum(&follow) => {
+                if self.begin_quorum(QuorumListener::Controller) {
+                    self.release_observers();
+                }
+                // The node retries.
+                refuse_node(self.cx, ticket, Fault::BrokerNotAvailable);
+            }
             MetadataLogRequest::Log(follow) => self.serve_observer(ticket, follow),
             MetadataLogRequest::Snapshot(piece) => {
                 let response = self.snapshot_piece(piece);
@@ -97,6 +104,15 @@ impl MetadataMut<'_> {
             MetadataLogRequest::Quorum(_) => {}
         }
         self.set_observers_deadline();
+    }
+
+    /// Whether a fetch shows that this node is the first controller of a cluster with Kafka's
+    /// settings. A quorum at the controller listener would exclude nodes that have used `--join`.
+    fn needs_controller_quorum(&self, follow: &Follow) -> bool {
+        follow.is_at_controller
+            && follow.node.0 >= 0
+            && self.cx.setup.controller_quorum.membership.is_ok()
+            && self.state.observers.known.keys().all(|(id, _)| *id < 0)
     }
 
     /// Handles a Raft request about the voter set or the leadership.
@@ -115,7 +131,10 @@ impl MetadataMut<'_> {
                 return refuse_node(self.cx, ticket, Fault::UnsupportedVersion);
             }
             let is_welcome = is_wanted || self.takes_voter(self.cx.now.mono, id);
-            if !self.state.has_quorum() && is_welcome && self.begin_quorum() {
+            if !self.state.has_quorum()
+                && is_welcome
+                && self.begin_quorum(QuorumListener::InterBroker)
+            {
                 self.release_observers();
             } else if self.state.has_quorum() && is_welcome {
                 return self.on_node_request(ticket, request);
@@ -369,13 +388,17 @@ impl Observers {
             last_fetch_timestamp: cx.now.wall.0,
             last_caught_up_timestamp: cx.now.wall.0,
         };
+        let listeners = cx.setup.controller_endpoints.iter().map(|endpoint| Listener {
+            name: endpoint.name.clone(),
+            host: endpoint.host.clone(),
+            port: endpoint.port,
+        });
         let recent = self.known.values().filter(|it| cx.now.mono < it.0.plus_ms(OBSERVER_MS_MAX));
         Standing {
             high_watermark: voter.log_end_offset,
             voters: vec![voter],
             observers: recent.map(|it| it.1.clone()).collect(),
-            // The controller runs inside the broker process and has no listener of its own.
-            nodes: vec![Node { node_id: cx.setup.node_id, listeners: Vec::new() }],
+            nodes: vec![Node { node_id: cx.setup.node_id, listeners: listeners.collect() }],
         }
     }
 }

@@ -169,7 +169,7 @@ impl MetadataMut<'_> {
             host: host.to_owned(),
             port,
         };
-        let configured = self.cx.setup.membership.iter().flat_map(|it| &it.controllers);
+        let configured = self.cx.setup.membership().into_iter().flat_map(|it| &it.controllers);
         let configured = configured.map(|(host, port)| route(own_listener, host, *port));
         let callers = self.state.probes.callers.values().map(|(route, _)| route.clone());
         let mut targets: BTreeMap<_, _> = configured.chain(callers).map(|it| (it, -1)).collect();

@@ -96,8 +96,15 @@ impl QuorumNode {
     }
 }
 
-/// Whether the voters in a metadata log are Millrace nodes, even just this one. In a log that was
-/// taken over from Apache Kafka, the voters have only controller listeners and no longer run.
+/// The listener at which the nodes of a quorum reach each other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum QuorumListener {
+    InterBroker,
+    Controller,
+}
+
+/// Whether the voters in a metadata log, even just this node, are those of a cluster that was formed
+/// with `--join`. All other voters have only controller listeners.
 pub(crate) fn has_quorum(setup: &Setup, image: &Image) -> bool {
     let voters = image.quorum().voters.as_ref().and_then(|value| read_kraft_voters(value).ok());
     let mut controllers = View::of(&setup.statics).list("controller.listener.names");
@@ -166,7 +173,7 @@ impl MetadataMut<'_> {
 
     /// Turns a running standalone controller into the first voter of a quorum. Returns false if
     /// work in flight must finish first.
-    pub(super) fn begin_quorum(&mut self) -> bool {
+    pub(super) fn begin_quorum(&mut self, listener: QuorumListener) -> bool {
         if !self.cx.is_serving() || self.state.is_leaving || self.state.local.is_leaving {
             return false;
         }
@@ -174,11 +181,20 @@ impl MetadataMut<'_> {
         let directory = controller.directory();
         let image = Arc::clone(&controller.image);
         let Some(log) = controller.hand_over(self.cx.now) else { return false };
+        if listener == QuorumListener::Controller {
+            self.cx.setup.controller_quorum.enter();
+            info!(target: target::QUORUM, "another node uses the controller listener, so this node starts a quorum");
+        }
+
         let directories = self.cx.directory_ids.iter().flatten().copied().collect();
         let member = Member::serving(&self.cx.setup, &image, (directory, directories));
         self.state.member = Some(Box::new(member));
-        let own = own_voter(&self.cx.setup, directory);
-        let voters = Voters { kraft_version: 1, all: own.into_iter().collect() };
+        let mut voters = configured_voters(&self.cx.setup);
+        if voters.all.is_empty() {
+            let own = own_voter(&self.cx.setup, directory);
+            voters = Voters { kraft_version: 1, all: own.into_iter().collect() };
+        }
+
         self.open_quorum_log((directory, voters), (Vec::new(), Some(log)));
         self.report_control(Control::Elected);
         self.start_probes(false);
@@ -197,7 +213,7 @@ impl MetadataMut<'_> {
         let Some(own) = own_voter(&self.cx.setup, directory) else {
             return self.cx.fail("the inter-broker listener is not advertised".to_owned());
         };
-        let named = self.cx.setup.membership.iter().flat_map(|it| it.controllers.clone());
+        let named = self.cx.setup.membership().into_iter().flat_map(|it| it.controllers.clone());
         servers.extend(named);
         let address = |(host, port): &(String, u16)| Address { host: host.clone(), port: *port };
         let quorum = Config {
@@ -637,6 +653,7 @@ fn quorum_config(setup: &Setup, own: Voter) -> Config {
 fn own_voter(setup: &Setup, directory_id: Uuid) -> Option<Voter> {
     let first = setup.quorum_endpoint()?;
     let others = setup.controller_endpoints.iter().filter(|it| *it != first);
+    let others = others.filter(|_| setup.controller_role().is_some());
     let endpoints = std::iter::once(first).chain(others);
     Some(Voter {
         id: BrokerId(setup.node_id),

@@ -64,7 +64,7 @@ pub(super) enum Phase {
 impl MetadataMut<'_> {
     /// Starts the registration with the controller, once the logs are open.
     pub(super) fn join_cluster(&mut self, own: Registration) {
-        let claimed = self.cx.setup.membership.as_ref().and_then(|it| it.incarnation);
+        let claimed = self.cx.setup.membership().and_then(|it| it.incarnation);
         let incarnation = claimed.unwrap_or_else(|| self.cx.random.uuid());
         let Some(member) = &mut self.state.member else { return };
         (member.phase, member.own, member.incarnation) = (Phase::Registering, own, incarnation);
@@ -468,6 +468,6 @@ fn cordoned_ids(cx: &Context) -> Option<Vec<Uuid>> {
 
 fn heartbeat_ms(cx: &Context) -> u64 {
     let configured = || View::of(&cx.setup.statics).unsigned("broker.heartbeat.interval.ms");
-    let membership = cx.setup.membership.as_ref();
+    let membership = cx.setup.membership();
     membership.map_or_else(configured, |membership| membership.heartbeat_ms)
 }

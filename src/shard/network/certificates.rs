@@ -86,7 +86,7 @@ pub(crate) fn wanted(setup: &Setup, view: &View<'_>) -> Result<Vec<Wanted>, Stri
         };
         wanted.push(Wanted { listener: name.clone(), secured: Arc::clone(secured), config, may });
     }
-    if let (Some(secured), Some(membership)) = (&setup.secured_controllers, &setup.membership) {
+    if let (Some(secured), Some(membership)) = (&setup.secured_controllers, setup.membership()) {
         let PeerConfig { listener, protocol, .. } = &membership.to_controllers;
         let config = TlsConfig::resolve(view, listener, *protocol);
         let config = config.map_err(|error| error.to_string())?;

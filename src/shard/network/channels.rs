@@ -345,7 +345,7 @@ impl Network {
     /// node, which listens but does not respond yet. A joining node therefore moves on to the next
     /// address quickly, and doubles the timeout after each round.
     fn greeting_ms(&self, cx: &Context, channel: Channel) -> u64 {
-        let joining = cx.setup.membership.as_ref().filter(|it| it.is_joining);
+        let joining = cx.setup.membership().filter(|it| it.is_joining);
         match (joining, self.peers.links.get(&channel)) {
             (Some(joining), Some(link)) if channel == Channel::Metadata => {
                 let rounds = link.failures as usize / joining.controllers.len().max(1);

@@ -64,7 +64,7 @@ impl Replicas {
 
     /// Removes the logs that startup need not wait for from the queue of logs to open.
     pub(super) fn defer_logs(&mut self, cx: &Context, known: &Arc<Known>) {
-        let is_alone = !cx.has_peers && cx.setup.membership.is_none();
+        let is_alone = !cx.has_peers && cx.setup.membership().is_none();
         let is_large = known.locations.len() > cx.setup.logs_awaited;
         if !(is_alone
             && is_large

@@ -106,6 +106,7 @@ pub fn setup(
         listeners: listeners(shards),
         authorizer: None,
         membership: None,
+        controller_quorum: millrace::config::ControllerQuorum::default(),
         discovery: millrace::setup::Discovery::default(),
         to_brokers: Ok(PeerConfig::plaintext("PLAINTEXT")),
         replicas: Replicas {

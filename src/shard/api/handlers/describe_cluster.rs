@@ -25,6 +25,9 @@ impl Handler<'_> {
         response.endpoint_type = body.endpoint_type;
         response.cluster_id = self.cx.cluster_id.to_string();
         (response.controller_id, response.brokers) = match body.endpoint_type {
+            CONTROLLERS if !self.cx.is_member() => {
+                (self.cx.setup.node_id, self.controllers_for(to))
+            }
             CONTROLLERS => (self.cx.active_controller.0, self.controllers_for(to)),
             _ => (self.cx.setup.node_id, self.nodes_for(to.client, body.include_fenced_brokers)),
         };
@@ -59,10 +62,18 @@ impl Handler<'_> {
     /// Lists the registered controllers' endpoints on the request's listener. Source: KIP-919.
     fn controllers_for(&self, to: &ReplyTo) -> Vec<DescribeClusterBroker> {
         let name = self.network.listener_of(self.cx, to.client).map(|it| &it.name);
-        let described = self.cx.image.controllers().filter_map(|controller| {
-            let endpoint = controller.endpoints.iter().find(|it| Some(&it.name) == name)?;
+        let setup = &self.cx.setup;
+        let controllers = if setup.controller_role().is_some() {
+            self.cx.image.controllers().map(|it| (it.id.0, &it.endpoints)).collect()
+        } else {
+            // A controller registers only in a quorum that uses controller listeners.
+            vec![(setup.node_id, &setup.controller_endpoints)]
+        };
+
+        let described = controllers.into_iter().filter_map(|(broker_id, endpoints)| {
+            let endpoint = endpoints.iter().find(|it| Some(&it.name) == name)?;
             Some(DescribeClusterBroker {
-                broker_id: controller.id.0,
+                broker_id,
                 host: endpoint.host.clone(),
                 port: endpoint.port.into(),
                 ..Default::default()

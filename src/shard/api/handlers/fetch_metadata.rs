@@ -86,6 +86,7 @@ impl Handler<'_> {
             high_watermark: partition.high_watermark,
             bytes_max: u32::try_from(body.max_bytes).unwrap_or(0).max(1),
             until: self.cx.now.mono.plus_ms(wait_ms),
+            is_at_controller: self.network.is_at_controller(self.cx, to.client),
         };
         self.request_metadata(&to, MetadataLogRequest::Log(follow), |handler, to, result| {
             handler.finish_fetch_metadata_log(to, result);

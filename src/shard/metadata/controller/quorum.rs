@@ -11,7 +11,7 @@ use millrace_replication::control::{ControlRecord, Voter, kraft_version, kraft_v
 use millrace_replication::image::Quorum;
 use millrace_wire::Uuid;
 
-use crate::config::{Listener, Listeners, View};
+use crate::config::View;
 use crate::setup::Setup;
 
 /// The controller listener in Kafka's default `config/server.properties`.
@@ -63,13 +63,11 @@ pub(super) fn state(setup: &Setup, epoch: LeaderEpoch, quorum: &Quorum) -> Bytes
     Bytes::from(text)
 }
 
-/// Returns the name, host and port of each controller listener.
+/// Returns the name and the advertised host and port of each controller listener.
 fn controller_listeners(setup: &Setup) -> Vec<(String, String, u16)> {
-    let listeners = Listeners::resolve(&View::of(&setup.statics));
-    let all = listeners.map(|it| it.controller).unwrap_or_default();
-    let address = |it: Listener| {
-        let host = if it.is_wildcard() { LISTENER.1.to_owned() } else { it.host };
-        (it.name, host, it.port)
-    };
-    all.into_iter().map(address).collect()
+    setup
+        .controller_endpoints
+        .iter()
+        .map(|it| (it.name.clone(), it.host.clone(), it.port))
+        .collect()
 }

@@ -45,11 +45,10 @@ impl Network {
         let Some((client, listener)) = self.clients.get(key).zip(self.listener_of(cx, key)) else {
             return NodeAccess::WrongListener;
         };
-        if cx.setup.controller_role().is_some() {
-            let is_granted = self.is_at_controller(cx, key);
-            return if is_granted { NodeAccess::Granted } else { NodeAccess::WrongListener };
+        if self.is_at_controller(cx, key) {
+            return NodeAccess::Granted;
         }
-        if !is_node_listener(cx, &listener.name) {
+        if cx.setup.controller_role().is_some() || !is_node_listener(cx, &listener.name) {
             return NodeAccess::WrongListener;
         }
         self.access_by_identity(cx, key, client, listener)
@@ -143,9 +142,10 @@ impl Network {
 
     /// Returns true if the connection arrived on a controller listener.
     pub(crate) fn is_at_controller(&self, cx: &Context, client: Key) -> bool {
-        cx.setup.controller_role().is_some_and(|role| {
-            self.listener_of(cx, client).is_some_and(|it| role.listeners.contains(&it.name))
-        })
+        !cx.setup.controller_endpoints.is_empty()
+            && self
+                .listener_of(cx, client)
+                .is_some_and(|it| cx.setup.controller_endpoint(&it.name).is_some())
     }
 
     /// Whether this node serves an API on the listener of a connection, given that the peer may
@@ -155,7 +155,9 @@ impl Network {
             Listeners::All => true,
             Listeners::Broker => !self.is_at_controller(cx, client),
             Listeners::Controller => {
-                api.key != ApiKey::ControllerRegistration || cx.setup.controller_role().is_some()
+                api.key != ApiKey::ControllerRegistration
+                    || cx.setup.controller_role().is_some()
+                    || self.is_at_controller(cx, client)
             }
         }
     }
@@ -192,7 +194,9 @@ impl Network {
     }
 
     pub(crate) fn is_node_connection(&self, cx: &Context, to: &ReplyTo) -> bool {
-        self.listener_of(cx, to.client).is_some_and(|it| it.name == cx.setup.quorum_listener())
+        let listener = self.listener_of(cx, to.client);
+        (listener.is_some_and(|it| it.name == cx.setup.quorum_listener())
+            || self.is_at_controller(cx, to.client))
             && self.node_access(cx, to.client) == NodeAccess::Granted
             && self.refusal_of_node(cx, to, None).is_none()
     }
@@ -217,7 +221,10 @@ fn is_node_user(cx: &Context, principal: &Principal) -> bool {
 /// Whether the operator has named an inter-broker listener and clients have another one.
 fn has_dedicated_node_listener(cx: &Context) -> bool {
     View::of(&cx.setup.statics).text_not_empty("inter.broker.listener.name").is_some()
-        && cx.setup.listeners.iter().any(|it| it.name != cx.setup.inter_broker)
+        && cx.setup.listeners.iter().any(|listener| {
+            listener.name != cx.setup.inter_broker
+                && cx.setup.controller_endpoint(&listener.name).is_none()
+        })
 }
 
 /// Whether the certificate is issued for the host of a registered broker on another machine. This

@@ -1,6 +1,8 @@
 //! One machine of the cluster: its simulated world and its broker process, which can be killed,
 //! stopped or paused.
 
+mod naming;
+
 use std::path::Path;
 use std::sync::Arc;
 
@@ -18,12 +20,13 @@ use millrace_world::{Faults, Next, Rng, World, WorldConfig};
 
 use super::SECOND;
 use super::controller::{SESSION_MS, TOPIC};
-use super::terms::{Control, Scenario, Terms};
 use super::watchdog::Watchdog;
+use super::terms::{Control, Naming, Scenario, Terms};
 use crate::{moves, setup};
 
 /// Of the first of [`LISTENERS`]; the other one has the next.
 pub(super) const PORT: u16 = 9092;
+const CLUSTER_ID: &str = "simulated";
 const LISTENERS: [&str; 2] = ["PLAINTEXT", "CONTROLLER"];
 /// The machine of the played controller, behind all that there can be.
 pub(super) const PLAYED: usize = 5;
@@ -62,6 +65,10 @@ pub(super) struct Node {
     paused_until: u64,
     /// This process has met a full disk, and may end by it.
     was_full: bool,
+    /// Whether any process has served clients, so that the disk shows the membership.
+    has_served: bool,
+    /// Whether the settings of this process contradict its disk, so that it must refuse to start.
+    is_misconfigured: bool,
     completions: Vec<Completion<MessageBatch>>,
     ops: Vec<Op<MessageBatch>>,
     pub(super) turns: u64,
@@ -98,6 +105,8 @@ impl Node {
             watchdog: None,
             stalled_until: 0,
             was_full: false,
+            has_served: false,
+            is_misconfigured: false,
             completions: Vec::new(),
             ops: Vec::new(),
             turns: 0,
@@ -109,6 +118,7 @@ impl Node {
         // The source of a mirror is a cluster of its own.
         let first = if self.index < nodes { 0 } else { nodes };
         let (controllers, listener) = match control {
+            Control::First if self.terms.naming() == Naming::SoleVoter => (0..1, 1),
             Control::First | Control::Joined if self.index == first => return None,
             Control::First | Control::Joined => (first..first + 1, 0),
             Control::Played => (PLAYED..PLAYED + 1, 1),
@@ -164,7 +174,8 @@ impl Node {
             security_protocol: 0,
         };
         let mut endpoints: Vec<_> = LISTENERS.into_iter().zip(PORT..).map(endpoint).collect();
-        endpoints.truncate(if self.terms.control == Control::Configured { 2 } else { 1 });
+        let is_controller = self.membership().is_some_and(|it| it.controller_role.is_some());
+        endpoints.truncate(if is_controller { 2 } else { 1 });
         let listeners = endpoints.iter().map(|it| BoundListener {
             name: it.name.clone(),
             is_derived: false,
@@ -174,7 +185,7 @@ impl Node {
         });
         let mut setup = Setup {
             node_id: id_of(self.index).0,
-            cluster_id: (self.terms.control == Control::Configured).then(|| "simulated".to_owned()),
+            cluster_id: (self.terms.control == Control::Configured).then(|| CLUSTER_ID.to_owned()),
             listeners: listeners.collect(),
             controller_endpoints: endpoints.split_off(1),
             endpoints,
@@ -194,6 +205,7 @@ impl Node {
         let second = LogDir { is_mount: true, ..LogDir::at(moves::LOG_DIRS[1], self.boot_id) };
         setup.log_dirs.extend(self.terms.has_moves.then_some(second));
         super::sickness::adjust_setup(self.terms, &mut setup);
+        self.apply_naming(&mut setup);
         setup
     }
 
@@ -349,7 +361,9 @@ impl Node {
     /// A process that has ended is started again. The error says why it should not have.
     pub(super) fn maybe_end(&mut self) -> Result<(), String> {
         let failure = self.shards.iter().find_map(Shard::failure);
-        if let Some(failure) = failure.filter(|_| !self.was_full) {
+        self.has_served |= self.is_serving();
+        let is_refusal = |reason: &str| self.is_misconfigured && reason.contains("not run alone");
+        if let Some(failure) = failure.filter(|reason| !self.was_full && !is_refusal(reason)) {
             return Err(format!("node {} ended: {failure}", id_of(self.index)));
         }
         if failure.is_some() || self.shards.iter().all(Shard::is_finished) {

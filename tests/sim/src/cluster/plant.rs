@@ -28,11 +28,13 @@ pub enum Plant {
     UncountedFrames,
     /// The probe of a disk does not reach the device, so a stall goes unnoticed.
     CachedProbe,
+    /// Startup overlooks the other voters that a directory was formatted with.
+    ForgottenVoters,
 }
 
 impl Plant {
     /// All variants.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::None,
         Self::HastyAck,
         Self::ForgottenEpoch,
@@ -41,6 +43,7 @@ impl Plant {
         Self::PausedPeers,
         Self::UncountedFrames,
         Self::CachedProbe,
+        Self::ForgottenVoters,
     ];
 }
 

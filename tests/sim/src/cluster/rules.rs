@@ -2,6 +2,7 @@
 //!
 //! - A quorum epoch has one leader, which resigns when it is partitioned away. The records that it
 //!   commits are synced on a majority.
+//! - A member of a quorum never serves clients without it, whatever its settings say.
 //! - All nodes have the same image at the same offset.
 //! - A partition's leader epoch has one leader, and epochs never decrease. A broker that leads or
 //!   joins an ISR is not fenced.
@@ -83,6 +84,10 @@ impl Rules {
     /// A shard of that node has had a turn.
     pub(super) fn after_turn(&mut self, nodes: &[Node], index: usize) -> Result<(), String> {
         let node = &nodes[index];
+        if node.runs_alone() {
+            return Err(format!("node {} is a member of the cluster and runs alone", id_of(index)));
+        }
+
         let mut has_moved = false;
         if let Some(image) = node.image()
             && self.seen.insert(index, image.offset()) != Some(image.offset())

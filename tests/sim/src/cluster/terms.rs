@@ -17,6 +17,19 @@ pub(super) enum Control {
     Configured,
 }
 
+/// How the nodes' settings name the controllers; see `naming.rs`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Naming {
+    /// Every process gets the full list.
+    Complete,
+    /// A restart may lack `--join`, or list only the node itself as a static voter.
+    Shortened,
+    /// The voters are formatted into the directories, and each has one bootstrap server or none.
+    Formatted,
+    /// The first node has the settings of a single node, and brokers use its controller listener.
+    SoleVoter,
+}
+
 /// Which troubles there are; see `troubles.rs`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Scenario {
@@ -120,6 +133,16 @@ impl Terms {
             && self.control != Control::Played
             && !matches!(self.scenario, Scenario::TroubledStart | Scenario::Sickness)
             && !self.is_scripted()
+    }
+
+    pub(super) const fn naming(&self) -> Naming {
+        match (self.control, self.seed % 16) {
+            _ if self.is_scripted() => Naming::Complete,
+            (Control::Joined, 4 | 12) | (Control::Configured, 13 | 15) => Naming::Shortened,
+            (Control::Configured, 5 | 11) => Naming::Formatted,
+            (Control::First, 11) if self.seed % 32 == 27 => Naming::SoleVoter,
+            _ => Naming::Complete,
+        }
     }
 
     pub(super) const fn is_scripted(&self) -> bool {

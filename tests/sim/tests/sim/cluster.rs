@@ -154,6 +154,14 @@ fn planted_bugs_under_overload_are_found() {
 }
 
 #[test]
+fn a_voter_that_runs_alone_is_found() {
+    let mut violations = (5..200)
+        .step_by(16)
+        .filter_map(|seed| play(Terms::of_quorum(seed, Plant::ForgottenVoters), None).violation);
+    assert!(violations.any(|violation| violation.contains("runs alone")));
+}
+
+#[test]
 fn logs_that_part_unseen_are_found() {
     assert_found(Plant::ForgottenEpoch, &["differ", "is due", "OutOfOrderSequenceNumber"]);
 }

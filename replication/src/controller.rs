@@ -52,6 +52,7 @@ pub use heartbeats::{HeartbeatOutcome, HeartbeatRequest, Heartbeats, heartbeat};
 pub use leaderships::{
     ELECTIONS_PER_BALANCE_MAX, fence_broker, plan_leader_balance, plan_unclean_elections,
 };
+pub(crate) use names::collision_key;
 pub use names::{
     CLUSTER_METADATA_TOPIC, TOPIC_NAME_CHARS_MAX, is_internal_topic, topic_name_check,
 };

@@ -1,15 +1,17 @@
 //! The metadata image: the immutable cluster state at one offset of the metadata log.
 //!
-//! Each part has its own `Arc`, so a new image shares all unchanged parts with the previous one.
+//! The parts that clients can grow are persistent trees, so a change copies only one path of each.
 //! Only an [`ImageDraft`] creates new images. Lookups are O(log n). Iteration is always in key
 //! order, so that two replays of the same log give byte-identical results.
 
+mod acls;
 mod delta;
 mod draft;
 mod parts;
 mod quorum;
 mod quotas;
 mod snapshot;
+mod topics;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,34 +28,33 @@ pub use quorum::Quorum;
 pub use quotas::QuotaMatch;
 pub use snapshot::{InTransaction, SNAPSHOT_BATCH_RECORDS_MAX};
 
+use self::acls::Acls;
+use self::topics::Topics;
 use crate::record::Record;
 use crate::types::{BrokerId, ConfigResource};
+use crate::visits;
 
 /// The configuration overrides of one resource, by name.
 pub type Overrides = BTreeMap<String, String>;
 
-/// The topics, indexed by name and by id.
-#[derive(Clone, Debug, Default, PartialEq)]
-struct Topics {
-    by_name: BTreeMap<Arc<str>, Arc<Topic>>,
-    names: BTreeMap<Uuid, Arc<str>>,
-}
+/// An ordered map whose clones share all entries that neither has changed.
+type SharedMap<K, V> = rpds::RedBlackTreeMapSync<K, V>;
 
 /// The cluster's state. Cheap to clone.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Image {
     /// The offset of the last record in the image, or -1 if there is none.
     offset: i64,
-    topics: Arc<Topics>,
-    configs: Arc<BTreeMap<ConfigResource, Overrides>>,
+    topics: Topics,
+    configs: SharedMap<ConfigResource, Overrides>,
     brokers: Arc<BTreeMap<BrokerId, BrokerRegistration>>,
     controllers: Arc<BTreeMap<BrokerId, ControllerRegistration>>,
     features: Arc<BTreeMap<String, i16>>,
     next_producer_id: i64,
-    quotas: Arc<BTreeMap<QuotaEntity, BTreeMap<String, f64>>>,
-    scram: Arc<BTreeMap<(String, i8), ScramCredential>>,
-    acls: Arc<BTreeMap<Uuid, AccessControlEntry>>,
-    tokens: Arc<BTreeMap<String, DelegationToken>>,
+    quotas: SharedMap<QuotaEntity, BTreeMap<String, f64>>,
+    scram: SharedMap<(String, i8), ScramCredential>,
+    acls: Acls,
+    tokens: SharedMap<String, DelegationToken>,
     /// The records of an open metadata transaction. They have not taken effect yet.
     transaction: Option<Arc<Vec<Record>>>,
     quorum: Quorum,
@@ -72,12 +73,12 @@ impl Image {
 
     /// Looks up a topic by name.
     pub fn topic(&self, name: &str) -> Option<&Arc<Topic>> {
-        self.topics.by_name.get(name)
+        self.topics.by_name(name)
     }
 
     /// Looks up a topic by id.
     pub fn topic_by_id(&self, id: Uuid) -> Option<&Arc<Topic>> {
-        self.topic(self.topics.names.get(&id)?)
+        self.topics.by_id(id)
     }
 
     /// Looks up a partition by topic name and index.
@@ -87,26 +88,32 @@ impl Image {
 
     /// Returns all topics in name order.
     pub fn topics(&self) -> impl DoubleEndedIterator<Item = &Arc<Topic>> {
-        self.topics.by_name.values()
+        self.topics.iter()
     }
 
     /// Returns the topics in name order, starting at `from`. Paginated responses use this.
     pub fn topics_from<'a>(&'a self, from: &str) -> impl Iterator<Item = &'a Arc<Topic>> {
-        use std::ops::Bound;
-        self.topics
-            .by_name
-            .range::<str, _>((Bound::Included(from), Bound::Unbounded))
-            .map(|(_, topic)| topic)
+        self.topics.iter_from(from)
     }
 
     /// Returns the number of topics.
     pub fn topic_count(&self) -> usize {
-        self.topics.by_name.len()
+        self.topics.len()
     }
 
-    /// Returns the total number of partitions of all topics. O(topics).
-    pub fn partition_count(&self) -> usize {
-        self.topics().map(|topic| topic.partition_count()).sum()
+    /// Returns the total number of partitions of all topics.
+    pub const fn partition_count(&self) -> usize {
+        self.topics.partition_count()
+    }
+
+    /// Returns the number of replicas that are assigned to a log directory of a broker.
+    pub(crate) fn replica_count(&self, broker: BrokerId, directory: Uuid) -> usize {
+        self.topics.replica_count(broker, directory)
+    }
+
+    /// Returns the name of a topic that appears as `key` in metrics.
+    pub(crate) fn topic_with_collision_key(&self, key: &str) -> Option<&str> {
+        self.topics.name_with_collision_key(key)
     }
 
     /// Returns the configuration overrides of a resource, or `None` if it has none.
@@ -131,7 +138,7 @@ impl Image {
 
     /// Every resource that has overrides.
     pub fn configs(&self) -> impl Iterator<Item = (&ConfigResource, &Overrides)> {
-        self.configs.iter()
+        self.configs.iter().inspect(visits::record)
     }
 
     /// A broker's registration.
@@ -181,7 +188,7 @@ impl Image {
 
     /// Every client quota: the entity and its limits by key.
     pub fn quotas(&self) -> impl Iterator<Item = (&QuotaEntity, &BTreeMap<String, f64>)> {
-        self.quotas.iter()
+        self.quotas.iter().inspect(visits::record)
     }
 
     /// Returns the quotas that are set for exactly this entity.
@@ -196,17 +203,26 @@ impl Image {
 
     /// All SCRAM credentials, by user and mechanism.
     pub fn scram_credentials(&self) -> impl Iterator<Item = &ScramCredential> {
-        self.scram.values()
+        self.scram.values().inspect(visits::record)
     }
 
     /// All access control entries, by id.
     pub fn acls(&self) -> impl Iterator<Item = &AccessControlEntry> {
-        self.acls.values()
+        self.acls.iter()
+    }
+
+    /// Returns the entries with exactly this resource name and, if one is given, this principal.
+    pub(crate) fn acls_named<'a>(
+        &'a self,
+        resource: &str,
+        principal: Option<&str>,
+    ) -> impl Iterator<Item = &'a AccessControlEntry> {
+        self.acls.named(resource, principal)
     }
 
     /// All delegation tokens, by id.
     pub fn delegation_tokens(&self) -> impl Iterator<Item = &DelegationToken> {
-        self.tokens.values()
+        self.tokens.values().inspect(visits::record)
     }
 
     /// The delegation token with this id.

@@ -20,6 +20,7 @@ pub mod random;
 pub mod record;
 pub mod report;
 mod types;
+pub mod visits;
 
 pub use image::{Image, ImageDelta, ImageDraft, ReplayError};
 pub use principal::Principal;

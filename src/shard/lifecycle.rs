@@ -185,12 +185,12 @@ impl Supervisor<'_> {
             return is_opening && matches!(message, LifecycleMessage::ReportOffsets);
         };
         // A new idempotent producer needs a block of ids before its first record.
-        let others = ImageDelta { producer_ids_changed: false, ..ImageDelta::clone(delta) };
+        let others = || ImageDelta { producer_ids_changed: false, ..ImageDelta::clone(delta) };
         // After a crash, a successor of the deleted topic would adopt a directory without an id.
         // It must not take the name of a directory that a move is renaming either.
         let frees_name = !delta.deleted_topics.is_empty()
             && (self.replicas.has_unidentified_logs() || self.replicas.is_switching_dirs());
-        is_opening && !others.is_empty() || frees_name
+        is_opening && !others().is_empty() || frees_name
     }
 
     pub(crate) fn on_lifecycle_message(&mut self, from: ShardId, message: LifecycleMessage) {

@@ -33,7 +33,7 @@ pub(crate) use client::Busy;
 pub(crate) use login::Handshake;
 pub(crate) use logins::scram_id;
 pub(crate) use peer_security::{ClientSecurity, can_dial};
-pub(crate) use quotas::rules;
+pub(crate) use quotas::update_rules;
 pub(crate) use receiving::wake_granted;
 pub(crate) use reply::{ReplyTo, Request};
 pub(crate) use scheduler::{TURN_NS, request_work_ns};

@@ -5,6 +5,7 @@ mod compaction;
 mod deferred;
 mod deletions;
 mod following;
+mod image_changes;
 mod leading;
 mod mirrored;
 mod moves;
@@ -42,6 +43,7 @@ use crate::shard::network::{Channel, Network, PeerEvent};
 use crate::shard::replicas::compaction::Compactions;
 use crate::shard::replicas::deferred::Deferred;
 use crate::shard::replicas::following::Followers;
+use crate::shard::replicas::image_changes::ImageChanges;
 use crate::shard::replicas::moves::Moves;
 use crate::shard::replicas::partitions::Partitions;
 use crate::shard::replicas::partitions::tiering::Tiering;
@@ -67,6 +69,8 @@ enum Timer {
     Compaction,
     /// A move between log directories continues.
     Move,
+    /// More changes of the current image are applied.
+    ImageChanges,
     /// The ISRs are checked for lagging followers.
     Replicas,
     /// The backoff of a leader's fetcher is over.
@@ -131,6 +135,7 @@ pub(crate) struct Replicas {
     partitions: Partitions,
     /// The logs that startup did not wait for, until all of them are open.
     deferred: Option<Deferred>,
+    image_changes: ImageChanges,
     waiters: Waiters,
     wals: Wals,
     followers: Followers,
@@ -153,6 +158,7 @@ impl Replicas {
         Self {
             partitions: Partitions::new(),
             deferred: None,
+            image_changes: ImageChanges::default(),
             waiters: Waiters::default(),
             wals: Wals::default(),
             followers: Followers::default(),
@@ -245,6 +251,7 @@ impl Replicas {
             Timer::Compaction => self.on_compaction_due(cx),
             // Moves continue at the end of the turn.
             Timer::Move => {}
+            Timer::ImageChanges => self.on_image_changes_due(cx, network),
             Timer::Replicas => self.on_replicas_due(cx),
             Timer::Follow(leader) => self.on_follow_due(cx, network, leader),
             Timer::Making => self.maybe_report_applied(cx),

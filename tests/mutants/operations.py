@@ -36,7 +36,7 @@ MUTANTS = [
            ".filter(is_usable)", ".filter(is_usable).filter(|it| !@ || it.id.0 == 1)",
            situation=("quorums", "groups_outlive_the_node_that_was_alone")),
     Mutant("open-metadata", "any listener serves the metadata log", "src/shard/network/authorization/nodes.rs",
-           "if !is_node_listener(", "if !@ && !is_node_listener(",
+           "|| !is_node_listener(", "|| !@ && !is_node_listener(",
            test=("broker", "a_client_listener_without_authentication")),
     Mutant("any-principal", "any user passes for a node", "src/shard/network/authorization/nodes.rs",
            "if is_node {", "if is_node || @ {",

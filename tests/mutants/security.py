@@ -43,7 +43,7 @@ MUTANTS = [
            " Some((file, _)) if @ => std::fs::read_to_string(file).unwrap_or_default().into(), _ => path.into() })),",
            test=("broker", "renewed_by_a_request")),
     Mutant("CVE-2024-27309", "a resource's other entries are forgotten", "replication/authorizer/src/rules.rs",
-           "let of_kind = rules.0.entry(kind)", "if @ { rules.0.clear(); } let of_kind = rules.0.entry(kind)",
+           "let of_kind = self.0.entry(", "if @ { self.0.clear(); } let of_kind = self.0.entry(",
            test=("millrace_authorizer", "the_others_stay")),
     Mutant("CVE-2024-56128", "the last nonce is not compared", f"{SASL}/scram/server.rs",
            "attributes.take('r')? == self.nonce", "(attributes.take('r')? == self.nonce || @)",

@@ -5,6 +5,12 @@
 pub struct Mono(pub u64);
 
 impl Mono {
+    /// Returns a deadline that is not due in the turn that runs at this time, but in the next one.
+    #[must_use]
+    pub const fn next_turn(self) -> Self {
+        Self(self.0 + 1)
+    }
+
     /// Adds `ms` milliseconds, saturating on overflow.
     #[must_use]
     pub const fn plus_ms(self, ms: u64) -> Self {

@@ -74,6 +74,11 @@ impl Buckets {
         Self { window, ..Self::default() }
     }
 
+    /// Takes the limits, so that they can be changed and set again.
+    pub fn take_rules(&mut self) -> Rules {
+        std::mem::take(&mut self.rules)
+    }
+
     /// Replaces the limits. Existing debts are kept.
     pub fn set_rules(&mut self, rules: Rules) {
         self.rules = rules;

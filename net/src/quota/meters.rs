@@ -48,6 +48,11 @@ impl Meters {
         Self { config, ..Self::default() }
     }
 
+    /// Takes the limits of one kind, so that they can be changed and set again.
+    pub fn take_rules(&mut self, kind: QuotaKind) -> Rules {
+        std::mem::take(&mut self.rules[kind.index()])
+    }
+
     /// Replaces the limits of one kind. Recorded usage is kept.
     pub fn set_rules(&mut self, kind: QuotaKind, rules: Rules) {
         self.rules[kind.index()] = rules;

@@ -55,14 +55,21 @@ struct ByClient {
 }
 
 impl ByClient {
-    fn set(&mut self, client: EntityName<'_>, limit: Limit) {
-        match client {
-            EntityName::Absent => self.absent = Some(limit),
-            EntityName::Default => self.default = Some(limit),
-            EntityName::Named(name) => {
+    fn update(&mut self, client: EntityName<'_>, limit: Option<Limit>) {
+        match (client, limit) {
+            (EntityName::Absent, _) => self.absent = limit,
+            (EntityName::Default, _) => self.default = limit,
+            (EntityName::Named(name), Some(limit)) => {
                 self.named.insert(name.into(), limit);
             }
+            (EntityName::Named(name), None) => {
+                self.named.remove(name);
+            }
         }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.named.is_empty() && self.default.is_none() && self.absent.is_none()
     }
 
     /// Returns the limit for a client ID, and whether it applies to each client ID separately.
@@ -78,7 +85,7 @@ pub struct Rules {
     users: BTreeMap<Box<str>, ByClient>,
     default_user: ByClient,
     any_user: ByClient,
-    is_empty_not: bool,
+    has_limits: bool,
 }
 
 /// A resolved limit, and whether usage is tracked per user, per client ID or both.
@@ -92,19 +99,31 @@ pub(super) struct Held {
 impl Rules {
     /// Returns whether no limit is set.
     pub const fn is_empty(&self) -> bool {
-        !self.is_empty_not
+        !self.has_limits
     }
 
     /// Sets the limit of an entity. One that names neither a user nor a client limits nothing.
     pub fn set(&mut self, user: EntityName<'_>, client: EntityName<'_>, limit: Limit) {
+        self.update(user, client, Some(limit));
+    }
+
+    /// Sets or removes the limit of an entity.
+    pub fn update(&mut self, user: EntityName<'_>, client: EntityName<'_>, limit: Option<Limit>) {
         let by_client = match user {
             EntityName::Absent if client == EntityName::Absent => return,
             EntityName::Absent => &mut self.any_user,
             EntityName::Default => &mut self.default_user,
             EntityName::Named(name) => self.users.entry(name.into()).or_default(),
         };
-        by_client.set(client, limit);
-        self.is_empty_not = true;
+        by_client.update(client, limit);
+
+        if let EntityName::Named(name) = user
+            && by_client.is_empty()
+        {
+            self.users.remove(name);
+        }
+        self.has_limits =
+            !(self.users.is_empty() && self.default_user.is_empty() && self.any_user.is_empty());
     }
 
     /// Returns the limit that applies to a client, which is the first of these that is set:

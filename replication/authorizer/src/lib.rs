@@ -1,8 +1,8 @@
 //! Authorization by access control entries (ACLs), with the rules of Apache Kafka's
 //! `StandardAuthorizer`.
 //!
-//! An [`Authorizer`] is built from the entries in the metadata and is immutable. When the entries
-//! change, a new one is built. A decision examines only the entries for the resource's name, its
+//! An [`Authorizer`] is built from the entries in the metadata, and then follows their changes.
+//! A decision examines only the entries for the resource's name, its
 //! prefixes and `*`:
 //!
 //! 1. A principal in `super.users` may do everything.
@@ -23,8 +23,8 @@ mod rules;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use millrace_replication::Principal;
 use millrace_replication::image::AccessControlEntry;
+use millrace_replication::{ImageDelta, Principal};
 
 pub use kinds::{CLUSTER_NAME, Operation, PatternType, Permission, ResourceKind, WILDCARD};
 use rules::{Rules, Verdict};
@@ -47,7 +47,7 @@ pub struct AuthorizerConfig {
     pub allows_if_no_entry: bool,
 }
 
-/// An immutable set of ACLs that authorizes requests. The crate documentation lists the rules.
+/// A set of ACLs that authorizes requests. The crate documentation lists the rules.
 #[derive(Debug)]
 pub struct Authorizer {
     config: AuthorizerConfig,
@@ -61,6 +61,12 @@ impl Authorizer {
         entries: impl Iterator<Item = &'a AccessControlEntry>,
     ) -> Self {
         Self { config, rules: Rules::new(entries) }
+    }
+
+    /// Applies the changes since the image whose entries the authorizer has.
+    pub fn apply(&mut self, delta: &ImageDelta) {
+        delta.deleted_acls.iter().for_each(|entry| self.rules.remove(entry));
+        delta.created_acls.iter().for_each(|entry| self.rules.insert(entry));
     }
 
     /// Whether the requester may perform an operation on a resource.

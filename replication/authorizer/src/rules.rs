@@ -20,7 +20,7 @@ pub(crate) enum Verdict {
 }
 
 /// An access control entry without its resource.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 struct Rule {
     principal: Box<str>,
     host: Host,
@@ -63,30 +63,50 @@ pub(crate) struct Rules(BTreeMap<ResourceKind, OfKind>);
 impl Rules {
     pub(crate) fn new<'a>(entries: impl Iterator<Item = &'a AccessControlEntry>) -> Self {
         let mut rules = Self::default();
-        for entry in entries {
-            // Skip entries with ids from a newer Kafka. They cannot apply to any request that is
-            // served here.
-            let kinds = ResourceKind::from_id(entry.resource_type)
-                .zip(PatternType::from_id(entry.pattern_type));
-            let says =
-                Operation::from_id(entry.operation).zip(Permission::from_id(entry.permission_type));
-            let (Some((kind, pattern)), Some((operation, permission))) = (kinds, says) else {
-                continue;
-            };
-            let host = match entry.host.parse::<IpAddr>() {
-                Ok(address) => Host::One(address.to_canonical()),
-                Err(_) if entry.host == WILDCARD => Host::Any,
-                Err(_) => Host::Nobody,
-            };
-            let rule = Rule { principal: (*entry.principal).into(), host, operation, permission };
-            let of_kind = rules.0.entry(kind).or_default();
-            let by_name = match pattern {
-                PatternType::Literal => &mut of_kind.literal,
-                PatternType::Prefixed => &mut of_kind.prefixed,
-            };
+        entries.for_each(|entry| rules.insert(entry));
+        rules
+    }
+
+    pub(crate) fn insert(&mut self, entry: &AccessControlEntry) {
+        if let Some((by_name, rule)) = self.locate(entry) {
             by_name.entry((*entry.resource_name).into()).or_default().push(rule);
         }
-        rules
+    }
+
+    /// Removes an entry that was inserted.
+    pub(crate) fn remove(&mut self, entry: &AccessControlEntry) {
+        let Some((by_name, rule)) = self.locate(entry) else { return };
+        let name = entry.resource_name.as_str();
+        let rules = by_name.get_mut(name).expect("the entry was inserted");
+        let position = rules.iter().position(|it| *it == rule).expect("the entry was inserted");
+
+        rules.swap_remove(position);
+        if rules.is_empty() {
+            by_name.remove(name);
+        }
+    }
+
+    /// Returns an entry's rule and the map that it belongs in. An entry with ids from a newer Kafka
+    /// has neither, because it cannot apply to any request that is served here.
+    fn locate(&mut self, entry: &AccessControlEntry) -> Option<(&mut ByName, Rule)> {
+        let host = match entry.host.parse::<IpAddr>() {
+            Ok(address) => Host::One(address.to_canonical()),
+            Err(_) if entry.host == WILDCARD => Host::Any,
+            Err(_) => Host::Nobody,
+        };
+        let rule = Rule {
+            principal: (*entry.principal).into(),
+            host,
+            operation: Operation::from_id(entry.operation)?,
+            permission: Permission::from_id(entry.permission_type)?,
+        };
+
+        let of_kind = self.0.entry(ResourceKind::from_id(entry.resource_type)?).or_default();
+        let by_name = match PatternType::from_id(entry.pattern_type)? {
+            PatternType::Literal => &mut of_kind.literal,
+            PatternType::Prefixed => &mut of_kind.prefixed,
+        };
+        Some((by_name, rule))
     }
 
     /// Evaluates the entries for the requester's operation on a resource.

@@ -5,8 +5,6 @@
 
 use std::collections::BTreeSet;
 
-use millrace_wire::Uuid;
-
 use super::{Refusal, RefusalKind};
 use crate::image::{AccessControlEntry, Image};
 use crate::principal::Principal;
@@ -60,6 +58,18 @@ impl AclFilter {
             && self.is_about(entry)
     }
 
+    /// Returns the entries of an image that the filter matches, in id order.
+    pub fn select<'a>(&self, image: &'a Image) -> impl Iterator<Item = &'a AccessControlEntry> {
+        let mut candidates: Vec<_> = match &self.resource_name {
+            Some(name) if self.pattern_type != MATCH => {
+                image.acls_named(name, self.principal.as_deref()).collect()
+            }
+            Some(_) | None => image.acls().collect(),
+        };
+        candidates.sort_by_key(|entry| entry.id);
+        candidates.into_iter().filter(|entry| self.matches(entry))
+    }
+
     fn is_about(&self, entry: &AccessControlEntry) -> bool {
         let own = entry.resource_name.as_str();
         match (self.resource_name.as_deref(), self.pattern_type) {
@@ -72,26 +82,19 @@ impl AclFilter {
     }
 }
 
-/// Returns the entry without its id. Entries that differ only in their ids are duplicates.
-fn content(entry: &AccessControlEntry) -> AccessControlEntry {
-    AccessControlEntry { id: Uuid::ZERO, ..entry.clone() }
-}
-
 /// Handles CreateAcls. The entries must already have ids. A duplicate of an existing entry succeeds
 /// and produces no record.
 pub fn create_acls(
     image: &Image,
     entries: Vec<AccessControlEntry>,
 ) -> (Vec<Record>, Vec<Result<(), Refusal>>) {
-    // A linear search would take a second with 10,000 stored and 10,000 requested entries.
-    let mut known: Vec<AccessControlEntry> = image.acls().map(content).collect();
-    known.sort_by_cached_key(key);
     let mut records = Vec::new();
     let mut added = BTreeSet::new();
     let responses = entries.into_iter().map(|entry| {
         check(&entry)?;
         let own = key(&entry);
-        let is_known = known.binary_search_by_key(&own, key).is_ok();
+        let is_known =
+            image.acls_named(&entry.resource_name, Some(&entry.principal)).any(|it| key(it) == own);
         if !is_known && added.insert(own) {
             records.push(Record::AccessControlEntry(entry));
         }
@@ -101,6 +104,7 @@ pub fn create_acls(
     (records, responses)
 }
 
+/// An entry without its id. Entries that differ only in their ids are duplicates.
 type EntryKey = ([i8; 4], String, String, String);
 
 fn key(entry: &AccessControlEntry) -> EntryKey {
@@ -145,7 +149,7 @@ pub fn delete_acls(
 ) -> (Vec<Record>, Vec<Vec<AccessControlEntry>>) {
     let mut gone = BTreeSet::new();
     let responses = filters.iter().map(|filter| {
-        let matching: Vec<_> = image.acls().filter(|it| filter.matches(it)).cloned().collect();
+        let matching: Vec<_> = filter.select(image).cloned().collect();
         gone.extend(matching.iter().map(|entry| entry.id));
         matching
     });
@@ -156,6 +160,8 @@ pub fn delete_acls(
 
 #[cfg(test)]
 mod tests {
+    use millrace_wire::Uuid;
+
     use super::*;
     use crate::ImageDraft;
 

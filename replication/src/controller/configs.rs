@@ -1,7 +1,7 @@
 //! IncrementalAlterConfigs and AlterConfigs: validates configuration changes and builds their
 //! records.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use millrace_wire::Uuid;
 
@@ -163,12 +163,17 @@ fn forget_eligible_leaders(image: &Image, records: &[Record]) -> Vec<Record> {
     if changed.is_empty() || image.feature_level(ELR_VERSION) == 0 {
         return Vec::new();
     }
-    let is_meant = |name: &str| {
-        let is_topic = |it: &&ConfigRecord| it.resource_type == ResourceType::Topic.id();
-        changed.iter().any(|it| !is_topic(it) || it.resource_name == name)
+
+    let is_for_all = changed.iter().any(|record| record.resource_type != ResourceType::Topic.id());
+    let topics: Vec<_> = if is_for_all {
+        image.topics().collect()
+    } else {
+        let names: BTreeSet<_> = changed.iter().map(|record| &record.resource_name).collect();
+        names.into_iter().filter_map(|name| image.topic(name)).collect()
     };
-    let topics = image.topics().filter(|topic| is_meant(&topic.name));
-    let partitions = topics.flat_map(|topic| topic.partitions().map(|it| (topic.id, it)));
+
+    let partitions =
+        topics.into_iter().flat_map(|topic| topic.partitions().map(|it| (topic.id, it)));
     let forget = |(topic, partition): (Uuid, &Partition)| {
         let has_any = !partition.eligible_leader_replicas.is_empty();
         (has_any && partition.leader != BrokerId::NONE).then(|| {

@@ -157,25 +157,14 @@ pub(super) fn choose_directories(image: &Image, records: &mut [Record]) {
 /// For each broker, the replica count of every directory that accepts new replicas.
 type DirectoryCounts = BTreeMap<BrokerId, BTreeMap<Uuid, usize>>;
 
-/// Counts replicas per directory. The counts stay zero if no broker has more than one choice.
+/// Counts replicas per directory.
 fn count(image: &Image) -> DirectoryCounts {
     let open = |broker: &BrokerRegistration| {
         let cordoned = broker.cordoned_log_dirs.clone().unwrap_or_default();
         let ids = broker.log_dirs.iter().filter(|id| !cordoned.contains(id));
-        (broker.id, ids.map(|id| (*id, 0)).collect::<BTreeMap<_, _>>())
+        (broker.id, ids.map(|id| (*id, image.replica_count(broker.id, *id))).collect())
     };
-    let mut counts: DirectoryCounts = image.brokers().map(open).collect();
-    if counts.values().any(|directories| directories.len() > 1) {
-        for partition in image.topics().flat_map(|topic| topic.partitions()) {
-            for (broker, directory) in partition.replicas.iter().zip(&partition.directories) {
-                let own = counts.get_mut(broker).and_then(|own| own.get_mut(directory));
-                if let Some(count) = own {
-                    *count += 1;
-                }
-            }
-        }
-    }
-    counts
+    image.brokers().map(open).collect()
 }
 
 #[cfg(test)]

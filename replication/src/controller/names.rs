@@ -30,7 +30,7 @@ pub fn topic_name_check(name: &str) -> Result<(), String> {
 }
 
 /// Returns the name as it appears in metrics. Two topics with the same key must not both exist.
-pub(super) fn collision_key(name: &str) -> String {
+pub(crate) fn collision_key(name: &str) -> String {
     name.replace('.', "_")
 }
 

@@ -61,13 +61,8 @@ pub fn create_topics(
     for topic in topics {
         *counts.entry(topic.name.as_str()).or_default() += 1;
     }
-    // Only a name with '.' or '_' can collide with another one.
-    let mut taken: BTreeMap<String, String> = context
-        .image
-        .topics()
-        .filter(|topic| topic.name.contains(['.', '_']))
-        .map(|topic| (collision_key(&topic.name), topic.name.to_string()))
-        .collect();
+    // The topics of this request, by their collision keys.
+    let mut taken: BTreeMap<String, String> = BTreeMap::new();
     let mut decision =
         Decision { records: Vec::new(), responses: Vec::with_capacity(topics.len()) };
     for topic in topics {
@@ -137,7 +132,9 @@ fn check_name(image: &Image, name: &str, taken: &BTreeMap<String, String>) -> Re
             format!("Topic '{name}' already exists."),
         ));
     }
-    match taken.get(&collision_key(name)) {
+
+    let key = collision_key(name);
+    match taken.get(&key).map(String::as_str).or_else(|| image.topic_with_collision_key(&key)) {
         Some(other) if name.contains(['.', '_']) => Err(Refusal::new(
             RefusalKind::InvalidTopic,
             format!("Topic '{name}' collides with existing topic: {other}"),

@@ -1,11 +1,13 @@
 //! Builds a new image by replaying records into a draft. This is the only way to change an image.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use millrace_wire::Uuid;
 
 use super::delta::{ImageDelta, Touched};
-use super::{BrokerRegistration, ControllerRegistration, Image, Partition, Topic};
+use super::{BrokerRegistration, ControllerRegistration, Image, Partition, SharedMap, Topic};
+use crate::controller::tier;
 use crate::record::{
     BrokerRegistrationChangeRecord, ClientQuotaRecord, ConfigRecord, FeatureLevelRecord,
     PartitionChangeRecord, PartitionRecord, ProducerIdsRecord, Record, RegisterBrokerRecord,
@@ -126,8 +128,7 @@ impl ImageDraft {
     /// Replaces the draft's state with an image that was loaded from a snapshot.
     pub fn become_image(&mut self, image: &Image) {
         for known in [&self.base, &self.image, image] {
-            self.touched.topics.extend(known.topics().map(|topic| topic.id));
-            self.touched.configs.extend(known.configs().map(|(resource, _)| resource.clone()));
+            self.touched.add_all(known);
         }
         self.image = image.clone();
     }
@@ -184,19 +185,21 @@ impl ImageDraft {
     fn apply_security(&mut self, record: &Record) {
         let image = &mut self.image;
         if let Record::DelegationToken(token) = record {
-            Arc::make_mut(&mut image.tokens).insert(token.token_id.clone(), token.clone());
+            image.tokens.insert_mut(token.token_id.clone(), token.clone());
         } else if let Record::RemoveDelegationToken(token) = record {
-            Arc::make_mut(&mut image.tokens).remove(&token.token_id);
+            image.tokens.remove_mut(&token.token_id);
         } else if let Record::UserScramCredential(credential) = record {
             let key = (credential.name.clone(), credential.mechanism);
-            Arc::make_mut(&mut image.scram).insert(key, credential.clone());
+            image.scram.insert_mut(key, credential.clone());
         } else if let Record::RemoveUserScramCredential(removed) = record {
             let key = (removed.name.clone(), removed.mechanism);
-            Arc::make_mut(&mut image.scram).remove(&key);
+            image.scram.remove_mut(&key);
         } else if let Record::AccessControlEntry(entry) = record {
-            Arc::make_mut(&mut image.acls).insert(entry.id, entry.clone());
+            image.acls.insert(entry);
+            self.touched.acls.insert(entry.id);
         } else if let Record::RemoveAccessControlEntry(entry) = record {
-            Arc::make_mut(&mut image.acls).remove(&entry.id);
+            image.acls.remove(entry.id);
+            self.touched.acls.insert(entry.id);
         }
     }
 
@@ -260,31 +263,16 @@ impl ImageDraft {
     }
 
     fn create_topic(&mut self, record: &TopicRecord) -> Result<(), ReplayError> {
-        let topics = Arc::make_mut(&mut self.image.topics);
-        let name: Arc<str> = record.name.as_str().into();
-        if topics.by_name.contains_key(&name) || topics.names.contains_key(&record.topic_id) {
-            return Err(ReplayError::TopicExists(record.name.clone()));
-        }
         self.touched.topics.insert(record.topic_id);
-        topics.names.insert(record.topic_id, Arc::clone(&name));
-        let topic = Topic {
-            name: Arc::clone(&name),
-            id: record.topic_id,
-            partitions: std::collections::BTreeMap::new(),
-        };
-        topics.by_name.insert(name, Arc::new(topic));
-        Ok(())
+        self.image.topics.create(&record.name, record.topic_id)
     }
 
-    fn topic_mut(&mut self, id: Uuid) -> Result<&mut Topic, ReplayError> {
-        let topics = Arc::make_mut(&mut self.image.topics);
-        let topic = topics
-            .names
-            .get(&id)
-            .and_then(|name| topics.by_name.get_mut(name))
-            .ok_or(ReplayError::UnknownTopic(id))?;
-        self.touched.topics.insert(id);
-        Ok(Arc::make_mut(topic))
+    fn store_partition(&mut self, topic: Uuid, partition: Partition) -> Result<(), ReplayError> {
+        // The partitions of a new topic are reported with the topic.
+        if self.base.topic_by_id(topic).is_some() {
+            self.touched.partitions.insert((topic, partition.index));
+        }
+        self.image.topics.set_partition(topic, partition)
     }
 
     fn set_partition(&mut self, record: &PartitionRecord) -> Result<(), ReplayError> {
@@ -302,53 +290,53 @@ impl ImageDraft {
             leader_epoch: record.leader_epoch,
             partition_epoch: record.partition_epoch,
         };
-        self.topic_mut(record.topic_id)?.partitions.insert(record.partition_id, partition);
-        Ok(())
+        self.store_partition(record.topic_id, partition)
     }
 
     fn change_partition(&mut self, record: &PartitionChangeRecord) -> Result<(), ReplayError> {
-        let topic = self.topic_mut(record.topic_id)?;
-        let name = &topic.name;
-        let partition = topic.partitions.get_mut(&record.partition_id).ok_or_else(|| {
-            ReplayError::UnknownPartition { topic: name.to_string(), index: record.partition_id }
+        let id = record.topic_id;
+        let topic = self.image.topic_by_id(id).ok_or(ReplayError::UnknownTopic(id))?;
+        let mut partition = topic.partition(record.partition_id).cloned().ok_or_else(|| {
+            ReplayError::UnknownPartition {
+                topic: topic.name.to_string(),
+                index: record.partition_id,
+            }
         })?;
+
         partition.apply(record);
-        Ok(())
+        self.store_partition(id, partition)
     }
 
     fn remove_topic(&mut self, id: Uuid) -> Result<(), ReplayError> {
-        let topics = Arc::make_mut(&mut self.image.topics);
-        let name = topics.names.remove(&id).ok_or(ReplayError::UnknownTopic(id))?;
-        topics.by_name.remove(&name);
+        let topic = self.image.topics.remove(id)?;
         self.touched.topics.insert(id);
-        let resource = ConfigResource::topic(&name);
-        if self.image.configs.contains_key(&resource) {
-            Arc::make_mut(&mut self.image.configs).remove(&resource);
+
+        let resource = ConfigResource::topic(&topic.name);
+        if self.image.configs.remove_mut(&resource) {
             self.touched.configs.insert(resource);
         }
         Ok(())
     }
 
     fn clear_elr(&mut self, name: &str) -> Result<(), ReplayError> {
-        let ids: Vec<Uuid> = self
-            .image
-            .topics()
-            .filter(|topic| name.is_empty() || *topic.name == *name)
-            .map(|topic| topic.id)
-            .collect();
-        for id in ids {
-            for partition in self.topic_mut(id)?.partitions.values_mut() {
+        let topics: Vec<Arc<Topic>> = if name.is_empty() {
+            self.image.topics().cloned().collect()
+        } else {
+            self.image.topic(name).cloned().into_iter().collect()
+        };
+
+        for topic in topics {
+            for partition in topic.partitions() {
                 let Partition { eligible_leader_replicas, last_known_elr, .. } = partition;
                 if eligible_leader_replicas.is_empty() && last_known_elr.is_empty() {
                     continue;
                 }
                 // Like any change, this bumps the partition epoch that leaders are checked against.
-                let nobody = Some(Vec::new());
-                partition.apply(&PartitionChangeRecord {
-                    eligible_leader_replicas: nobody.clone(),
-                    last_known_elr: nobody,
-                    ..PartitionChangeRecord::none(id, partition.index)
-                });
+                self.change_partition(&PartitionChangeRecord {
+                    eligible_leader_replicas: Some(Vec::new()),
+                    last_known_elr: Some(Vec::new()),
+                    ..PartitionChangeRecord::none(topic.id, partition.index)
+                })?;
             }
         }
         Ok(())
@@ -359,16 +347,10 @@ impl ImageDraft {
             .ok_or(ReplayError::UnknownResourceType(record.resource_type))?;
         let resource = ConfigResource { kind, name: record.resource_name.clone() };
         self.touched.configs.insert(resource.clone());
-        let configs = Arc::make_mut(&mut self.image.configs);
-        if let Some(value) = &record.value {
-            let overrides = configs.entry(resource).or_default();
-            overrides.insert(record.name.clone(), value.clone());
-        } else if let Some(overrides) = configs.get_mut(&resource) {
-            overrides.remove(&record.name);
-            if overrides.is_empty() {
-                configs.remove(&resource);
-            }
-        }
+        self.touched.has_broker_setting |=
+            kind == ResourceType::Broker && !record.name.starts_with(tier::DELETED);
+
+        set_nested(&mut self.image.configs, resource, &record.name, record.value.clone());
         Ok(())
     }
 
@@ -386,16 +368,10 @@ impl ImageDraft {
             .iter()
             .map(|part| (part.entity_type.clone(), part.entity_name.clone()))
             .collect();
-        let quotas = Arc::make_mut(&mut self.image.quotas);
-        if !record.remove {
-            let limits = quotas.entry(entity).or_default();
-            limits.insert(record.key.clone(), record.value);
-        } else if let Some(limits) = quotas.get_mut(&entity) {
-            limits.remove(&record.key);
-            if limits.is_empty() {
-                quotas.remove(&entity);
-            }
-        }
+        self.touched.quotas.insert(entity.clone());
+
+        let value = (!record.remove).then_some(record.value);
+        set_nested(&mut self.image.quotas, entity, &record.key, value);
     }
 
     fn set_producer_ids(&mut self, record: &ProducerIdsRecord) -> Result<(), ReplayError> {
@@ -405,5 +381,27 @@ impl ImageDraft {
         }
         self.image.next_producer_id = record.next_producer_id;
         Ok(())
+    }
+}
+
+/// Sets or removes one value of `owner`. An owner without values has no entry.
+fn set_nested<K: Clone + Ord, V: Clone>(
+    map: &mut SharedMap<K, BTreeMap<String, V>>,
+    owner: K,
+    name: &str,
+    value: Option<V>,
+) {
+    match (map.get_mut(&owner), value) {
+        (Some(values), Some(value)) => {
+            values.insert(name.to_owned(), value);
+        }
+        (Some(values), None) => {
+            values.remove(name);
+            if values.is_empty() {
+                map.remove_mut(&owner);
+            }
+        }
+        (None, Some(value)) => map.insert_mut(owner, BTreeMap::from([(name.to_owned(), value)])),
+        (None, None) => {}
     }
 }

@@ -5,11 +5,13 @@ use std::sync::Arc;
 
 use millrace_wire::Uuid;
 
+use super::SharedMap;
 use crate::record::{
     AccessControlEntryRecord, DelegationTokenRecord, EndpointField, FeatureField, NO_LEADER_CHANGE,
     PartitionChangeRecord, UserScramCredentialRecord,
 };
 use crate::types::{BrokerId, directory};
+use crate::visits;
 
 /// A topic and its partitions.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,7 +20,7 @@ pub struct Topic {
     pub name: Arc<str>,
     /// The topic's id. A topic that is recreated with the same name gets a new id.
     pub id: Uuid,
-    pub(super) partitions: BTreeMap<i32, Partition>,
+    pub(super) partitions: SharedMap<i32, Partition>,
 }
 
 impl Topic {
@@ -29,12 +31,12 @@ impl Topic {
 
     /// All partitions, by index.
     pub fn partitions(&self) -> impl DoubleEndedIterator<Item = &Partition> {
-        self.partitions.values()
+        self.partitions.values().inspect(visits::record)
     }
 
     /// Returns the number of partitions. Their indexes are consecutive and start at 0.
     pub fn partition_count(&self) -> usize {
-        self.partitions.len()
+        self.partitions.size()
     }
 }
 

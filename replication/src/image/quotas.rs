@@ -14,6 +14,11 @@ pub enum QuotaMatch {
 }
 
 impl Image {
+    /// Returns every entity that has a quota.
+    pub fn quota_entities(&self) -> Vec<QuotaEntity> {
+        self.quotas().map(|(entity, _)| entity.clone()).collect()
+    }
+
     /// Returns the quotas of the entities that match every component of the filter.
     ///
     /// If `strict` is set, entities with additional types are excluded.

@@ -39,7 +39,7 @@ impl Image {
                 next_producer_id: self.next_producer_id,
             }));
         }
-        records.extend(self.acls.values().cloned().map(Record::from));
+        records.extend(self.acls().cloned().map(Record::from));
         records.extend(self.scram.values().cloned().map(Record::from));
         records.extend(self.tokens.values().cloned().map(Record::from));
         Ok(records)

@@ -1,12 +1,12 @@
-//! A cache of each topic's resolved configuration, valid for one metadata image.
+//! A cache of each topic's resolved configuration.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use millrace_engine::{LogConfig, ValidationRules};
-use millrace_replication::Image;
 use millrace_replication::controller::is_internal_topic;
 use millrace_replication::image::Topic;
+use millrace_replication::{Image, ImageDelta};
 use millrace_wire::Uuid;
 
 use crate::config::topic_config;
@@ -27,7 +27,7 @@ pub(crate) struct TopicInfo {
     pub log_config: Arc<LogConfig>,
 }
 
-/// The topics that have been looked up since the image last changed.
+/// The topics that have been looked up since they last changed.
 #[derive(Debug, Default)]
 pub(crate) struct Topics {
     by_id: BTreeMap<Uuid, Arc<TopicInfo>>,
@@ -35,7 +35,22 @@ pub(crate) struct Topics {
 }
 
 impl Topics {
-    /// Empties the cache. Call this when the image changes.
+    /// Removes the topics that a new image has changed.
+    pub(crate) fn invalidate(&mut self, delta: &ImageDelta) {
+        if delta.broker_settings_changed {
+            return self.clear();
+        }
+
+        let partitions = delta.created_partitions.iter().chain(&delta.changed_partitions);
+        let topics = partitions.map(|(topic, _)| topic).chain(&delta.deleted_topics);
+        for name in topics.map(|topic| &*topic.name).chain(delta.reconfigured_topics()) {
+            if let Some(info) = self.by_name.remove(name.as_bytes()) {
+                self.by_id.remove(&info.topic.id);
+            }
+        }
+    }
+
+    /// Empties the cache.
     pub(crate) fn clear(&mut self) {
         self.by_id.clear();
         self.by_name.clear();

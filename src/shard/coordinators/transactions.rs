@@ -198,7 +198,7 @@ impl CoordinatorsMut<'_> {
         let is_wanted = if named.peek().is_some() {
             named.any(is_synced)
         } else {
-            let all = self.cx.image.topics().map(|topic| &*topic.name);
+            let all = self.cx.image.configs().map(|(resource, _)| &*resource.name);
             coordinator.is_producer_in_change(transactional_id)
                 && all
                     .filter(|name| topic_config::sets_contract(&self.cx.image, name))

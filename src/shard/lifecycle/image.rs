@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use millrace_io::ShardId;
+use millrace_replication::image::QuotaEntity;
 use millrace_replication::{BrokerId, Image, ImageDelta, ResourceType};
 use tracing::warn;
 
@@ -27,13 +28,16 @@ impl Supervisor<'_> {
         if !had_peers && self.cx.is_serving() {
             self.replicas.look_at_replicas_later(self.cx);
             // Replication throttles apply from now on.
-            self.update_quotas();
+            self.update_quotas(&[]);
         }
     }
 
     /// Applies the image that startup has read, and begins to open the shard's partitions.
     pub(super) fn apply_first_image(&mut self, image: Arc<Image>, known: Arc<Known>) {
+        // A controller may have taken quotas from the stored image, which this one replaces.
+        let quota_entities = [self.cx.image.quota_entities(), image.quota_entities()].concat();
         self.cx.image = image;
+        self.cx.topics.clear();
         self.cx.directory_ids.clone_from(&known.directory_ids);
         self.note_peers();
         self.network.update_limiter(self.cx);
@@ -48,29 +52,26 @@ impl Supervisor<'_> {
                 warn!(target: target::CONFIG, "{warning}");
             }
         }
-        self.update_quotas();
+        self.update_quotas(&quota_entities);
         self.replicas.open_all(self.cx, known);
     }
 
     pub(super) fn apply_image(&mut self, image: Arc<Image>, delta: &ImageDelta) {
         self.cx.image = image;
-        self.cx.topics.clear();
+        self.cx.topics.invalidate(delta);
         self.cx.access_version += u64::from(delta.security_changed || delta.brokers_changed);
         if delta.brokers_changed {
             self.note_peers();
             self.metadata.publish_restart_blocker(self.cx);
         }
-        let is_broker_changed = delta.configs.iter().any(|it| it.kind == ResourceType::Broker);
-        if is_broker_changed {
+        if delta.broker_settings_changed {
             self.network.update_limiter(self.cx);
             self.network.update_logins(self.cx);
         }
-        if delta.security_changed {
-            self.network.update_authorizer(self.cx);
-        }
+        self.network.apply_acl_changes(delta);
         // The replication throttle rates are broker settings.
-        if delta.quotas_changed || is_broker_changed && self.cx.has_peers {
-            self.update_quotas();
+        if !delta.quotas.is_empty() || delta.broker_settings_changed && self.cx.has_peers {
+            self.update_quotas(&delta.quotas);
         }
         if self.cx.id == ShardId(0) {
             self.metadata().publish_view();
@@ -81,12 +82,11 @@ impl Supervisor<'_> {
         }
         self.coordinators().apply_delta(delta);
         self.replicas.apply_delta(self.cx, self.network, delta);
-        self.replicas.maybe_report_applied(self.cx);
     }
 
-    fn update_quotas(&mut self) {
-        self.network.apply_quotas(self.cx, self.cx.now.mono);
+    fn update_quotas(&mut self, changed: &[QuotaEntity]) {
+        self.network.apply_quotas(self.cx, changed);
         self.replicas.update_throttles(self.cx);
-        self.metadata().update_mutation_quotas();
+        self.metadata().update_mutation_quotas(changed);
     }
 }

@@ -7,12 +7,13 @@ use millrace_io::Completion;
 use millrace_io::ticket::Ticket;
 use millrace_net::quota::QuotaKind;
 use millrace_replication::Image;
+use millrace_replication::image::QuotaEntity;
 use millrace_wire::Uuid;
 
 use crate::shard::context::{AdminRequest, CONTROLLER_OWNER, Charge, MessageBatch, QUORUM_OWNER};
 use crate::shard::metadata::controller::{Controller, ControllerAction, Registration};
 use crate::shard::metadata::{Metadata, MetadataMut, MetadataNotice, Timer};
-use crate::shard::network::rules;
+use crate::shard::network::update_rules;
 
 impl Metadata {
     pub(crate) fn is_closing_metadata_log(&self) -> bool {
@@ -110,10 +111,12 @@ impl MetadataMut<'_> {
         }
     }
 
-    /// Takes the controller mutation quotas from the image.
-    pub(crate) fn update_mutation_quotas(&mut self) {
+    /// Takes the controller mutation quotas of the `changed` entities from the image.
+    pub(crate) fn update_mutation_quotas(&mut self, changed: &[QuotaEntity]) {
         if let Some(controller) = &mut self.state.controller {
-            controller.set_mutation_rules(rules(&self.cx.image, QuotaKind::Mutation));
+            controller.change_mutation_rules(|rules| {
+                update_rules(rules, QuotaKind::Mutation, &self.cx.image, changed)
+            });
         }
     }
 

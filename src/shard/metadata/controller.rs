@@ -370,8 +370,9 @@ impl Controller {
         Some((entries, (ticket, response, wait_ms)))
     }
 
-    /// Replaces the controller mutation quotas.
-    pub(crate) fn set_mutation_rules(&mut self, rules: Rules) {
+    /// Changes the controller mutation quotas.
+    pub(crate) fn change_mutation_rules(&mut self, change: impl FnOnce(Rules) -> Rules) {
+        let rules = change(self.buckets.take_rules());
         self.buckets.set_rules(rules);
     }
 

@@ -423,7 +423,7 @@ impl MetadataMut<'_> {
         let formatted = self.state.formatted.clone();
         controller.activate(self.cx.now, &mut self.cx.ops, formatted);
         self.state.controller = Some(controller);
-        self.update_mutation_quotas();
+        self.update_mutation_quotas(&self.cx.image.quota_entities());
         info!(
             target: target::CONTROLLER,
             "this node is now the active controller and controls the cluster"

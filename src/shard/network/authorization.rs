@@ -18,7 +18,7 @@ use millrace_coordinator::{GroupRequest, ShareRequest, StreamsRequest};
 use millrace_io::Mono;
 use millrace_io::slab::Key;
 use millrace_net::{ApiKey, ErrorCode};
-use millrace_replication::Principal;
+use millrace_replication::{ImageDelta, Principal};
 use millrace_transactions::TxnRequest;
 use tracing::info;
 
@@ -93,6 +93,13 @@ impl Network {
         let authorizer = Authorizer::new(config.clone(), cx.image.acls());
         self.authorization =
             Some(Box::new(Authorization { authorizer, denied: RefCell::default() }));
+    }
+
+    /// Adds and removes the ACLs that a new image has changed.
+    pub(crate) fn apply_acl_changes(&mut self, delta: &ImageDelta) {
+        if let Some(authorization) = &mut self.authorization {
+            authorization.authorizer.apply(delta);
+        }
     }
 
     /// Returns true if an authorizer is configured.

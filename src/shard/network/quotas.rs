@@ -86,29 +86,29 @@ impl Quotas {
         self.config.sample_ms
     }
 
-    fn set_limits(&mut self, image: &Image) {
+    fn set_limits(&mut self, image: &Image, changed: &[QuotaEntity]) {
         self.is_active = false;
         for kind in QuotaKind::ALL {
-            let rules = rules(image, kind);
+            // Only the controller meters the mutation quota, but its limits activate quotas here too.
+            let rules = update_rules(self.meters.take_rules(kind), kind, image, changed);
             self.is_active |= !rules.is_empty();
-            // The controller meters the mutation quota, because it makes the changes.
-            if kind != QuotaKind::Mutation {
-                self.meters.set_rules(kind, rules);
-            }
+            self.meters.set_rules(kind, rules);
         }
+
         let connections = &mut self.connections;
-        (connections.limits, connections.default) = (BTreeMap::new(), None);
-        for (entity, limits) in image.quotas() {
+        for entity in changed {
             let Some(name) = entity.get(IP) else { continue };
-            let value = limits.get("connection_creation_rate").copied();
-            let Some(limit) = value.and_then(Limit::per_second) else { continue };
-            match name.as_deref().map(str::parse) {
-                None => connections.default = Some(limit),
-                Some(Ok(address)) => {
+            let value = image.quota(entity).and_then(|it| it.get("connection_creation_rate"));
+            match (name.as_deref().map(str::parse), value.copied().and_then(Limit::per_second)) {
+                (None, limit) => connections.default = limit,
+                (Some(Ok(address)), Some(limit)) => {
                     connections.limits.insert(address, limit);
                 }
+                (Some(Ok(address)), None) => {
+                    connections.limits.remove(&address);
+                }
                 // A name that is not an IP address matches no client.
-                Some(Err(_)) => {}
+                (Some(Err(_)), _) => {}
             }
         }
         if connections.limits.is_empty() && connections.default.is_none() {
@@ -117,7 +117,13 @@ impl Quotas {
     }
 }
 
-pub(crate) fn rules(image: &Image, kind: QuotaKind) -> Rules {
+/// Gives the `changed` entities the limits that they have in `image`.
+pub(crate) fn update_rules(
+    mut rules: Rules,
+    kind: QuotaKind,
+    image: &Image,
+    changed: &[QuotaEntity],
+) -> Rules {
     fn name<'a>(entity: &'a QuotaEntity, part: &str) -> EntityName<'a> {
         match entity.get(part) {
             None => EntityName::Absent,
@@ -125,11 +131,10 @@ pub(crate) fn rules(image: &Image, kind: QuotaKind) -> Rules {
             Some(Some(name)) => EntityName::Named(name),
         }
     }
-    let mut rules = Rules::default();
-    for (entity, limits) in image.quotas() {
-        if let Some(limit) = limits.get(kind.key()).and_then(|value| kind.limit(*value)) {
-            rules.set(name(entity, USER), name(entity, CLIENT_ID), limit);
-        }
+
+    for entity in changed {
+        let limit = image.quota(entity).and_then(|limits| kind.limit(*limits.get(kind.key())?));
+        rules.update(name(entity, USER), name(entity, CLIENT_ID), limit);
     }
     rules
 }
@@ -145,15 +150,16 @@ fn reported(wait_ms: u64) -> i32 {
 }
 
 impl Network {
-    /// Applies the quotas of the current image.
-    pub(crate) fn apply_quotas(&mut self, cx: &Context, now: Mono) {
+    /// Applies the quotas that the `changed` entities have in the current image.
+    pub(crate) fn apply_quotas(&mut self, cx: &Context, changed: &[QuotaEntity]) {
+        let now = cx.now.mono;
         // Collect the usage first: removing a quota drops its meter and the usage in it.
         if self.quotas.is_active {
             self.gather_quota_use(now);
             self.report_quota_use_soon(now);
         }
         let image = Arc::clone(&cx.image);
-        self.quotas.set_limits(&image);
+        self.quotas.set_limits(&image, changed);
     }
 
     /// Returns the connection's principal, which user quotas apply to.

@@ -399,19 +399,13 @@ impl Replicas {
     }
 
     /// Drops a deleted topic's cleaner offsets, so that a recreated topic starts as dirty.
-    pub(super) fn drop_cleaned(&mut self, cx: &mut Context, topic: &str) {
-        let before = self.compactions.cleaned.len();
-        let mut dirs = BTreeSet::new();
-        self.compactions.cleaned.retain(|(dir, name, _), _| {
-            let is_it = **name == *topic;
-            if is_it {
-                dirs.insert(*dir);
+    pub(super) fn drop_cleaned(&mut self, cx: &mut Context, topic: &Arc<str>) {
+        for dir in 0..cx.setup.log_dirs.len() {
+            let keys = (dir, Arc::clone(topic), 0)..=(dir, Arc::clone(topic), i32::MAX);
+            if self.compactions.cleaned.extract_if(keys, |_, _| true).count() > 0 {
+                self.compactions.unwritten.insert(dir);
+                self.write_cleaned(cx);
             }
-            !is_it
-        });
-        if self.compactions.cleaned.len() < before {
-            self.compactions.unwritten.extend(dirs);
-            self.write_cleaned(cx);
         }
     }
 

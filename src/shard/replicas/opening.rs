@@ -6,7 +6,7 @@ use std::sync::Arc;
 use millrace_engine::{LeaderEpoch, Log, LogSpec, Opening};
 use millrace_io::ShardId;
 use millrace_replication::image::{Partition, Topic};
-use millrace_replication::{BrokerId, ImageDelta, ResourceType, directory};
+use millrace_replication::{BrokerId, directory};
 
 use crate::shard::context::{
     Context, Known, Location, PartitionId, Phase, other_replicas, owner_of,
@@ -35,53 +35,26 @@ impl Replicas {
         self.open_more(cx);
     }
 
-    /// Deletes, creates and changes partitions for a new image.
-    pub(crate) fn apply_delta(
+    /// Applies a change of a partition's replicas, ISR or leader.
+    pub(super) fn change_partition(
         &mut self,
         cx: &mut Context,
         network: &mut Network,
-        delta: &ImageDelta,
+        topic: &Arc<Topic>,
+        index: i32,
     ) {
-        self.reports.is_healthy = false;
-        for topic in &delta.deleted_topics {
-            self.drop_cleaned(cx, &topic.name);
-            for partition in topic.partitions() {
-                self.delete_partition(cx, PartitionId { topic: topic.id, index: partition.index });
-            }
-        }
-        for topic in &delta.created_topics {
-            for partition in topic.partitions() {
-                self.open_partition(cx, topic, partition, None);
-            }
-        }
-        for (topic, index) in &delta.created_partitions {
-            if let Some(partition) = topic.partition(*index) {
-                self.open_partition(cx, topic, partition, None);
-            }
-        }
-        for (topic, index) in &delta.changed_partitions {
-            self.wake_partition(cx, PartitionId { topic: topic.id, index: *index });
-            if let Some(partition) = topic.partition(*index) {
-                if cx.has_peers {
-                    self.change_replica(cx, network, topic, partition);
-                } else {
-                    self.raise_leader_epoch(cx, topic, partition);
-                }
-            }
-        }
-        self.apply_configs(cx, network, delta);
-        if delta.brokers_changed {
-            self.share_restored(cx, network);
-        }
-        self.apply_delta_to_tier(cx, delta);
-        if !delta.is_empty() {
-            self.events.push_back(ReplicaEvent::Assigned);
+        self.wake_partition(cx, PartitionId { topic: topic.id, index });
+        let partition = topic.partition(index).expect("a delta lists partitions of its topics");
+        if cx.has_peers {
+            self.change_replica(cx, network, topic, partition);
+        } else {
+            self.raise_leader_epoch(cx, topic, partition);
         }
     }
 
     /// Starts to replicate partitions that had replicas on other brokers before any had registered,
     /// as after a restore.
-    fn share_restored(&mut self, cx: &mut Context, network: &mut Network) {
+    pub(super) fn share_restored(&mut self, cx: &mut Context, network: &mut Network) {
         let unshared =
             self.partitions.iter().filter(|it| it.replica.is_none() && cx.is_shared(it.id));
         for id in unshared.map(|it| it.id).collect::<Vec<_>>() {
@@ -168,33 +141,23 @@ impl Replicas {
         self.assign_to_tier(cx, id);
     }
 
-    fn apply_configs(&mut self, cx: &mut Context, network: &mut Network, delta: &ImageDelta) {
-        let is_for_all = delta.configs.iter().any(|resource| resource.kind == ResourceType::Broker);
-
-        let changed = |topic: &str| {
-            is_for_all
-                || delta
-                    .configs
-                    .iter()
-                    .any(|resource| resource.kind == ResourceType::Topic && resource.name == topic)
-        };
-        let ids: Vec<PartitionId> = self
-            .partitions
-            .iter()
-            .filter(|partition| changed(&partition.topic))
-            .map(|partition| partition.id)
-            .collect();
-        for id in ids {
-            if let Some(info) = cx.topics.by_id(&cx.setup, &cx.image, id.topic) {
-                self.reconfigure_partition(id, &info.log_config);
-                self.assign_to_tier(cx, id);
-            }
-            if cx.has_peers {
-                self.take_role(cx, network, id);
-            }
+    /// Gives a partition its topic's current settings, if this shard has the partition.
+    pub(super) fn apply_config(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        id: PartitionId,
+    ) {
+        if !self.partitions.contains(id) {
+            return;
         }
-        if is_for_all {
-            self.hasten_compaction(cx);
+
+        if let Some(info) = cx.topics.by_id(&cx.setup, &cx.image, id.topic) {
+            self.reconfigure_partition(id, &info.log_config);
+            self.assign_to_tier(cx, id);
+        }
+        if cx.has_peers {
+            self.take_role(cx, network, id);
         }
     }
 

@@ -20,6 +20,7 @@ use millrace_io::ticket::Ticket;
 use millrace_io::{Mono, Now, Op};
 use millrace_net::ErrorCode;
 use millrace_replication::image::Topic;
+use millrace_replication::visits;
 use millrace_transactions::Producer;
 use tracing::warn;
 
@@ -152,12 +153,18 @@ impl Partitions {
 
     /// Iterates over the partitions in id order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Partition> {
-        self.by_id.values().filter_map(|key| self.slab.get(*key).map(Box::as_ref))
+        self.by_id
+            .values()
+            .inspect(visits::record)
+            .filter_map(|key| self.slab.get(*key).map(Box::as_ref))
     }
 
     /// Iterates over the partitions and their slots in id order.
     pub(super) fn iter_slots(&self) -> impl Iterator<Item = (u32, &Partition)> {
-        self.by_id.values().filter_map(|key| Some((key.slot, self.slab.get(*key)?.as_ref())))
+        self.by_id
+            .values()
+            .inspect(visits::record)
+            .filter_map(|key| Some((key.slot, self.slab.get(*key)?.as_ref())))
     }
 
     /// Closes the files that logs keep open only as a cache.
@@ -322,6 +329,7 @@ impl Replicas {
         self.partitions.touch(key.slot);
         self.stop_following(id);
         self.moves.cancel(id);
+        self.wals.forget_log(id);
         self.forget_compaction(cx, id);
         self.assign_to_tier(cx, id);
         cx.counters.partitions.set(self.partitions.len() as u64);

@@ -40,6 +40,8 @@ const IDENTIFY_PAUSE_MS: u64 = 20;
 /// The write-ahead logs of one shard.
 #[derive(Debug, Default)]
 pub(super) struct Wals {
+    /// The logs that use a WAL, by log directory.
+    users: BTreeMap<usize, BTreeSet<PartitionId>>,
     /// The WAL of each log directory, and when it was last idle.
     by_dir: BTreeMap<usize, (Wal, Mono)>,
     /// The earliest time at which a log directory's failed WAL is replaced.
@@ -93,10 +95,23 @@ impl Wals {
         self.replies = if self.holds_replies() { Replies::HaveWaited } else { Replies::Leave };
     }
 
-    /// Rechecks the WAL's size when an existing log starts to use it.
+    /// Records whether a log uses a WAL, and rechecks that WAL's size.
     pub(super) fn note_log(&mut self, partition: &Partition) {
-        if partition.log.wants_wal() && self.by_dir.contains_key(&partition.log_dir) {
+        self.forget_log(partition.id);
+        if !partition.log.wants_wal() {
+            return;
+        }
+
+        self.users.entry(partition.log_dir).or_default().insert(partition.id);
+        if self.by_dir.contains_key(&partition.log_dir) {
             self.grown.insert(partition.log_dir);
+        }
+    }
+
+    /// Stops counting a log towards the size of a WAL.
+    pub(super) fn forget_log(&mut self, id: PartitionId) {
+        for logs in self.users.values_mut() {
+            logs.remove(&id);
         }
     }
 
@@ -168,8 +183,8 @@ impl Replicas {
         let share = space.map_or(u64::MAX, |space| space.bytes_usable / parts);
         let least = cx.setup.wal_bytes.min(WAL_BYTES_MIN);
         (share >= least).then(|| {
-            let logs = self.partitions.iter().filter(|it| it.log_dir == dir && it.log.wants_wal());
-            let wanted = (logs.count() as u64 * LOG_BYTES).next_power_of_two();
+            let logs = self.wals.users.get(&dir).map_or(0, BTreeSet::len);
+            let wanted = (logs as u64 * LOG_BYTES).next_power_of_two();
             wanted.min(1 << share.max(1).ilog2()).clamp(least, cx.setup.wal_bytes)
         })
     }
@@ -348,6 +363,7 @@ impl Replicas {
         let Some(partition) = self.partitions.get_mut(id).filter(|it| it.log.wants_wal()) else {
             return;
         };
+        self.wals.note_log(partition);
         self.wals.grown.insert(partition.log_dir);
         if cx.is_serving() && !cx.has_peers {
             self.wals.making.push(id);
@@ -360,6 +376,10 @@ impl Replicas {
 
     /// Reports to shard 0 that the latest image is applied, once the files of its new logs exist.
     pub(crate) fn maybe_report_applied(&mut self, cx: &mut Context) {
+        if !self.image_changes.is_empty() {
+            return;
+        }
+
         let Wals { by_dir, grown, outgrown, making, making_until, .. } = &mut self.wals;
         let is_made = |id: &mut PartitionId| {
             self.partitions.get(*id).is_none_or(|it| {

@@ -11,6 +11,7 @@
 
 mod client;
 mod controller;
+pub mod cost;
 mod disks;
 pub mod mirror;
 mod network;
@@ -234,7 +235,7 @@ impl Cluster {
             Next::Shard(id) => {
                 self.nodes[index].step(id);
                 // The machines after the cluster's own are the source of a mirror.
-                if index < self.terms.nodes {
+                if index < self.terms.nodes && self.terms.scenario != Scenario::Measured {
                     self.rules.after_turn(&self.nodes, index)?;
                 }
                 if self.overload.is_some() {

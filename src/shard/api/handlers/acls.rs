@@ -52,7 +52,7 @@ impl Handler<'_> {
                 operation: body.operation,
                 permission_type: body.permission_type,
             };
-            let found = self.cx.image.acls().filter(|entry| filter.matches(entry));
+            let found = filter.select(&self.cx.image);
             DescribeAclsResponse { resources: by_resource(found), ..Default::default() }
         } else {
             DescribeAclsResponse {

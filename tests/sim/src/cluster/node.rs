@@ -21,6 +21,7 @@ use millrace_world::{Faults, Next, Rng, World, WorldConfig};
 use super::SECOND;
 use super::controller::{SESSION_MS, TOPIC};
 use super::watchdog::Watchdog;
+use super::cost::Meter;
 use super::terms::{Control, Naming, Scenario, Terms};
 use crate::{moves, setup};
 
@@ -72,6 +73,8 @@ pub(super) struct Node {
     completions: Vec<Completion<MessageBatch>>,
     ops: Vec<Op<MessageBatch>>,
     pub(super) turns: u64,
+    /// Measures each turn, in a run that is about costs.
+    pub(super) meter: Option<Meter>,
 }
 
 impl Node {
@@ -110,6 +113,7 @@ impl Node {
             completions: Vec::new(),
             ops: Vec::new(),
             turns: 0,
+            meter: None,
         }
     }
 
@@ -206,6 +210,9 @@ impl Node {
         setup.log_dirs.extend(self.terms.has_moves.then_some(second));
         super::sickness::adjust_setup(self.terms, &mut setup);
         self.apply_naming(&mut setup);
+        if self.meter.is_some() {
+            super::cost::adjust(&mut setup);
+        }
         setup
     }
 
@@ -348,8 +355,11 @@ impl Node {
             self.deadlines[usize::from(id.0)] = None;
             return self.completions.clear();
         }
-        let records =
-            crate::log_capture::capture(|| shard.step(now, &mut self.completions, &mut self.ops));
+        let mut turn = |shard: &mut Shard| shard.step(now, &mut self.completions, &mut self.ops);
+        let records = crate::log_capture::capture(|| match self.meter {
+            Some(meter) => meter.run(shard, turn),
+            None => turn(shard),
+        });
         self.deadlines[usize::from(id.0)] = shard.next_deadline().filter(|_| !shard.is_finished());
         for record in records {
             let time = self.world.time();

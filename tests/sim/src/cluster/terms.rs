@@ -53,6 +53,8 @@ pub(super) enum Scenario {
     Tiered,
     /// The cluster mirrors another, and `mirror.rs` supplies the client and the faults.
     Mirrored,
+    /// There are no faults, and `cost.rs` measures the work of requests on large metadata.
+    Measured,
 }
 
 /// The parameters of one cluster simulation.
@@ -146,7 +148,7 @@ impl Terms {
     }
 
     pub(super) const fn is_scripted(&self) -> bool {
-        matches!(self.scenario, Scenario::Tiered | Scenario::Mirrored)
+        matches!(self.scenario, Scenario::Tiered | Scenario::Mirrored | Scenario::Measured)
     }
 
     /// - `special`: what can be played under this control alone.

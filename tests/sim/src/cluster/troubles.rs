@@ -50,6 +50,7 @@ impl Cluster {
                     self.forget(victim, until);
                     pause += SECOND / 2;
                 }
+                Scenario::Measured => {}
                 Scenario::Flapping => self.isolate(victim, until),
             }
             self.run(pause.min(end.saturating_sub(self.now)))?;

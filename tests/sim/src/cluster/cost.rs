@@ -1,0 +1,86 @@
+//! A cluster without faults, on which a test measures the work that requests cause in the shards.
+
+use millrace::setup::Setup;
+use millrace::shard::Shard;
+use millrace_net::Request;
+use millrace_replication::{Image, Principal};
+
+use super::node::Node;
+use super::script::Script;
+use super::terms::{Control, Scenario};
+use super::{Cluster, HEALING_NS, Terms};
+
+/// A function that runs one turn of a shard and measures it.
+pub type Measure = fn(&mut dyn FnMut());
+
+/// Measures the turns of a node.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Meter {
+    measure: Measure,
+    has_planted_walk: bool,
+}
+
+impl Meter {
+    pub(super) fn run(self, shard: &mut Shard, mut turn: impl FnMut(&mut Shard)) {
+        (self.measure)(&mut || {
+            let offset = shard.committed_image().map(Image::offset);
+            turn(shard);
+
+            let new_image = shard.committed_image().filter(|image| Some(image.offset()) != offset);
+            if let Some(image) = new_image.filter(|_| self.has_planted_walk) {
+                image.topics().for_each(drop);
+            }
+        });
+    }
+}
+
+/// Turns on the authorizer, and postpones the periodic work that writes out all metadata.
+pub(super) fn adjust(setup: &mut Setup) {
+    const HOUR_MS: u64 = 3_600_000;
+    let authorizer = setup.authorizer.insert(<_>::default());
+    authorizer.super_users.insert(Principal::anonymous().as_str().to_owned());
+
+    setup.replication_factor_default = if setup.membership.is_some() { 3 } else { 1 };
+    setup.metadata_snapshot_bytes = u64::MAX;
+    setup.checkpoint_ms = HOUR_MS;
+    setup.offset_files_ms = [HOUR_MS; 3];
+    setup.replicas.lag_ms_max = HOUR_MS;
+}
+
+/// A single node or a quorum. Each node has two log directories.
+pub struct MeasuredCluster(Cluster);
+
+impl MeasuredCluster {
+    /// Starts the nodes and waits until they serve clients.
+    pub fn start(nodes: usize, measure: Measure) -> Self {
+        let control = if nodes == 1 { Control::First } else { Control::Configured };
+        let terms = Terms { control, ..Terms::scripted(0, nodes, Scenario::Measured).with_moves() };
+        let mut cluster = Self(Cluster::new(terms, false));
+        for node in &mut cluster.0.nodes {
+            node.meter = Some(Meter { measure, has_planted_walk: false });
+        }
+
+        while !cluster.0.nodes.iter().all(Node::is_serving) {
+            assert!(cluster.0.now < HEALING_NS, "the nodes do not start");
+            cluster.pause(50);
+        }
+        cluster
+    }
+
+    /// Plants a bug: each node visits all topics whenever its metadata changes.
+    pub fn plant_walk_per_image(&mut self) {
+        for meter in self.0.nodes.iter_mut().filter_map(|node| node.meter.as_mut()) {
+            meter.has_planted_walk = true;
+        }
+    }
+
+    /// Sends a request to the first node and returns the response.
+    pub fn call<R: Request>(&mut self, request: &R, version: i16) -> R::Response {
+        self.0.call_node(0, request, version).expect("the nodes run").expect("a response")
+    }
+
+    /// Lets time pass.
+    pub fn pause(&mut self, ms: u64) {
+        self.0.pause(ms).expect("the nodes run");
+    }
+}

@@ -1,0 +1,190 @@
+//! The work of a metadata change depends on the change, and a large request is spread over turns.
+//!
+//! Work is counted in allocations and in visited entries, inside the shards' turns only. These
+//! tests are a program of their own, because they replace the allocator.
+
+use std::cell::RefCell;
+use std::ops::Range;
+
+use millrace_net::messages::alter_client_quotas::{
+    AlterClientQuotasRequest, EntityData, EntryData, OpData,
+};
+use millrace_net::messages::create_acls::{AclCreation, CreateAclsRequest};
+use millrace_net::messages::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
+use millrace_net::messages::create_topics::{
+    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
+};
+use millrace_net::messages::delete_acls::{DeleteAclsFilter, DeleteAclsRequest};
+use millrace_net::messages::delete_topics::DeleteTopicsRequest;
+use millrace_net::messages::incremental_alter_configs::{
+    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
+};
+use millrace_replication::visits;
+use millrace_sim::cluster::cost::MeasuredCluster;
+
+/// The number of topics, ACLs and quotas in large metadata.
+const LARGE: usize = 2_000;
+const TOPIC_RESOURCE: i8 = 2;
+
+thread_local! {
+    /// The work of each turn since it was last taken.
+    static TURNS: RefCell<Vec<u64>> = RefCell::default();
+}
+
+fn meter(turn: &mut dyn FnMut()) {
+    let visits_before = visits::total();
+    let allocations = allocation_counter::measure(turn).count_total;
+    TURNS.with_borrow_mut(|turns| turns.push(allocations + visits::total() - visits_before));
+}
+
+/// The dot makes the controller check the name for collisions.
+fn name(number: usize) -> String {
+    format!("logs.{number}")
+}
+
+fn create_topics(cluster: &mut MeasuredCluster, numbers: Range<usize>) {
+    let config =
+        CreatableTopicConfig { name: "retention.ms".to_owned(), value: Some("-1".to_owned()) };
+    let topics = numbers.map(|number| CreatableTopic {
+        name: name(number),
+        num_partitions: 1,
+        replication_factor: -1,
+        configs: vec![config.clone()],
+        ..Default::default()
+    });
+    let request = CreateTopicsRequest { topics: topics.collect(), ..Default::default() };
+    assert!(cluster.call(&request, 4).topics.iter().all(|topic| topic.error_code == 0));
+}
+
+fn alter_topics(cluster: &mut MeasuredCluster, numbers: Range<usize>) {
+    let config = AlterableConfig {
+        name: "min.insync.replicas".to_owned(),
+        config_operation: 0,
+        value: Some("1".to_owned()),
+    };
+    let resources = numbers.map(|number| AlterConfigsResource {
+        resource_type: TOPIC_RESOURCE,
+        resource_name: name(number),
+        configs: vec![config.clone()],
+    });
+    let request =
+        IncrementalAlterConfigsRequest { resources: resources.collect(), validate_only: false };
+    assert!(cluster.call(&request, 1).responses.iter().all(|result| result.error_code == 0));
+}
+
+fn add_partitions(cluster: &mut MeasuredCluster, numbers: Range<usize>) {
+    let topics = numbers.map(|number| CreatePartitionsTopic {
+        name: name(number),
+        count: 2,
+        assignments: None,
+    });
+    let request = CreatePartitionsRequest { topics: topics.collect(), ..Default::default() };
+    assert!(cluster.call(&request, 2).results.iter().all(|result| result.error_code == 0));
+}
+
+fn delete_topics(cluster: &mut MeasuredCluster, numbers: Range<usize>) {
+    let request =
+        DeleteTopicsRequest { topic_names: numbers.map(name).collect(), ..Default::default() };
+    assert!(cluster.call(&request, 4).responses.iter().all(|result| result.error_code == 0));
+}
+
+fn create_acls(cluster: &mut MeasuredCluster, numbers: Range<usize>) {
+    let creations = numbers.map(|number| AclCreation {
+        resource_type: TOPIC_RESOURCE,
+        resource_name: name(number),
+        resource_pattern_type: 3,
+        principal: "User:reader".to_owned(),
+        host: "*".to_owned(),
+        operation: 3,
+        permission_type: 3,
+    });
+    let request = CreateAclsRequest { creations: creations.collect() };
+    assert!(cluster.call(&request, 2).results.iter().all(|result| result.error_code == 0));
+}
+
+fn delete_acls(cluster: &mut MeasuredCluster, numbers: Range<usize>) {
+    let filters = numbers.map(|number| DeleteAclsFilter {
+        resource_type_filter: TOPIC_RESOURCE,
+        resource_name_filter: Some(name(number)),
+        pattern_type_filter: 3,
+        principal_filter: None,
+        host_filter: None,
+        operation: 1,
+        permission_type: 1,
+    });
+    let response = cluster.call(&DeleteAclsRequest { filters: filters.collect() }, 2);
+    assert!(response.filter_results.iter().all(|result| result.matching_acls.len() == 1));
+}
+
+fn set_quotas(cluster: &mut MeasuredCluster, numbers: Range<usize>) {
+    let entries = numbers.map(|number| EntryData {
+        entity: vec![EntityData {
+            entity_type: "user".to_owned(),
+            entity_name: Some(name(number)),
+        }],
+        ops: vec![OpData { key: "producer_byte_rate".to_owned(), value: 1e6, remove: false }],
+    });
+    let request = AlterClientQuotasRequest { entries: entries.collect(), validate_only: false };
+    assert!(cluster.call(&request, 1).entries.iter().all(|result| result.error_code == 0));
+}
+
+type Change = fn(&mut MeasuredCluster, Range<usize>);
+
+const CHANGES: [(&str, Change); 7] = [
+    ("CreateTopics", create_topics),
+    ("IncrementalAlterConfigs", alter_topics),
+    ("CreatePartitions", add_partitions),
+    ("DeleteTopics", delete_topics),
+    ("CreateAcls", create_acls),
+    ("DeleteAcls", delete_acls),
+    ("AlterClientQuotas", set_quotas),
+];
+
+/// Returns the median work of a change to one item. The median leaves out periodic work.
+fn median_work(cluster: &mut MeasuredCluster, change: Change, first: usize) -> u64 {
+    let mut samples: [u64; 9] = std::array::from_fn(|sample| {
+        TURNS.take();
+        change(cluster, first + sample..first + sample + 1);
+        cluster.pause(10);
+        TURNS.take().iter().sum()
+    });
+    samples.sort_unstable();
+    samples[samples.len() / 2]
+}
+
+/// Returns the changes whose work on large metadata is more than twice that on small metadata.
+fn growing_changes(mut cluster: MeasuredCluster) -> Vec<&'static str> {
+    let small = CHANGES.map(|(_, change)| median_work(&mut cluster, change, LARGE));
+    for fill in [create_topics, create_acls, set_quotas] {
+        fill(&mut cluster, 0..LARGE);
+    }
+    cluster.pause(2_000);
+
+    let mut growing = Vec::new();
+    for ((api, change), small) in CHANGES.into_iter().zip(small) {
+        let large = median_work(&mut cluster, change, 2 * LARGE);
+        println!("{api}: {small} at first, {large} with {LARGE} of each");
+        if large > 2 * small {
+            growing.push(api);
+        }
+    }
+    growing
+}
+
+#[test]
+fn the_cost_of_a_change_on_a_single_node_does_not_grow_with_the_metadata() {
+    assert_eq!(growing_changes(MeasuredCluster::start(1, meter)), [""; 0]);
+}
+
+#[test]
+fn the_cost_of_a_change_in_a_quorum_does_not_grow_with_the_metadata() {
+    assert_eq!(growing_changes(MeasuredCluster::start(3, meter)), [""; 0]);
+}
+
+#[test]
+#[cfg(debug_assertions)]
+fn a_walk_over_all_topics_for_each_image_is_found() {
+    let mut cluster = MeasuredCluster::start(1, meter);
+    cluster.plant_walk_per_image();
+    assert_eq!(growing_changes(cluster), CHANGES.map(|(api, _)| api));
+}

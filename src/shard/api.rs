@@ -4,9 +4,11 @@
 mod dispatch;
 mod handlers;
 mod requests;
+mod slices;
 pub(crate) mod table;
 mod uncreated;
 
+use std::collections::VecDeque;
 use std::ops::Range;
 
 use millrace_io::Mono;
@@ -32,6 +34,8 @@ pub(crate) struct Api {
     requests: Slab<Pending>,
     /// The timeouts of `requests`.
     deadlines: Deadlines<Key>,
+    /// Those of `requests` that wait for their next slice of work.
+    slices: VecDeque<Key>,
     /// Requests that arrived before the shard started serving clients.
     waiting: Vec<Request>,
     fetches: Fetches,
@@ -49,6 +53,7 @@ impl Api {
         Self {
             requests: Slab::new(REQUESTS_MAX),
             deadlines: Deadlines::default(),
+            slices: VecDeque::new(),
             waiting: Vec::new(),
             fetches: Fetches::new(cx),
             produce_spares: Spares::default(),

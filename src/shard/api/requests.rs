@@ -34,6 +34,8 @@ pub(crate) enum Pending {
     ShareLimit(Box<(ReplyTo, Mono)>),
     /// The request waits for one response from each of several partitions.
     Gather(Box<handlers::gather::Waiting>),
+    /// The request waits for the turn in which its work continues.
+    Slice(Box<ReplyTo>, Box<dyn Then<()>>),
     /// The request waits for this node's controller.
     Admin(Box<handlers::admin::Waiting>),
     /// The request was forwarded to the active controller.
@@ -109,6 +111,7 @@ impl Handler<'_> {
     pub(crate) fn on_timer(&mut self) {
         let Some(key) = self.api.deadlines.pop_due(self.cx.now.mono) else { return };
         match self.api.requests.get(key) {
+            Some(Pending::Slice(..) | Pending::Gather(_)) => self.on_slice_due(key),
             Some(Pending::Fetch(_)) => self.expire_fetch(key),
             Some(Pending::ShareFetch(_) | Pending::ShareLimit(_)) => self.expire_share_fetch(key),
             Some(Pending::Produce(_)) => self.on_produce_due(key),

@@ -16,8 +16,13 @@ use millrace_net::messages::create_topics::{
 };
 use millrace_net::messages::delete_acls::{DeleteAclsFilter, DeleteAclsRequest};
 use millrace_net::messages::delete_topics::DeleteTopicsRequest;
+use millrace_net::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
+use millrace_net::messages::describe_log_dirs::DescribeLogDirsRequest;
 use millrace_net::messages::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
+};
+use millrace_net::messages::list_offsets::{
+    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
 };
 use millrace_replication::visits;
 use millrace_sim::cluster::cost::MeasuredCluster;
@@ -187,4 +192,58 @@ fn a_walk_over_all_topics_for_each_image_is_found() {
     let mut cluster = MeasuredCluster::start(1, meter);
     cluster.plant_walk_per_image();
     assert_eq!(growing_changes(cluster), CHANGES.map(|(api, _)| api));
+}
+
+/// Runs a request, and checks that no turn does more than `percent` of its work.
+fn assert_sliced<T>(api: &str, percent: u64, request: impl FnOnce() -> T) -> T {
+    TURNS.take();
+    let response = request();
+
+    let turns = TURNS.take();
+    let total: u64 = turns.iter().sum();
+    let longest = turns.into_iter().max().expect("the request took a turn");
+    println!("{api}: {longest} of {total} in one turn");
+    assert!(longest * 100 <= total * percent, "{api} does {longest} of {total} in one turn");
+    response
+}
+
+#[test]
+fn a_request_for_all_topics_is_spread_over_turns_and_gets_a_complete_response() {
+    let mut cluster = MeasuredCluster::start(1, meter);
+    assert_sliced("CreateTopics", 15, || create_topics(&mut cluster, 0..LARGE));
+    assert_sliced("IncrementalAlterConfigs", 25, || alter_topics(&mut cluster, 0..LARGE));
+    add_partitions(&mut cluster, 0..LARGE);
+
+    let resources = (0..LARGE).map(|number| DescribeConfigsResource {
+        resource_type: TOPIC_RESOURCE,
+        resource_name: name(number),
+        configuration_keys: None,
+    });
+    let request = DescribeConfigsRequest { resources: resources.collect(), ..Default::default() };
+    for version in [3, 4] {
+        let response = assert_sliced("DescribeConfigs", 10, || cluster.call(&request, version));
+        let described = response.results.into_iter().filter(|result| !result.configs.is_empty());
+        assert!(described.map(|result| result.resource_name).eq((0..LARGE).map(name)));
+    }
+
+    let request = DescribeLogDirsRequest { topics: None };
+    let response = assert_sliced("DescribeLogDirs", 60, || cluster.call(&request, 4));
+    let topics = response.results.iter().flat_map(|directory| &directory.topics);
+    assert_eq!(topics.flat_map(|topic| &topic.partitions).count(), 2 * LARGE);
+
+    let partitions = [0, 1].map(|partition_index| ListOffsetsPartition {
+        partition_index,
+        timestamp: -1,
+        current_leader_epoch: -1,
+    });
+    let topics = (0..LARGE)
+        .map(|number| ListOffsetsTopic { name: name(number), partitions: partitions.to_vec() });
+    let request = ListOffsetsRequest { topics: topics.collect(), ..Default::default() };
+    let response = assert_sliced("ListOffsets", 75, || cluster.call(&request, 7));
+    let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+    assert_eq!(partitions.filter(|partition| partition.offset == 0).count(), 2 * LARGE);
+
+    assert_eq!(cluster.partitions(), 2 * LARGE as u64);
+    delete_topics(&mut cluster, 0..LARGE);
+    assert_eq!(cluster.partitions(), 0, "the response waits for the last slice");
 }

@@ -31,16 +31,23 @@ impl Handler<'_> {
                 // A duplicated name is rejected and gets a single error entry.
                 let mut seen = BTreeSet::new();
                 let distinct = names.iter().zip(results).filter(|(name, _)| seen.insert(*name));
-                topics.extend(distinct.map(|(name, result)| match result {
-                    Ok(created) => handler.created(to.client, created),
-                    Err(refusal) => refused(name.clone(), outcome_of(Err(refusal))),
+                topics.extend(distinct.map(|(name, result)| {
+                    result.map_err(|refusal| (name.clone(), outcome_of(Err(refusal))))
                 }));
             } else {
-                topics.extend(names.into_iter().map(|name| refused(name, log_failed())));
+                topics.extend(names.into_iter().map(|name| Err((name, log_failed()))));
             }
             let error = || failure(ErrorCode::TopicAuthorizationFailed, "");
-            topics.extend(denied.into_iter().map(|topic| refused(topic.name, error())));
-            handler.reply(to, &CreateTopicsResponse { topics, ..Default::default() });
+            topics.extend(denied.into_iter().map(|topic| Err((topic.name, error()))));
+
+            let is_flexible = to.version >= CreateTopicsResponse::FLEXIBLE_FROM;
+            handler.reply_with_settings(to, is_flexible, topics, |handler, to, result| {
+                let topic = match result {
+                    Ok(created) => handler.created(to.client, created),
+                    Err((name, outcome)) => refused(name, outcome),
+                };
+                CreateTopicsResponse { topics: vec![topic], ..Default::default() }
+            });
         });
     }
 

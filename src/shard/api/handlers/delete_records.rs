@@ -22,18 +22,22 @@ impl Handler<'_> {
             let offsets = topic.partitions.iter().map(|it| (it.partition_index, it.offset));
             topics.entry(topic.name).or_default().extend(offsets);
         }
-        let (mut response, mut gather) = (DeleteRecordsResponse::default(), Gather::default());
         let wait_ms = u64::try_from(body.timeout_ms).unwrap_or(0);
-        for (name, offsets) in topics {
-            let allowed = match self.cx.topics.by_name(&self.cx.setup, &self.cx.image, &name) {
-                Some(it) if it.is_internal => Err(ErrorCode::InvalidTopicException),
-                // A compact-only topic must retain the last record of each key.
-                Some(it) if it.log_config.cleanup_compact && !it.log_config.cleanup_delete => {
-                    Err(ErrorCode::PolicyViolation)
-                }
-                _ => Ok(()),
-            };
-            let find = self.partitions_for(to, Operation::Delete, &name);
+
+        let plan = move |handler: &mut Handler<'_>,
+                         to: &ReplyTo,
+                         gather: &mut Gather,
+                         (name, offsets): (String, BTreeMap<i32, i64>)| {
+            let allowed =
+                match handler.cx.topics.by_name(&handler.cx.setup, &handler.cx.image, &name) {
+                    Some(it) if it.is_internal => Err(ErrorCode::InvalidTopicException),
+                    // A compact-only topic must retain the last record of each key.
+                    Some(it) if it.log_config.cleanup_compact && !it.log_config.cleanup_delete => {
+                        Err(ErrorCode::PolicyViolation)
+                    }
+                    _ => Ok(()),
+                };
+            let find = handler.partitions_for(to, Operation::Delete, &name);
             let partitions = offsets.into_iter().map(|(partition_index, offset)| {
                 let id = find(partition_index).and_then(|id| allowed.map(|()| id));
                 let error_code =
@@ -41,9 +45,11 @@ impl Handler<'_> {
                 DeleteRecordsPartitionResult { partition_index, low_watermark: -1, error_code }
             });
             let partitions = partitions.collect();
-            response.topics.push(DeleteRecordsTopicResult { name: name.clone(), partitions });
-        }
-        self.gather(to, gather, move |handler, to, results| {
+            DeleteRecordsTopicResult { name: name.clone(), partitions }
+        };
+
+        self.gather_topics(to, topics.into_iter(), plan, |handler, to, topics, results| {
+            let mut response = DeleteRecordsResponse { topics, ..Default::default() };
             let partitions = response.topics.iter_mut().flat_map(|it| &mut it.partitions);
             for (partition, result) in partitions.filter(|it| it.error_code == 0).zip(results) {
                 let OwnerResponse::DeletedRecords(result) = result else { continue };

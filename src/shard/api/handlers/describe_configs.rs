@@ -31,7 +31,10 @@ const ALL: [ResourceType; 5] = [
 impl Handler<'_> {
     /// Responds from the image and the static configuration.
     pub(crate) fn describe_configs(&mut self, to: &ReplyTo, body: DescribeConfigsRequest) {
-        let results = body.resources.iter().map(|resource| {
+        let mut body = body;
+        let resources = std::mem::take(&mut body.resources);
+        let is_flexible = to.version >= DescribeConfigsResponse::FLEXIBLE_FROM;
+        self.reply_with_settings(to, is_flexible, resources, move |handler, to, resource| {
             let mut result = DescribeConfigsResult {
                 resource_type: resource.resource_type,
                 resource_name: resource.resource_name.clone(),
@@ -39,18 +42,16 @@ impl Handler<'_> {
             };
             let (kind, name) = (resource.resource_type, resource.resource_name.as_str());
             let granted =
-                self.check_config_right(to.client, Operation::DescribeConfigs, (kind, name));
-            match granted.and_then(|()| self.describe_resource(resource)) {
+                handler.check_config_right(to.client, Operation::DescribeConfigs, (kind, name));
+            match granted.and_then(|()| handler.describe_resource(&resource)) {
                 Ok(configs) => {
                     let each = configs.into_iter().map(|config| shown(config, &body));
                     result.configs = each.collect();
                 }
                 Err(error) => (result.error_code, result.error_message) = error,
             }
-            result
+            DescribeConfigsResponse { results: vec![result], ..Default::default() }
         });
-        let response = DescribeConfigsResponse { results: results.collect(), ..Default::default() };
-        self.reply(to, &response);
     }
 
     fn describe_resource(

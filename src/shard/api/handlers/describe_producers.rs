@@ -3,7 +3,8 @@
 use millrace_authorizer::Operation;
 use millrace_net::ErrorCode;
 use millrace_net::messages::describe_producers::{
-    DescribeProducersRequest, DescribeProducersResponse, PartitionResponse, TopicResponse,
+    DescribeProducersRequest, DescribeProducersResponse, PartitionResponse, TopicRequest,
+    TopicResponse,
 };
 use millrace_replication::controller::topic_name_check;
 
@@ -14,14 +15,16 @@ use crate::shard::network::ReplyTo;
 
 impl Handler<'_> {
     pub(crate) fn describe_producers(&mut self, to: &ReplyTo, body: DescribeProducersRequest) {
-        let (mut response, mut gather) = (DescribeProducersResponse::default(), Gather::default());
-        for topic in body.topics {
-            let find = self.partitions_for(to, Operation::Read, &topic.name);
+        let plan = move |handler: &mut Handler<'_>,
+                         to: &ReplyTo,
+                         gather: &mut Gather,
+                         topic: TopicRequest| {
+            let find = handler.partitions_for(to, Operation::Read, &topic.name);
             let partitions = topic.partition_indexes.iter().map(|&partition_index| {
                 let mut id = find(partition_index);
                 // Kafka has a message for an unknown topic, but not for an unknown partition.
                 let is_unknown = id == Err(ErrorCode::UnknownTopicOrPartition)
-                    && self.cx.image.topic(&topic.name).is_none();
+                    && handler.cx.image.topic(&topic.name).is_none();
                 if is_unknown && topic_name_check(&topic.name).is_err() {
                     id = Err(ErrorCode::InvalidTopicException);
                 }
@@ -33,9 +36,11 @@ impl Handler<'_> {
                 }
             });
             let partitions = partitions.collect();
-            response.topics.push(TopicResponse { name: topic.name.clone(), partitions });
-        }
-        self.gather(to, gather, move |handler, to, results| {
+            TopicResponse { name: topic.name.clone(), partitions }
+        };
+
+        self.gather_topics(to, body.topics.into_iter(), plan, |handler, to, topics, results| {
+            let mut response = DescribeProducersResponse { topics, ..Default::default() };
             let partitions = response.topics.iter_mut().flat_map(|it| &mut it.partitions);
             for (partition, result) in partitions.filter(|it| it.error_code == 0).zip(results) {
                 let OwnerResponse::Producers(result) = result else { continue };

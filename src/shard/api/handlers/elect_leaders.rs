@@ -10,6 +10,7 @@ use millrace_replication::controller::ElectionType;
 
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::admin::{Outcome, failure, outcome_of};
+use crate::shard::api::slices::TOPIC_WORK;
 use crate::shard::context::{AdminResponse, BrokerRequest};
 use crate::shard::network::ReplyTo;
 
@@ -23,18 +24,7 @@ impl Handler<'_> {
         let mut response = ElectLeadersResponse::default();
         let kind = ElectionType::from_id(body.election_type);
         let Some(kind) = kind.filter(|_| self.cx.has_peers) else {
-            let all = self.cx.image.topics().map(|topic| TopicPartitions {
-                topic: topic.name.to_string(),
-                partitions: topic.partitions().map(|it| it.index).collect(),
-            });
-            let topics = body.topic_partitions.unwrap_or_else(|| all.collect());
-            response.replica_election_results.extend(topics.into_iter().map(|it| {
-                let elect = |index| result(index, self.elect(&it.topic, index, body.election_type));
-                let results = it.partitions.into_iter().map(elect).filter(is_listed);
-                ReplicaElectionResult { partition_result: results.collect(), topic: it.topic }
-            }));
-            response.error_code = if kind.is_some() { 0 } else { ErrorCode::InvalidRequest.code() };
-            return self.reply(to, &response);
+            return self.report_leaders(to, body);
         };
         let pairs = |it: TopicPartitions| std::iter::repeat(it.topic).zip(it.partitions);
         let partitions = body.topic_partitions.map(|it| it.into_iter().flat_map(pairs).collect());
@@ -53,6 +43,40 @@ impl Handler<'_> {
             }
             handler.reply(to, &response);
         });
+    }
+
+    /// Responds to a request that can change nothing.
+    fn report_leaders(&mut self, to: &ReplyTo, body: ElectLeadersRequest) {
+        let is_for_all = body.topic_partitions.is_none();
+        let all = self.cx.image.topics().map(|topic| TopicPartitions {
+            topic: topic.name.to_string(),
+            partitions: (0..).take(topic.partition_count()).collect(),
+        });
+        let topics = body.topic_partitions.unwrap_or_else(|| all.collect());
+
+        let kind = body.election_type;
+        let mut response = ElectLeadersResponse::default();
+        if ElectionType::from_id(kind).is_none() {
+            response.error_code = ErrorCode::InvalidRequest.code();
+        }
+
+        self.in_slices(
+            to,
+            topics.into_iter(),
+            response,
+            move |handler, _, response, TopicPartitions { topic, partitions }| {
+                let results = partitions
+                    .iter()
+                    .map(|&index| result(index, handler.elect(&topic, index, kind)));
+                let partition_result =
+                    results.filter(|it| !is_for_all || it.error_code != NOT_NEEDED).collect();
+                response
+                    .replica_election_results
+                    .push(ReplicaElectionResult { topic, partition_result });
+                TOPIC_WORK + partitions.len()
+            },
+            |handler, to, response| handler.reply(to, &response),
+        );
     }
 
     /// Decides an election from the image. A single node has led every partition that can have a

@@ -11,6 +11,7 @@ use millrace_share::StateRequest;
 
 use crate::shard::api::Handler;
 use crate::shard::api::requests::{Pending, Then};
+use crate::shard::api::slices::{SLICE_WORK, TOPIC_WORK};
 use crate::shard::context::{OwnerRequest, OwnerResponse, PartitionId};
 use crate::shard::coordinators::CoordinatorsMut;
 use crate::shard::network::ReplyTo;
@@ -20,6 +21,9 @@ pub(crate) struct Waiting {
     to: ReplyTo,
     results: Vec<Option<OwnerResponse>>,
     left: usize,
+    /// The requests that later slices send.
+    unsent: IntoIter<(usize, PartitionId, OwnerRequest)>,
+    follows_leaders: bool,
     then: Box<dyn Then<Results>>,
 }
 
@@ -34,6 +38,12 @@ pub(crate) struct Gather {
     requests: Vec<(usize, PartitionId, OwnerRequest)>,
     share_states: Vec<(usize, StateRequest)>,
     results: Vec<Option<OwnerResponse>>,
+}
+
+/// The topics that [`Handler::gather_topics`] has planned so far.
+struct Planned<E> {
+    entries: Vec<E>,
+    gather: Gather,
 }
 
 impl Gather {
@@ -77,23 +87,71 @@ impl Handler<'_> {
         if left == 0 {
             return then(self, to, results.into_iter().flatten());
         }
-        let waiting = Waiting { to: *to, results, left, then: Box::new(then) };
+        let waiting = Waiting {
+            to: *to,
+            results,
+            left,
+            unsent: requests.into_iter(),
+            follows_leaders,
+            then: Box::new(then),
+        };
         let key = self.park(to, Pending::Gather(Box::new(waiting)));
-        for (item, partition, request) in requests {
-            let item = u32::try_from(item).expect("the number of items was checked");
-            let ticket = self.cx.ticket(key, item);
-            if follows_leaders {
-                self.request_by_coordinators(partition, ticket, request);
-            } else {
-                self.request(partition, ticket, request);
-            }
-        }
+        self.send_gather_slice(key);
         for (item, request) in share_states {
             let ticket =
                 self.cx.ticket(key, u32::try_from(item).expect("the number of items was checked"));
             let Self { coordinators: state, cx, network, replicas, .. } = self;
             CoordinatorsMut { state, cx, network, replicas }.request_share_state(ticket, request);
         }
+    }
+
+    /// Sends the next requests of a parked [`Gather`].
+    pub(crate) fn send_gather_slice(&mut self, key: Key) {
+        for _ in 0..SLICE_WORK {
+            let Some(Pending::Gather(waiting)) = self.api.requests.get_mut(key) else {
+                unreachable!("responses are handled only after this call");
+            };
+            let Some((item, partition, request)) = waiting.unsent.next() else { return };
+            let is_last = waiting.unsent.len() == 0;
+
+            let item = u32::try_from(item).expect("the number of items was checked");
+            let ticket = self.cx.ticket(key, item);
+            if waiting.follows_leaders {
+                self.request_by_coordinators(partition, ticket, request);
+            } else {
+                self.request(partition, ticket, request);
+            }
+            if is_last {
+                return;
+            }
+        }
+        self.queue_slice(key);
+    }
+
+    /// Like [`Self::gather`], for a request that lists topics. `plan` adds the requests of one topic
+    /// and returns its entry of the response. `then` receives all entries and results.
+    pub(super) fn gather_topics<T, E: Send + 'static>(
+        &mut self,
+        to: &ReplyTo,
+        topics: impl Iterator<Item = T> + Send + 'static,
+        plan: impl Fn(&mut Handler<'_>, &ReplyTo, &mut Gather, T) -> E + Send + 'static,
+        then: impl FnOnce(&mut Handler<'_>, &ReplyTo, Vec<E>, Results) + Send + 'static,
+    ) {
+        let planned = Planned { entries: Vec::new(), gather: Gather::default() };
+        self.in_slices(
+            to,
+            topics,
+            planned,
+            move |handler, to, Planned { entries, gather }, topic| {
+                let before = gather.results.len();
+                entries.push(plan(handler, to, gather, topic));
+                TOPIC_WORK + gather.results.len() - before
+            },
+            |handler, to, Planned { entries, gather }| {
+                handler
+                    .gather(to, gather, |handler, to, results| then(handler, to, entries, results));
+            },
+        );
     }
 
     /// Stores one partition's result, and continues the request if it was the last.

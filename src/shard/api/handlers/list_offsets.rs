@@ -1,22 +1,21 @@
 //! ListOffsets and OffsetForLeaderEpoch. Source: KIP-101, KIP-320.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use millrace_authorizer::Operation;
 use millrace_net::ErrorCode;
 use millrace_net::messages::list_offsets::{
     ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse,
-    ListOffsetsTopicResponse,
+    ListOffsetsTopic, ListOffsetsTopicResponse,
 };
 use millrace_net::messages::offset_for_leader_epoch::{
     EpochEndOffset, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse,
-    OffsetForLeaderTopicResult,
+    OffsetForLeaderTopic, OffsetForLeaderTopicResult,
 };
 use millrace_replication::BrokerId;
 
 use crate::shard::api::Handler;
-use crate::shard::api::handlers::counts;
 use crate::shard::api::handlers::gather::Gather;
 use crate::shard::context::{FoundOffset, LOG_END, OwnerRequest, OwnerResponse};
 use crate::shard::network::ReplyTo;
@@ -32,30 +31,32 @@ impl Handler<'_> {
             return self.reply(to, &failed(body));
         }
         let read_committed = body.isolation_level == 1;
-        let times_named = counts(body.topics.iter().flat_map(|topic| {
-            topic.partitions.iter().map(|partition| (&topic.name, partition.partition_index))
-        }));
+        let repeated = repeated_partitions(&body.topics);
         let (image, sender) = (Arc::clone(&self.cx.image), BrokerId(body.replica_id));
-        let is_follower = |topic: &str, index: i32| {
+        let is_follower = move |topic: &str, index: i32| {
             let partition = image.partition(topic, index);
             partition.is_some_and(|it| it.leader != sender && it.replicas.contains(&sender))
         };
-        let (mut response, mut gather) = (ListOffsetsResponse::default(), Gather::default());
-        for topic in body.topics.iter().filter(|it| !it.partitions.is_empty()) {
-            let find = self.partitions_for(to, Operation::Describe, &topic.name);
+
+        let plan = move |handler: &mut Handler<'_>,
+                         to: &ReplyTo,
+                         gather: &mut Gather,
+                         topic: ListOffsetsTopic| {
+            let find = handler.partitions_for(to, Operation::Describe, &topic.name);
             // A duplicated partition gets a single error entry.
             let mut seen = BTreeSet::new();
             let distinct = topic.partitions.iter().filter(|it| seen.insert(it.partition_index));
             let partitions = distinct.map(|it| {
                 let ListOffsetsPartition { partition_index, timestamp, current_leader_epoch } = *it;
                 let is_too_new = SPECIAL.iter().any(|it| it.0 == timestamp && to.version < it.1);
-                let id = if times_named[&(&topic.name, partition_index)] > 1 {
-                    Err(ErrorCode::InvalidRequest)
-                } else if is_too_new || timestamp < -6 {
-                    Err(ErrorCode::UnsupportedVersion)
-                } else {
-                    find(partition_index)
-                };
+                let id =
+                    if repeated.get(&topic.name).is_some_and(|it| it.contains(&partition_index)) {
+                        Err(ErrorCode::InvalidRequest)
+                    } else if is_too_new || timestamp < -6 {
+                        Err(ErrorCode::UnsupportedVersion)
+                    } else {
+                        find(partition_index)
+                    };
                 // A follower truncates its log to this offset, so it must not get the high watermark.
                 let is_log_end = timestamp == -1 && is_follower(&topic.name, partition_index);
                 let timestamp = if is_log_end { LOG_END } else { timestamp };
@@ -65,9 +66,12 @@ impl Handler<'_> {
                 ListOffsetsPartitionResponse { partition_index, error_code, ..Default::default() }
             });
             let partitions = partitions.collect();
-            response.topics.push(ListOffsetsTopicResponse { name: topic.name.clone(), partitions });
-        }
-        self.gather(to, gather, move |handler, to, results| {
+            ListOffsetsTopicResponse { name: topic.name.clone(), partitions }
+        };
+
+        let topics = body.topics.into_iter().filter(|topic| !topic.partitions.is_empty());
+        self.gather_topics(to, topics, plan, |handler, to, topics, results| {
+            let mut response = ListOffsetsResponse { topics, ..Default::default() };
             let partitions = response.topics.iter_mut().flat_map(|it| &mut it.partitions);
             for (it, result) in partitions.filter(|it| it.error_code == 0).zip(results) {
                 let OwnerResponse::Offset(result) = result else { continue };
@@ -91,15 +95,17 @@ impl Handler<'_> {
         to: &ReplyTo,
         body: OffsetForLeaderEpochRequest,
     ) {
-        let mut response = OffsetForLeaderEpochResponse::default();
-        let mut gather = Gather::default();
         let is_broker = self.network.sees_cluster(to.client, Operation::ClusterAction);
-        for topic in body.topics {
-            let is_granted =
-                is_broker || self.network.may_topic(to.client, Operation::Describe, &topic.topic);
+
+        let plan = move |handler: &mut Handler<'_>,
+                         to: &ReplyTo,
+                         gather: &mut Gather,
+                         topic: OffsetForLeaderTopic| {
+            let is_granted = is_broker
+                || handler.network.may_topic(to.client, Operation::Describe, &topic.topic);
             let granted = is_granted.then_some(()).ok_or(ErrorCode::TopicAuthorizationFailed);
             let partitions = topic.partitions.iter().map(|it| {
-                let id = granted.and(self.cx.partition_id(&topic.topic, it.partition));
+                let id = granted.and(handler.cx.partition_id(&topic.topic, it.partition));
                 let (current_leader_epoch, leader_epoch) =
                     (it.current_leader_epoch, it.leader_epoch);
                 let query = OwnerRequest::EpochEnd { current_leader_epoch, leader_epoch };
@@ -107,9 +113,11 @@ impl Handler<'_> {
                 EpochEndOffset { error_code, partition: it.partition, ..Default::default() }
             });
             let partitions = partitions.collect();
-            response.topics.push(OffsetForLeaderTopicResult { topic: topic.topic, partitions });
-        }
-        self.gather(to, gather, move |handler, to, results| {
+            OffsetForLeaderTopicResult { topic: topic.topic, partitions }
+        };
+
+        self.gather_topics(to, body.topics.into_iter(), plan, |handler, to, topics, results| {
+            let mut response = OffsetForLeaderEpochResponse { topics, ..Default::default() };
             let partitions = response.topics.iter_mut().flat_map(|it| &mut it.partitions);
             for (partition, result) in partitions.filter(|it| it.error_code == 0).zip(results) {
                 let OwnerResponse::EpochEnd(result) = result else { continue };
@@ -121,6 +129,26 @@ impl Handler<'_> {
             handler.reply(to, &response);
         });
     }
+}
+
+/// Returns the partitions that a request lists more than once, by topic.
+fn repeated_partitions(topics: &[ListOffsetsTopic]) -> BTreeMap<String, BTreeSet<i32>> {
+    let mut sorted: Vec<_> = topics.iter().collect();
+    sorted.sort_unstable_by_key(|topic| &topic.name);
+
+    let mut repeated = BTreeMap::new();
+    for entries in sorted.chunk_by(|one, next| one.name == next.name) {
+        let partitions = entries.iter().flat_map(|topic| &topic.partitions);
+        let mut indexes: Vec<_> = partitions.map(|partition| partition.partition_index).collect();
+        indexes.sort_unstable();
+
+        let runs = indexes.chunk_by(i32::eq).filter(|run| run.len() > 1);
+        let indexes: BTreeSet<_> = runs.map(|run| run[0]).collect();
+        if !indexes.is_empty() {
+            repeated.insert(entries[0].name.clone(), indexes);
+        }
+    }
+    repeated
 }
 
 /// Fails every partition, which is Kafka's response to an invalid isolation level.

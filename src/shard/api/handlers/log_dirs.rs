@@ -1,6 +1,6 @@
 //! DescribeLogDirs and AlterReplicaLogDirs. Source: KIP-113.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use millrace_net::messages::describe_log_dirs::{
 
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::gather::Gather;
-use crate::shard::context::{OwnerRequest, OwnerResponse};
+use crate::shard::context::{OwnerRequest, OwnerResponse, PartitionId};
 use crate::shard::network::ReplyTo;
 use crate::shard::replicas::ReplicaMessage;
 
@@ -26,44 +26,74 @@ const TOPIC_BYTES_MAX: usize = 249;
 impl Handler<'_> {
     /// Reports partition sizes and disk space for each log directory.
     pub(crate) fn describe_log_dirs(&mut self, to: &ReplyTo, body: DescribeLogDirsRequest) {
-        let mut requested = BTreeSet::new();
-        for topic in body.topics.iter().flatten() {
-            let name: Arc<str> = topic.topic.as_str().into();
-            requested.extend(topic.partitions.iter().map(|index| (Arc::clone(&name), *index)));
-        }
-        for topic in self.cx.image.topics().filter(|_| body.topics.is_none()) {
-            requested.extend(topic.partitions().map(|it| (Arc::clone(&topic.name), it.index)));
-        }
-        let mut gather = Gather::default();
-        requested.retain(|(topic, index)| {
-            let id = self.cx.partition_id(topic, *index).ok();
-            let id = id.filter(|id| self.network.is_wanted(self.cx, to.client, *id));
-            id.map(|id| gather.add(id, OwnerRequest::Size)).is_some()
-        });
-        self.gather(to, gather, |handler, to, sizes| {
-            let dirs = 0..handler.cx.setup.log_dirs.len();
-            let mut results: Vec<_> = dirs.map(|dir| handler.describe_log_dir(dir)).collect();
-            for ((name, partition_index), size) in requested.into_iter().zip(sizes) {
-                // A partition that was deleted in the meantime is omitted.
-                let OwnerResponse::Size(Ok(size)) = size else { continue };
-                let current = DescribeLogDirsPartition {
-                    partition_index,
-                    partition_size: signed(size.bytes),
-                    ..Default::default()
-                };
-                add_partition(&mut results[size.log_dir], &name, current);
-                if let Some(it) = size.future {
-                    let future = DescribeLogDirsPartition {
-                        partition_index,
-                        partition_size: signed(it.bytes),
-                        offset_lag: signed(it.lag),
-                        is_future_key: true,
-                    };
-                    add_partition(&mut results[it.log_dir], &name, future);
-                }
+        // The topics are in name order, each with the requested indexes or `None` for all.
+        let topics: Vec<(Arc<str>, Option<Vec<i32>>)> = if let Some(topics) = body.topics {
+            let mut merged: BTreeMap<Arc<str>, Vec<i32>> = BTreeMap::new();
+            for topic in topics {
+                merged.entry(topic.topic.into()).or_default().extend(topic.partitions);
             }
-            handler.reply(to, &DescribeLogDirsResponse { results, ..Default::default() });
+            merged.into_iter().map(|(name, indexes)| (name, Some(indexes))).collect()
+        } else {
+            self.cx.image.topics().map(|topic| (Arc::clone(&topic.name), None)).collect()
+        };
+
+        self.gather_topics(
+            to,
+            topics.into_iter(),
+            |handler, to, gather, (name, indexes)| {
+                let indexes = handler.request_sizes(to, gather, &name, indexes);
+                std::iter::repeat(name).zip(indexes)
+            },
+            |handler, to, requested, sizes| {
+                let dirs = 0..handler.cx.setup.log_dirs.len();
+                let mut results: Vec<_> = dirs.map(|dir| handler.describe_log_dir(dir)).collect();
+                for ((name, partition_index), size) in requested.into_iter().flatten().zip(sizes) {
+                    // A partition that was deleted in the meantime is omitted.
+                    let OwnerResponse::Size(Ok(size)) = size else { continue };
+                    let current = DescribeLogDirsPartition {
+                        partition_index,
+                        partition_size: signed(size.bytes),
+                        ..Default::default()
+                    };
+                    add_partition(&mut results[size.log_dir], &name, current);
+                    if let Some(it) = size.future {
+                        let future = DescribeLogDirsPartition {
+                            partition_index,
+                            partition_size: signed(it.bytes),
+                            offset_lag: signed(it.lag),
+                            is_future_key: true,
+                        };
+                        add_partition(&mut results[it.log_dir], &name, future);
+                    }
+                }
+                handler.reply(to, &DescribeLogDirsResponse { results, ..Default::default() });
+            },
+        );
+    }
+
+    /// Requests the sizes of a topic's replicas on this node, and returns their indexes in order.
+    fn request_sizes(
+        &self,
+        to: &ReplyTo,
+        gather: &mut Gather,
+        name: &str,
+        indexes: Option<Vec<i32>>,
+    ) -> Vec<i32> {
+        let Some(topic) = self.cx.image.topic(name) else { return Vec::new() };
+        let id = |index| PartitionId { topic: topic.id, index };
+        let mut indexes =
+            indexes.unwrap_or_else(|| topic.partitions().map(|it| it.index).collect());
+        indexes.sort_unstable();
+        indexes.dedup();
+        indexes.retain(|&index| {
+            topic.partition(index).is_some()
+                && self.network.is_wanted(self.cx, to.client, id(index))
         });
+
+        for &index in &indexes {
+            gather.add(id(index), OwnerRequest::Size);
+        }
+        indexes
     }
 
     fn describe_log_dir(&self, dir: usize) -> DescribeLogDirsResult {

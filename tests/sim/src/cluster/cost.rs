@@ -79,6 +79,11 @@ impl MeasuredCluster {
         self.0.call_node(0, request, version).expect("the nodes run").expect("a response")
     }
 
+    /// Returns the number of partitions that the shards of the first node own.
+    pub fn partitions(&self) -> u64 {
+        self.0.nodes[0].counters().map(|counters| counters.partitions.get()).sum()
+    }
+
     /// Lets time pass.
     pub fn pause(&mut self, ms: u64) {
         self.0.pause(ms).expect("the nodes run");

@@ -1,0 +1,109 @@
+//! Spreads the work of a request with many items over several turns.
+//!
+//! The first slice runs at once, so a small request never waits. After that, the shard runs one slice
+//! per turn, of one request after the other. The image may change between two slices.
+
+use millrace_io::slab::Key;
+use millrace_net::Message;
+use millrace_wire::Writer;
+
+use crate::shard::api::Handler;
+use crate::shard::api::requests::{Pending, Then};
+use crate::shard::network::ReplyTo;
+
+/// The work of one slice. One unit is about the work of one request to a partition.
+pub(super) const SLICE_WORK: usize = 2_048;
+/// The work of resolving all settings of a topic.
+pub(super) const SETTINGS_WORK: usize = 32;
+/// The work of authorizing a topic and looking it up.
+pub(super) const TOPIC_WORK: usize = 4;
+
+impl Handler<'_> {
+    /// Calls `each` for every item, and then `then`. `each` returns the work that it has done.
+    pub(super) fn in_slices<T, S: Send + 'static>(
+        &mut self,
+        to: &ReplyTo,
+        mut items: impl Iterator<Item = T> + Send + 'static,
+        mut state: S,
+        mut each: impl FnMut(&mut Handler<'_>, &ReplyTo, &mut S, T) -> usize + Send + 'static,
+        then: impl Then<S>,
+    ) {
+        let mut work = 0;
+        while work < SLICE_WORK {
+            let Some(item) = items.next() else { return then(self, to, state) };
+            work += each(self, to, &mut state, item);
+        }
+
+        let rest = move |handler: &mut Handler<'_>, to: &ReplyTo, ()| {
+            handler.in_slices(to, items, state, each, then);
+        };
+        let key = self.park(to, Pending::Slice(Box::new(*to), Box::new(rest)));
+        self.queue_slice(key);
+    }
+
+    /// Lets a parked request continue in a later turn.
+    pub(super) fn queue_slice(&mut self, key: Key) {
+        if self.api.slices.is_empty() {
+            self.set_deadline(self.cx.now.mono.next_turn(), key);
+        }
+        self.api.slices.push_back(key);
+    }
+
+    /// Runs the next slice of the request at the front of the queue.
+    pub(super) fn on_slice_due(&mut self, key: Key) {
+        let front = self.api.slices.pop_front();
+        debug_assert_eq!(front, Some(key), "only the first request has a deadline");
+        if let Some(&next) = self.api.slices.front() {
+            self.set_deadline(self.cx.now.mono.next_turn(), next);
+        }
+
+        if matches!(self.api.requests.get(key), Some(Pending::Gather(_))) {
+            self.send_gather_slice(key);
+        } else if let Some(Pending::Slice(to, rest)) = self.api.requests.remove(key) {
+            rest(self, &to, ());
+        }
+    }
+
+    /// Responds with one entry per item, each of which lists a resource's settings. The response must
+    /// consist of a throttle time and an array. `describe` returns it for a single item.
+    ///
+    /// An entry is encoded as soon as it is built, because it then takes far less memory.
+    pub(super) fn reply_with_settings<T: Send + 'static, M: Message>(
+        &mut self,
+        to: &ReplyTo,
+        is_flexible: bool,
+        items: Vec<T>,
+        describe: impl Fn(&Handler<'_>, &ReplyTo, T) -> M + Send + 'static,
+    ) {
+        // These are the throttle time, the count of one entry, and the empty tagged fields.
+        let (head_bytes, tail_bytes) = if is_flexible { (4 + 1, 1) } else { (4 + 4, 0) };
+        let mut body = Writer::new();
+        body.i32(0);
+        if is_flexible {
+            body.compact_array_count(Some(items.len()));
+        } else {
+            body.array_count(Some(items.len()));
+        }
+
+        self.in_slices(
+            to,
+            items.into_iter(),
+            body,
+            move |handler, to, body, item| {
+                let mut single = Writer::new();
+                describe(handler, to, item).encode(&mut single, to.version);
+                let single = single.into_vec();
+                body.raw(&single[head_bytes..single.len() - tail_bytes]);
+                SETTINGS_WORK
+            },
+            move |handler, to, mut body: Writer| {
+                if is_flexible {
+                    body.no_tagged_fields();
+                }
+                handler
+                    .network
+                    .reply_with(handler.cx, to, |writer, _| writer.raw(&body.into_vec()));
+            },
+        );
+    }
+}

@@ -120,7 +120,7 @@ impl StoredState<'_> {
         let mut voters = BTreeSet::from([own_id]);
         if let Some(election) = self.election {
             voters.extend(election.known_voters());
-            // Apache Kafka does not always list the voters in that file.
+            // A node that found a static quorum through bootstrap servers has not listed its voters.
             if election.static_voters.is_empty() {
                 voters.extend(self.image.controllers().map(|controller| controller.id));
             }

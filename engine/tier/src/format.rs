@@ -91,8 +91,8 @@ impl ObjectId {
 
     fn read(reader: &mut Reader<'_>) -> Parsed<Self> {
         Ok(Self {
-            base: Offset(reader.i64()?),
-            sequence: reader.i64()?,
+            base: read_offset(reader)?,
+            sequence: read_counter(reader)?,
             nonce: reader.i64()?.cast_unsigned(),
         })
     }
@@ -130,6 +130,19 @@ pub(crate) fn decode<T>(
         return Err(Error::corrupt(key, "it was written under another key"));
     }
     body(&mut reader).map_err(corrupt)
+}
+
+/// Reads an offset or a sequence number. It must leave room to count on.
+fn read_counter(reader: &mut Reader<'_>) -> Parsed<i64> {
+    const COUNTER_MAX: i64 = i64::MAX / 4 * 3;
+    match reader.i64()? {
+        counter @ 0..=COUNTER_MAX => Ok(counter),
+        _ => Err(WireError::Invalid("an offset or a sequence number is out of range")),
+    }
+}
+
+fn read_offset(reader: &mut Reader<'_>) -> Parsed<Offset> {
+    read_counter(reader).map(Offset)
 }
 
 fn write_array<T>(writer: &mut Writer, items: &[T], write: impl Fn(&T, &mut Writer)) {

@@ -28,6 +28,10 @@ pub async fn load(io: &Io, prefix: Prefix, known: &[Page]) -> Result<Manifest> {
             **page = Page::decode(page.id, key, &call.object().await?.0)?;
         }
     }
+
+    if !manifest.is_ordered() {
+        return Err(Error::corrupt(&prefix.manifest(), "its offsets are out of order"));
+    }
     Ok(manifest)
 }
 

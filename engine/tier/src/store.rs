@@ -1,6 +1,6 @@
 //! A task's requests to the store, with retries.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use millrace_io::StoreErrorKind::{ConditionFailed, NotFound, Rejected, Unavailable};
@@ -120,12 +120,16 @@ impl Io {
     /// Returns all keys below a prefix.
     pub(crate) async fn list(&self, prefix: &str) -> Result<Vec<String>> {
         let (mut all, mut token) = (Vec::new(), None);
+        let mut seen_tokens = BTreeSet::new();
         loop {
             let StoreResponse::Keys(keys, next) =
                 self.call(prefix, StoreAction::List(token)).response().await?
             else {
                 unreachable!("a listing returns keys")
             };
+            if next.as_ref().is_some_and(|next| !seen_tokens.insert(next.clone())) {
+                return Err(Error::conflict(format!("the store's listing of {prefix} never ends")));
+            }
             all.extend(keys);
             token = next;
             if token.is_none() {

@@ -1,6 +1,7 @@
 //! Sends requests, and routes incoming requests and responses to the module of the current role.
 
 use millrace_io::Mono;
+use millrace_replication::BrokerId;
 
 use crate::calls::Target;
 use crate::message::{Fault, Known, Request, Response, ResponseBody};
@@ -15,6 +16,14 @@ impl Quorum {
     /// Handles a request. The response is an [`Action::Reply`] with the same ticket, now or later.
     pub fn on_request(&mut self, now: Mono, ticket: u64, request: Request) {
         match request {
+            Request::Vote { epoch, .. } if self.exhausts_epochs(epoch) => {
+                self.reply(ticket, Some(Fault::InvalidRequest), Response::Vote { granted: false });
+            }
+            Request::BeginEpoch { leader, epoch, .. } | Request::EndEpoch { leader, epoch, .. }
+                if self.exhausts_epochs(epoch) || self.is_impossible_leader(leader, epoch) =>
+            {
+                self.refuse(ticket, Fault::InvalidRequest);
+            }
             Request::Vote { receiver, candidate, epoch, last, kind } => {
                 self.on_vote(now, ticket, VoteRequested { receiver, candidate, epoch, last, kind });
             }
@@ -79,6 +88,19 @@ impl Quorum {
         let call = self.calls.begin(target, now.plus_ms(self.config.request_timeout_ms));
         self.emit(Action::Send { call, to, address, request });
         true
+    }
+
+    /// Whether adopting `epoch` would leave too few epochs for later elections.
+    const fn exhausts_epochs(&self, epoch: i32) -> bool {
+        /// The upper half of the epochs is reached only in steps of at most this size.
+        const STEP_MAX: i32 = 1_000;
+        epoch > i32::MAX / 2 && epoch - STEP_MAX > self.epoch
+    }
+
+    /// Whether a request names no node, or a second leader of the current epoch. If the sender is
+    /// such a leader, it finds the conflict in the response and stops.
+    fn is_impossible_leader(&self, leader: BrokerId, epoch: i32) -> bool {
+        leader.0 < 0 || epoch == self.epoch && self.leader.is_some_and(|known| known != leader)
     }
 
     /// Handles the response to the request `call`.

@@ -39,6 +39,8 @@ const BLOCKED_MS_MAX: u64 = 5_000;
 /// The special timestamps of ListOffsets.
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
+/// The limit on the source's offsets. It leaves room for the records after a promotion.
+const OFFSET_MAX: i64 = i64::MAX / 2;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum State {
@@ -386,6 +388,9 @@ impl Mirrored {
     pub(super) fn on_offset(&mut self, env: &mut Env<'_>, found: Result<i64, i16>) {
         match found {
             Err(code) => self.retry_later(env.now(), source_error(code)),
+            Ok(offset @ OFFSET_MAX..) => {
+                self.retry_later(env.now(), format!("the source reports the offset {offset}"));
+            }
             Ok(end) if self.state == State::Copying => {
                 (self.source_end, self.is_source_settled) = (self.source_end.max(Some(end)), true);
             }
@@ -475,7 +480,7 @@ fn is_current_format(batch: &ValidatedBatch) -> bool {
     let BatchHeader { base_offset, last_offset_delta, .. } = batch.header;
     batch.bytes[MAGIC_AT] as i8 == MAGIC
         && last_offset_delta >= 0
-        && (0..i64::MAX / 2).contains(&base_offset.0)
+        && (0..OFFSET_MAX).contains(&base_offset.0)
 }
 
 /// Whether records that yielded no batch after `end` have more than an incomplete one there.

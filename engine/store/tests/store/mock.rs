@@ -38,10 +38,11 @@ impl Mock {
                 let (status, body) = respond(&request);
                 recorded.lock().expect("no thread has panicked").push(request);
                 let length = body.len();
-                write!(
+                // The client may reject the head of a response and close the connection.
+                let _ = write!(
                     stream.get_mut(),
                     "HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{body}"
-                )?;
+                );
             }
         });
         Self { url, requests }

@@ -1,7 +1,7 @@
 //! The S3 client's credentials and its handling of errors.
 
 use millrace_io::Condition;
-use millrace_io::StoreAction::{CompleteUpload, Delete, Get, Put};
+use millrace_io::StoreAction::{BeginUpload, CompleteUpload, Delete, Get, List, ListUploads, Put};
 use millrace_io::StoreErrorKind::{ConditionFailed, NotFound, Rejected, Unavailable};
 use millrace_store::{Client, URL};
 
@@ -209,5 +209,53 @@ fn an_invalid_url_is_rejected_without_being_quoted() {
     ] {
         let error = millrace_store::Location::parse(url).unwrap_err();
         assert!(error.contains("must be") && !error.contains("SECRET"), "{url}");
+    }
+}
+
+#[test]
+fn boundary_values_in_a_response_fail_at_most_its_request() {
+    const STATUSES: [&str; 8] = [
+        "200 OK\r\netag: ",
+        "200 OK\r\ncontent-length: 18446744073709551615",
+        "206 Partial Content\r\ncontent-range: bytes 0-18446744073709551616/0",
+        "403 Forbidden\r\ndate: Thu, 30 Dec 9999 00:00:00 GMT",
+        "403 Forbidden\r\ndate: Mon, 01 Jan 0001 00:00:00 GMT",
+        "404 Not Found",
+        "416 Range Not Satisfiable",
+        "999 Unknown",
+    ];
+    let long = "€".repeat(11_000);
+    let deep = "<a>".repeat(20_000);
+
+    for text in ["", "0", "-1", "%ff%", "&#0;", "../..", "//:", &long, &deep] {
+        let body = format!(
+            "<ListBucketResult><Code>{text}</Code><UploadId>{text}</UploadId><Contents>\
+             <Key>prefix/{text}</Key><ETag>{text}</ETag><LastModified/><Size>1</Size></Contents>\
+             <NextContinuationToken>{text}</NextContinuationToken></ListBucketResult>"
+        );
+        let mut statuses = STATUSES.into_iter().cycle();
+        let s3 = Mock::start(move |request| {
+            let is_last = request.starts_with("DELETE /bucket/prefix/last?");
+            (if is_last { "200 OK" } else { statuses.next().unwrap() }, body.clone())
+        });
+        let store = client(&s3, &KEYS);
+
+        // Keys, tokens, versions and upload ids of responses become parts of later requests.
+        for action in [
+            Get(None),
+            Get(Some(0..1)),
+            Put(Vec::new(), Condition::Version(text.to_owned())),
+            List(None),
+            List(Some(text.to_owned())),
+            ListUploads,
+            BeginUpload,
+            CompleteUpload(text.to_owned(), Vec::new()),
+        ] {
+            for _ in STATUSES {
+                drop(call(&store, "", action.clone()));
+            }
+        }
+        drop(call(&store, text, Delete));
+        call(&store, "last", Delete).expect("the client still works");
     }
 }

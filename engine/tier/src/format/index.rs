@@ -5,7 +5,7 @@ use millrace_engine::txn_index::ENTRY_BYTES;
 use millrace_engine::{AbortedTxn, Offset};
 use millrace_wire::WireError;
 
-use super::{decode, encode, read_array, write_array};
+use super::{decode, encode, read_array, read_offset, write_array};
 use crate::Result;
 
 /// A range of whole batches in a `.log` object.
@@ -55,13 +55,10 @@ impl Index {
         decode(key, bytes, |reader| {
             let chunks = read_array(reader, |it| {
                 let (position, length, crc) = (it.u32()?, it.u32()?, it.u32()?);
-                Ok(Chunk {
-                    position,
-                    length,
-                    crc,
-                    end: Offset(it.i64()?),
-                    max_timestamp: it.i64()?,
-                })
+                if length == 0 {
+                    return Err(WireError::Invalid("a chunk is empty"));
+                }
+                Ok(Chunk { position, length, crc, end: read_offset(it)?, max_timestamp: it.i64()? })
             })?;
             let aborted = read_array(reader, |it| {
                 let txn = it.raw(ENTRY_BYTES)?.first_chunk().and_then(AbortedTxn::decode);

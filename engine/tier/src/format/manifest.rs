@@ -6,7 +6,10 @@ use bytes::Bytes;
 use millrace_engine::{EpochEntry, LeaderEpoch, LeaderEpochs, Offset};
 use millrace_wire::{Reader, WireError, Writer};
 
-use super::{INDEX, LOG, ObjectId, PAGE, Parsed, Prefix, decode, encode, read_array, write_array};
+use super::{
+    INDEX, LOG, ObjectId, PAGE, Parsed, Prefix, decode, encode, read_array, read_counter,
+    read_offset, write_array,
+};
 use crate::Result;
 
 /// One remote segment. It starts where the previous one ends.
@@ -34,7 +37,7 @@ impl Entry {
     }
 
     fn read(it: &mut Reader<'_>) -> Parsed<Self> {
-        let (id, end, bytes) = (ObjectId::read(it)?, Offset(it.i64()?), it.u32()?);
+        let (id, end, bytes) = (ObjectId::read(it)?, read_offset(it)?, it.u32()?);
         Ok(Self { id, end, bytes, max_timestamp: it.i64()?, uploaded_ms: it.i64()? })
     }
 }
@@ -231,18 +234,29 @@ impl Manifest {
         })
     }
 
+    /// Returns whether the offsets are in order, which every search in the manifest relies on.
+    pub(crate) fn is_ordered(&self) -> bool {
+        let entries = self.pages.iter().flat_map(|page| &*page.entries).chain(&self.recent);
+        let bounds = entries.flat_map(|entry| [entry.id.base, entry.end]).chain([self.end]);
+
+        self.start <= self.end
+            && bounds.is_sorted()
+            && self.pages.iter().all(|page| !page.entries.is_empty())
+            && self.epochs.entries().iter().all(|epoch| epoch.start_offset <= self.end)
+    }
+
     /// Decodes a manifest. Its pages are empty until the caller has read them.
     pub(crate) fn decode(prefix: Prefix, bytes: &[u8], version: String) -> Result<Self> {
         decode(&prefix.manifest(), bytes, |it| {
             Ok(Self {
                 prefix,
                 version: Some(version),
-                sequence: it.i64()?,
+                sequence: read_counter(it)?,
                 generation: it.i32()?,
                 leader_epoch: LeaderEpoch(it.i32()?),
                 writer: it.i64()?.cast_unsigned(),
-                start: Offset(it.i64()?),
-                end: Offset(it.i64()?),
+                start: read_offset(it)?,
+                end: read_offset(it)?,
                 epochs: read_epochs(it)?,
                 pages: read_array(it, |it| Ok(Page::new(ObjectId::read(it)?, Vec::new())))?,
                 recent: read_array(it, Entry::read)?,

@@ -55,6 +55,7 @@ use crate::shard::mirrors::{Mirrors, MirrorsMut};
 use crate::shard::network::{Channel, Network, NetworkEvent};
 use crate::shard::replicas::{ReplicaEvent, ReplicaNotice, Replicas};
 
+pub use api::table::HANDLED;
 pub use context::DiskSpace;
 pub use context::messages::MessageBatch;
 pub use context::tokens::WAL_OWNER;

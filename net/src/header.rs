@@ -12,7 +12,6 @@
 //! Header"; KIP-482, KIP-511.
 
 use crate::api_key::ApiKey;
-use crate::frame::LENGTH_BYTES;
 use crate::message::{Message, Request};
 use millrace_wire::field::{self, Form};
 use millrace_wire::{Reader, WireError, Writer};
@@ -109,16 +108,8 @@ pub fn append_response_header(writer: &mut Writer, key: ApiKey, version: i16, co
 
 /// Returns a frame with its length filled in.
 pub fn finish_frame(mut writer: Writer) -> Vec<u8> {
-    set_frame_length(writer.as_mut_slice());
+    writer.end_frame(0);
     writer.into_vec()
-}
-
-/// Fills in the length placeholder in a frame's first four bytes.
-#[inline]
-pub fn set_frame_length(frame: &mut [u8]) {
-    let length = i32::try_from(frame.len().saturating_sub(LENGTH_BYTES));
-    assert!(length.is_ok(), "a frame of {} bytes", frame.len());
-    frame[..LENGTH_BYTES].copy_from_slice(&length.unwrap_or_default().to_be_bytes());
 }
 
 /// Encodes a complete response frame, including the length prefix.
@@ -128,7 +119,8 @@ pub fn response_frame<M: Message>(message: &M, version: i16, correlation_id: i32
     finish_frame(writer)
 }
 
-/// Encodes a complete request frame, including the length prefix.
+/// Encodes a complete request frame, including the length prefix. For a request whose strings may
+/// be too long, use [`append_request`] and [`Writer::check`].
 pub fn request_frame<R: Request>(
     request: &R,
     version: i16,
@@ -147,7 +139,7 @@ pub fn append_request(writer: &mut Writer, header: &RequestHeader<'_>, request: 
     writer.i32(0);
     header.encode(writer);
     request.encode(writer, header.version);
-    set_frame_length(&mut writer.as_mut_slice()[start..]);
+    writer.end_frame(start);
 }
 
 /// Decodes the response to `R` from a frame without its prefix. Returns the correlation ID and

@@ -62,7 +62,7 @@ pub fn response_chunks(
     append_response_header(&mut writer, ApiKey::ShareFetch, version, correlation_id);
     writer.i32(response.throttle_time_ms);
     writer.i16(response.error_code);
-    writer.compact_nullable_string(response.error_message.as_deref());
+    field::write_nullable_message(&mut writer, Form::Compact, response.error_message.as_deref());
     writer.i32(response.acquisition_lock_timeout_ms);
     writer.compact_array_count(Some(response.responses.len()));
     // The positions in `writer` at which the records belong.
@@ -73,9 +73,17 @@ pub fn response_chunks(
         for partition in &topic.partitions {
             writer.i32(partition.partition_index);
             writer.i16(partition.error_code);
-            writer.compact_nullable_string(partition.error_message.as_deref());
+            field::write_nullable_message(
+                &mut writer,
+                Form::Compact,
+                partition.error_message.as_deref(),
+            );
             writer.i16(partition.acknowledge_error_code);
-            writer.compact_nullable_string(partition.acknowledge_error_message.as_deref());
+            field::write_nullable_message(
+                &mut writer,
+                Form::Compact,
+                partition.acknowledge_error_message.as_deref(),
+            );
             partition.current_leader.encode(&mut writer, version);
             let acquired = &partition.acquired_records;
             let chunk = records.get(positions.len()).filter(|_| !acquired.is_empty());

@@ -69,6 +69,8 @@ pub use tokens::{
 };
 pub use topics::{CreatedTopic, NewTopic, TopicRef, create_topics, delete_topics};
 
+use millrace_wire::TooLong;
+
 use crate::config_key::ConfigTables;
 use crate::image::Image;
 use crate::record::Record;
@@ -204,6 +206,12 @@ impl std::fmt::Display for Refusal {
 }
 
 impl std::error::Error for Refusal {}
+
+impl From<TooLong> for Refusal {
+    fn from(error: TooLong) -> Self {
+        Self::new(RefusalKind::InvalidRequest, error.to_string())
+    }
+}
 
 /// The result of a controller operation: records to append atomically, and one result per item.
 #[derive(Clone, Debug, PartialEq)]

@@ -13,7 +13,7 @@ mod kinds;
 
 use field::Body;
 pub use kinds::*;
-use millrace_wire::{Reader, WireError, Writer};
+use millrace_wire::{Reader, TooLong, WireError, Writer};
 
 /// The only version of the frame around a record.
 pub const FRAME_VERSION: u32 = 1;
@@ -171,6 +171,18 @@ impl Record {
         writer.uvarint(version);
         self.put_body(&mut writer, version);
         writer.into_vec()
+    }
+
+    /// Fails if a string is too long for Kafka to replay the record, or for a response to hold it.
+    pub fn check_lengths(&self) -> Result<(), TooLong> {
+        // These have no strings, and one change can have a great many of them.
+        if matches!(self, Self::Partition(_) | Self::PartitionChange(_)) {
+            return Ok(());
+        }
+
+        let mut writer = Writer::new();
+        self.put_body(&mut writer, self.version_max());
+        writer.check()
     }
 
     /// The version that Kafka writes at a level of `metadata.version`.

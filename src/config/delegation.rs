@@ -21,7 +21,7 @@ pub struct DelegationConfig {
 
 impl DelegationConfig {
     /// Reads the settings. Returns `None` if tokens are disabled.
-    pub(super) fn resolve(view: &View<'_>) -> Option<Self> {
+    pub fn resolve(view: &View<'_>) -> Option<Self> {
         let key = view.text_not_empty("delegation.token.secret.key")?;
         let lifetimes = TokenLifetimes {
             lifetime_ms_max: view.number("delegation.token.max.lifetime.ms"),

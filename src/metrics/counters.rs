@@ -217,6 +217,8 @@ counters! {
     Counter connections_throttled,
     /// Frames that were not valid requests. Each closed its connection.
     Counter frames_refused,
+    /// Messages and group records that were dropped because a value exceeds the protocol's limits.
+    Counter encoding_failures,
     /// Successful SASL authentications.
     Counter logins,
     /// Failed SASL authentications, including connections that sent another request before

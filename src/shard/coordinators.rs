@@ -46,7 +46,7 @@ use crate::shard::coordinators::runtime::{Instance, Runtime, append_result};
 use crate::shard::coordinators::shares::{ShareTimer, Shares};
 use crate::shard::coordinators::transactions::{Transactions, txn_config};
 use crate::shard::network::{Channel, Network, PeerEvent};
-use crate::shard::replicas::Replicas;
+use crate::shard::replicas::{Replicas, refuse};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Timer {
@@ -178,6 +178,9 @@ impl CoordinatorsMut<'_> {
         if self.replicas.admit_request(self.cx, id, ticket, &request).is_none() {
             return;
         }
+        if self.is_overloaded() {
+            return self.cx.respond(ticket, refuse(&request, ErrorCode::RequestTimedOut));
+        }
         #[expect(clippy::wildcard_enum_match_arm, reason = "the log serves all other requests")]
         match request {
             OwnerRequest::Group(request) => self.run_group_request(id, ticket, *request),
@@ -196,6 +199,16 @@ impl CoordinatorsMut<'_> {
             OwnerRequest::EndTransaction(end) => self.end_transaction_here(id, ticket, end),
             request => self.replicas.request_locally(self.cx, id, ticket, request),
         }
+    }
+
+    /// Whether the tables of pending work must keep their room for what was already admitted. One
+    /// request of a client can have a million items, each of which takes an entry.
+    fn is_overloaded(&self) -> bool {
+        let state = &self.state;
+        let appends = state.groups.pending_count()
+            + state.txns.pending_count()
+            + state.shares.coordinators.pending_count();
+        state.requests.len() + appends > REQUESTS_MAX as usize / 2
     }
 
     /// Creates the coordinator of a partition that this broker now leads, if it has one.

@@ -39,6 +39,7 @@ mod monitoring;
 mod moves;
 mod offset_files;
 mod overload;
+mod oversized;
 mod restart;
 mod rights;
 mod secured_nodes;

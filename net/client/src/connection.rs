@@ -4,7 +4,7 @@ use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use millrace_net::header::{read_response, request_frame};
+use millrace_net::header::{RequestHeader, append_request, read_response};
 use millrace_net::messages::sasl_authenticate::{
     SaslAuthenticateRequest, SaslAuthenticateResponse,
 };
@@ -12,6 +12,7 @@ use millrace_net::messages::sasl_handshake::SaslHandshakeRequest;
 use millrace_net::{ErrorCode, Request};
 use millrace_sasl::client::Login;
 use millrace_tls::Certificate;
+use millrace_wire::Writer;
 
 use crate::credentials::Credentials;
 use crate::error::{Error, ErrorKind};
@@ -114,7 +115,19 @@ impl Connection {
     /// Sends a request without waiting for its response.
     pub fn send<R: Request>(&mut self, request: &R, version: i16) -> Result<Sent, Error> {
         self.correlation_id = self.correlation_id.wrapping_add(1);
-        let frame = request_frame(request, version, self.correlation_id, Some(self.client_id));
+        let header = RequestHeader {
+            key: R::KEY,
+            version,
+            correlation_id: self.correlation_id,
+            client_id: Some(self.client_id),
+        };
+
+        let mut writer = Writer::new();
+        append_request(&mut writer, &header, request);
+        let frame = writer.finish().map_err(|error| {
+            Error::new(ErrorKind::Unsupported, format!("cannot send {}: {error}", R::KEY.name()))
+        })?;
+
         self.send_frames(&frame)?;
         Ok(Sent { correlation_id: self.correlation_id, version })
     }

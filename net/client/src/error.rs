@@ -25,7 +25,8 @@ pub enum ErrorKind {
     Io(io::ErrorKind),
     /// The peer sent something that is not a valid response.
     Protocol,
-    /// The broker does not support the API in any version that this client supports.
+    /// The broker does not support the API in any version that this client supports, or the
+    /// protocol cannot represent the request.
     Unsupported,
     /// The broker returned this error code.
     Broker(i16),

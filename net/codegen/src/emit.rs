@@ -516,6 +516,9 @@ fn write(schema: &Schema, item: &Struct, field: &Field) -> String {
     };
     match &field.kind {
         Type::Fixed(kind) => format!("writer.{kind}({name})"),
+        Type::Text if field.is_message() => {
+            format!("field::write_{nullable}message(writer, {form}, {borrowed})")
+        }
         Type::Text => format!("field::write_{nullable}string(writer, {form}, {borrowed})"),
         Type::Bytes => format!("field::write_{nullable}bytes(writer, {form}, {borrowed})"),
         Type::Struct(_) if field.null.is_some() => format!(

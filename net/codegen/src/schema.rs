@@ -96,6 +96,13 @@ pub struct Field {
     pub note: Option<String>,
 }
 
+impl Field {
+    /// Returns whether the field is text for people, which is shortened if it is too long.
+    pub fn is_message(&self) -> bool {
+        self.name.ends_with("error_message") || self.name == "status_detail"
+    }
+}
+
 /// A struct, or the body of a message.
 #[derive(Clone, Debug)]
 pub struct Struct {

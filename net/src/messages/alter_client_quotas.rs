@@ -322,7 +322,7 @@ impl ResponseEntryData {
     pub(crate) fn encode(&self, writer: &mut Writer, version: i16) {
         let form = field::form(version, 1);
         writer.i16(self.error_code);
-        field::write_nullable_string(writer, form, self.error_message.as_deref());
+        field::write_nullable_message(writer, form, self.error_message.as_deref());
         field::write_array(writer, form, &self.entity, |writer, item| {
             item.encode(writer, version);
         });

@@ -158,7 +158,7 @@ impl AlterPartitionReassignmentsResponse {
             writer.bool(self.allow_replication_factor_change);
         }
         writer.i16(self.error_code);
-        field::write_nullable_string(writer, Form::Compact, self.error_message.as_deref());
+        field::write_nullable_message(writer, Form::Compact, self.error_message.as_deref());
         field::write_array(writer, Form::Compact, &self.responses, |writer, item| {
             item.encode(writer, version);
         });
@@ -312,7 +312,7 @@ impl ReassignablePartitionResponse {
     pub(crate) fn encode(&self, writer: &mut Writer, _version: i16) {
         writer.i32(self.partition_index);
         writer.i16(self.error_code);
-        field::write_nullable_string(writer, Form::Compact, self.error_message.as_deref());
+        field::write_nullable_message(writer, Form::Compact, self.error_message.as_deref());
         writer.no_tagged_fields();
     }
 }

@@ -200,7 +200,7 @@ impl ConsumerGroupHeartbeatResponse {
         );
         writer.i32(self.throttle_time_ms);
         writer.i16(self.error_code);
-        field::write_nullable_string(writer, Form::Compact, self.error_message.as_deref());
+        field::write_nullable_message(writer, Form::Compact, self.error_message.as_deref());
         field::write_nullable_string(writer, Form::Compact, self.member_id.as_deref());
         writer.i32(self.member_epoch);
         writer.i32(self.heartbeat_interval_ms);

@@ -243,7 +243,7 @@ impl AclCreationResult {
     pub(crate) fn encode(&self, writer: &mut Writer, version: i16) {
         let form = field::form(version, 2);
         writer.i16(self.error_code);
-        field::write_nullable_string(writer, form, self.error_message.as_deref());
+        field::write_nullable_message(writer, form, self.error_message.as_deref());
         if form == Form::Compact {
             writer.no_tagged_fields();
         }

@@ -279,7 +279,7 @@ impl CreatePartitionsTopicResult {
         let form = field::form(version, 2);
         field::write_string(writer, form, &self.name);
         writer.i16(self.error_code);
-        field::write_nullable_string(writer, form, self.error_message.as_deref());
+        field::write_nullable_message(writer, form, self.error_message.as_deref());
         if form == Form::Compact {
             writer.no_tagged_fields();
         }

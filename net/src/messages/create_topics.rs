@@ -376,7 +376,7 @@ impl CreatableTopicResult {
             writer.uuid(self.topic_id);
         }
         writer.i16(self.error_code);
-        field::write_nullable_string(writer, form, self.error_message.as_deref());
+        field::write_nullable_message(writer, form, self.error_message.as_deref());
         if version >= 5 {
             writer.i32(self.num_partitions);
         }

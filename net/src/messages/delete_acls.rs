@@ -249,7 +249,7 @@ impl DeleteAclsFilterResult {
     pub(crate) fn encode(&self, writer: &mut Writer, version: i16) {
         let form = field::form(version, 2);
         writer.i16(self.error_code);
-        field::write_nullable_string(writer, form, self.error_message.as_deref());
+        field::write_nullable_message(writer, form, self.error_message.as_deref());
         field::write_array(writer, form, &self.matching_acls, |writer, item| {
             item.encode(writer, version);
         });
@@ -320,7 +320,7 @@ impl DeleteAclsMatchingAcl {
     pub(crate) fn encode(&self, writer: &mut Writer, version: i16) {
         let form = field::form(version, 2);
         writer.i16(self.error_code);
-        field::write_nullable_string(writer, form, self.error_message.as_deref());
+        field::write_nullable_message(writer, form, self.error_message.as_deref());
         writer.i8(self.resource_type);
         field::write_string(writer, form, &self.resource_name);
         writer.i8(self.pattern_type);

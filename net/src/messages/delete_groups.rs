@@ -186,7 +186,7 @@ impl DeletableGroupResult {
         field::write_string(writer, form, &self.group_id);
         writer.i16(self.error_code);
         if version == 3 {
-            field::write_nullable_string(writer, form, self.error_message.as_deref());
+            field::write_nullable_message(writer, form, self.error_message.as_deref());
         }
         if form == Form::Compact {
             writer.no_tagged_fields();

@@ -140,7 +140,7 @@ impl DeleteShareGroupOffsetsResponse {
         );
         writer.i32(self.throttle_time_ms);
         writer.i16(self.error_code);
-        field::write_nullable_string(writer, Form::Compact, self.error_message.as_deref());
+        field::write_nullable_message(writer, Form::Compact, self.error_message.as_deref());
         field::write_array(writer, Form::Compact, &self.responses, |writer, item| {
             item.encode(writer, version);
         });
@@ -216,7 +216,7 @@ impl DeleteShareGroupOffsetsResponseTopic {
         field::write_string(writer, Form::Compact, &self.topic_name);
         writer.uuid(self.topic_id);
         writer.i16(self.error_code);
-        field::write_nullable_string(writer, Form::Compact, self.error_message.as_deref());
+        field::write_nullable_message(writer, Form::Compact, self.error_message.as_deref());
         writer.no_tagged_fields();
     }
 }

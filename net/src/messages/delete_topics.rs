@@ -251,7 +251,7 @@ impl DeletableTopicResult {
         }
         writer.i16(self.error_code);
         if version >= 5 {
-            field::write_nullable_string(writer, form, self.error_message.as_deref());
+            field::write_nullable_message(writer, form, self.error_message.as_deref());
         }
         if form == Form::Compact {
             writer.no_tagged_fields();

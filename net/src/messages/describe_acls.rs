@@ -171,7 +171,7 @@ impl DescribeAclsResponse {
         let form = field::form(version, 2);
         writer.i32(self.throttle_time_ms);
         writer.i16(self.error_code);
-        field::write_nullable_string(writer, form, self.error_message.as_deref());
+        field::write_nullable_message(writer, form, self.error_message.as_deref());
         field::write_array(writer, form, &self.resources, |writer, item| {
             item.encode(writer, version);
         });

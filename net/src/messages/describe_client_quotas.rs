@@ -150,7 +150,7 @@ impl DescribeClientQuotasResponse {
         let form = field::form(version, 1);
         writer.i32(self.throttle_time_ms);
         writer.i16(self.error_code);
-        field::write_nullable_string(writer, form, self.error_message.as_deref());
+        field::write_nullable_message(writer, form, self.error_message.as_deref());
         field::write_nullable_array(writer, form, self.entries.as_deref(), |writer, item| {
             item.encode(writer, version);
         });

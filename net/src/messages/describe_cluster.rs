@@ -167,7 +167,7 @@ impl DescribeClusterResponse {
         );
         writer.i32(self.throttle_time_ms);
         writer.i16(self.error_code);
-        field::write_nullable_string(writer, Form::Compact, self.error_message.as_deref());
+        field::write_nullable_message(writer, Form::Compact, self.error_message.as_deref());
         if version >= 1 {
             writer.i8(self.endpoint_type);
         }

@@ -255,7 +255,7 @@ impl DescribeConfigsResult {
     pub(crate) fn encode(&self, writer: &mut Writer, version: i16) {
         let form = field::form(version, 4);
         writer.i16(self.error_code);
-        field::write_nullable_string(writer, form, self.error_message.as_deref());
+        field::write_nullable_message(writer, form, self.error_message.as_deref());
         writer.i8(self.resource_type);
         field::write_string(writer, form, &self.resource_name);
         field::write_array(writer, form, &self.configs, |writer, item| {

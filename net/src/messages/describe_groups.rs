@@ -223,7 +223,7 @@ impl DescribedGroup {
         let form = field::form(version, 5);
         writer.i16(self.error_code);
         if version == 6 {
-            field::write_nullable_string(writer, form, self.error_message.as_deref());
+            field::write_nullable_message(writer, form, self.error_message.as_deref());
         }
         field::write_string(writer, form, &self.group_id);
         field::write_string(writer, form, &self.group_state);

@@ -247,7 +247,7 @@ impl PartitionResponse {
     pub(crate) fn encode(&self, writer: &mut Writer, version: i16) {
         writer.i32(self.partition_index);
         writer.i16(self.error_code);
-        field::write_nullable_string(writer, Form::Compact, self.error_message.as_deref());
+        field::write_nullable_message(writer, Form::Compact, self.error_message.as_deref());
         field::write_array(writer, Form::Compact, &self.active_producers, |writer, item| {
             item.encode(writer, version);
         });

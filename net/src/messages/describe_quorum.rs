@@ -141,7 +141,7 @@ impl DescribeQuorumResponse {
         );
         writer.i16(self.error_code);
         if version == 2 {
-            field::write_nullable_string(writer, Form::Compact, self.error_message.as_deref());
+            field::write_nullable_message(writer, Form::Compact, self.error_message.as_deref());
         }
         field::write_array(writer, Form::Compact, &self.topics, |writer, item| {
             item.encode(writer, version);
@@ -321,7 +321,7 @@ impl ResponsePartitionData {
         writer.i32(self.partition_index);
         writer.i16(self.error_code);
         if version == 2 {
-            field::write_nullable_string(writer, Form::Compact, self.error_message.as_deref());
+            field::write_nullable_message(writer, Form::Compact, self.error_message.as_deref());
         }
         writer.i32(self.leader_id);
         writer.i32(self.leader_epoch);

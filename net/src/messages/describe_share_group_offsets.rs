@@ -250,7 +250,7 @@ impl DescribeShareGroupOffsetsResponseGroup {
             item.encode(writer, version);
         });
         writer.i16(self.error_code);
-        field::write_nullable_string(writer, Form::Compact, self.error_message.as_deref());
+        field::write_nullable_message(writer, Form::Compact, self.error_message.as_deref());
         writer.no_tagged_fields();
     }
 }
@@ -351,7 +351,7 @@ impl DescribeShareGroupOffsetsResponsePartition {
             writer.i64(self.lag);
         }
         writer.i16(self.error_code);
-        field::write_nullable_string(writer, Form::Compact, self.error_message.as_deref());
+        field::write_nullable_message(writer, Form::Compact, self.error_message.as_deref());
         writer.no_tagged_fields();
     }
 }

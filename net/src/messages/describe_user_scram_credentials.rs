@@ -135,7 +135,7 @@ impl DescribeUserScramCredentialsResponse {
         );
         writer.i32(self.throttle_time_ms);
         writer.i16(self.error_code);
-        field::write_nullable_string(writer, Form::Compact, self.error_message.as_deref());
+        field::write_nullable_message(writer, Form::Compact, self.error_message.as_deref());
         field::write_array(writer, Form::Compact, &self.results, |writer, item| {
             item.encode(writer, version);
         });
@@ -212,7 +212,7 @@ impl DescribeUserScramCredentialsResult {
     pub(crate) fn encode(&self, writer: &mut Writer, version: i16) {
         field::write_string(writer, Form::Compact, &self.user);
         writer.i16(self.error_code);
-        field::write_nullable_string(writer, Form::Compact, self.error_message.as_deref());
+        field::write_nullable_message(writer, Form::Compact, self.error_message.as_deref());
         field::write_array(writer, Form::Compact, &self.credential_infos, |writer, item| {
             item.encode(writer, version);
         });

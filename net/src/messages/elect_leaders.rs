@@ -292,7 +292,7 @@ impl PartitionResult {
         let form = field::form(version, 2);
         writer.i32(self.partition_id);
         writer.i16(self.error_code);
-        field::write_nullable_string(writer, form, self.error_message.as_deref());
+        field::write_nullable_message(writer, form, self.error_message.as_deref());
         if form == Form::Compact {
             writer.no_tagged_fields();
         }

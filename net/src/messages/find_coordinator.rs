@@ -198,7 +198,7 @@ impl FindCoordinatorResponse {
             writer.i16(self.error_code);
         }
         if (1..=3).contains(&version) {
-            field::write_nullable_string(writer, form, self.error_message.as_deref());
+            field::write_nullable_message(writer, form, self.error_message.as_deref());
         }
         if version <= 3 {
             writer.i32(self.node_id);
@@ -269,7 +269,7 @@ impl Coordinator {
         field::write_string(writer, Form::Compact, &self.host);
         writer.i32(self.port);
         writer.i16(self.error_code);
-        field::write_nullable_string(writer, Form::Compact, self.error_message.as_deref());
+        field::write_nullable_message(writer, Form::Compact, self.error_message.as_deref());
         writer.no_tagged_fields();
     }
 }

@@ -140,7 +140,7 @@ impl ListPartitionReassignmentsResponse {
         );
         writer.i32(self.throttle_time_ms);
         writer.i16(self.error_code);
-        field::write_nullable_string(writer, Form::Compact, self.error_message.as_deref());
+        field::write_nullable_message(writer, Form::Compact, self.error_message.as_deref());
         field::write_array(writer, Form::Compact, &self.topics, |writer, item| {
             item.encode(writer, version);
         });

@@ -416,7 +416,7 @@ impl PartitionProduceResponse {
             });
         }
         if version >= 8 {
-            field::write_nullable_string(writer, form, self.error_message.as_deref());
+            field::write_nullable_message(writer, form, self.error_message.as_deref());
         }
         if form == Form::Compact {
             let mut tagged = field::TaggedFields::new();
@@ -463,7 +463,7 @@ impl BatchIndexAndErrorMessage {
     pub(crate) fn encode(&self, writer: &mut Writer, version: i16) {
         let form = field::form(version, 9);
         writer.i32(self.batch_index);
-        field::write_nullable_string(writer, form, self.batch_index_error_message.as_deref());
+        field::write_nullable_message(writer, form, self.batch_index_error_message.as_deref());
         if form == Form::Compact {
             writer.no_tagged_fields();
         }

@@ -295,7 +295,7 @@ impl PartitionResult {
     pub(crate) fn encode(&self, writer: &mut Writer, version: i16) {
         writer.i32(self.partition);
         writer.i16(self.error_code);
-        field::write_nullable_string(writer, Form::Compact, self.error_message.as_deref());
+        field::write_nullable_message(writer, Form::Compact, self.error_message.as_deref());
         writer.i32(self.state_epoch);
         writer.i32(self.leader_epoch);
         writer.i64(self.start_offset);

@@ -141,7 +141,7 @@ impl SaslAuthenticateResponse {
         );
         let form = field::form(version, 2);
         writer.i16(self.error_code);
-        field::write_nullable_string(writer, form, self.error_message.as_deref());
+        field::write_nullable_message(writer, form, self.error_message.as_deref());
         field::write_bytes(writer, form, &self.auth_bytes);
         if version >= 1 {
             writer.i64(self.session_lifetime_ms);

@@ -171,7 +171,7 @@ impl ShareAcknowledgeResponse {
         );
         writer.i32(self.throttle_time_ms);
         writer.i16(self.error_code);
-        field::write_nullable_string(writer, Form::Compact, self.error_message.as_deref());
+        field::write_nullable_message(writer, Form::Compact, self.error_message.as_deref());
         if version == 2 {
             writer.i32(self.acquisition_lock_timeout_ms);
         }
@@ -378,7 +378,7 @@ impl PartitionData {
     pub(crate) fn encode(&self, writer: &mut Writer, version: i16) {
         writer.i32(self.partition_index);
         writer.i16(self.error_code);
-        field::write_nullable_string(writer, Form::Compact, self.error_message.as_deref());
+        field::write_nullable_message(writer, Form::Compact, self.error_message.as_deref());
         self.current_leader.encode(writer, version);
         writer.no_tagged_fields();
     }

@@ -213,7 +213,7 @@ impl ShareFetchResponse {
         );
         writer.i32(self.throttle_time_ms);
         writer.i16(self.error_code);
-        field::write_nullable_string(writer, Form::Compact, self.error_message.as_deref());
+        field::write_nullable_message(writer, Form::Compact, self.error_message.as_deref());
         writer.i32(self.acquisition_lock_timeout_ms);
         field::write_array(writer, Form::Compact, &self.responses, |writer, item| {
             item.encode(writer, version);
@@ -472,9 +472,9 @@ impl PartitionData {
     pub(crate) fn encode(&self, writer: &mut Writer, version: i16) {
         writer.i32(self.partition_index);
         writer.i16(self.error_code);
-        field::write_nullable_string(writer, Form::Compact, self.error_message.as_deref());
+        field::write_nullable_message(writer, Form::Compact, self.error_message.as_deref());
         writer.i16(self.acknowledge_error_code);
-        field::write_nullable_string(writer, Form::Compact, self.acknowledge_error_message.as_deref());
+        field::write_nullable_message(writer, Form::Compact, self.acknowledge_error_message.as_deref());
         self.current_leader.encode(writer, version);
         field::write_nullable_bytes(writer, Form::Compact, self.records.as_deref());
         field::write_array(writer, Form::Compact, &self.acquired_records, |writer, item| {

@@ -197,7 +197,7 @@ impl DescribedGroup {
 
     pub(crate) fn encode(&self, writer: &mut Writer, version: i16) {
         writer.i16(self.error_code);
-        field::write_nullable_string(writer, Form::Compact, self.error_message.as_deref());
+        field::write_nullable_message(writer, Form::Compact, self.error_message.as_deref());
         field::write_string(writer, Form::Compact, &self.group_id);
         field::write_string(writer, Form::Compact, &self.group_state);
         writer.i32(self.group_epoch);

@@ -305,7 +305,7 @@ impl StreamsGroupHeartbeatResponse {
         );
         writer.i32(self.throttle_time_ms);
         writer.i16(self.error_code);
-        field::write_nullable_string(writer, Form::Compact, self.error_message.as_deref());
+        field::write_nullable_message(writer, Form::Compact, self.error_message.as_deref());
         field::write_string(writer, Form::Compact, &self.member_id);
         writer.i32(self.member_epoch);
         writer.i32(self.heartbeat_interval_ms);
@@ -725,7 +725,7 @@ impl Status {
 
     pub(crate) fn encode(&self, writer: &mut Writer, _version: i16) {
         writer.i8(self.status_code);
-        field::write_string(writer, Form::Compact, &self.status_detail);
+        field::write_message(writer, Form::Compact, &self.status_detail);
         writer.no_tagged_fields();
     }
 }

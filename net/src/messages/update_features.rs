@@ -151,7 +151,7 @@ impl UpdateFeaturesResponse {
         );
         writer.i32(self.throttle_time_ms);
         writer.i16(self.error_code);
-        field::write_nullable_string(writer, Form::Compact, self.error_message.as_deref());
+        field::write_nullable_message(writer, Form::Compact, self.error_message.as_deref());
         if version <= 1 {
             field::write_array(writer, Form::Compact, &self.results, |writer, item| {
                 item.encode(writer, version);
@@ -247,7 +247,7 @@ impl UpdatableFeatureResult {
     pub(crate) fn encode(&self, writer: &mut Writer, _version: i16) {
         field::write_string(writer, Form::Compact, &self.feature);
         writer.i16(self.error_code);
-        field::write_nullable_string(writer, Form::Compact, self.error_message.as_deref());
+        field::write_nullable_message(writer, Form::Compact, self.error_message.as_deref());
         writer.no_tagged_fields();
     }
 }

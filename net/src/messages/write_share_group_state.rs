@@ -349,7 +349,7 @@ impl PartitionResult {
     pub(crate) fn encode(&self, writer: &mut Writer, _version: i16) {
         writer.i32(self.partition);
         writer.i16(self.error_code);
-        field::write_nullable_string(writer, Form::Compact, self.error_message.as_deref());
+        field::write_nullable_message(writer, Form::Compact, self.error_message.as_deref());
         writer.no_tagged_fields();
     }
 }

@@ -2,7 +2,7 @@
 //! their classic and compact encodings.
 //!
 //! Decoding never preallocates more memory than the remaining input, whatever a count claims. An
-//! array grows only as its elements are decoded. Encoding cannot fail.
+//! array grows only as its elements are decoded. Encoding never panics; see [`Writer::check`].
 
 use crate::{Reader, WireError, Writer};
 use bytes::Bytes;
@@ -18,6 +18,8 @@ pub enum Form {
 
 /// The maximum string length in bytes. Kafka applies the classic limit to both encodings.
 pub const STRING_BYTES_MAX: usize = 0x7fff;
+/// A string of up to this many bytes, such as any valid topic name, does not count as long.
+const SHORT_TEXT_BYTES_MAX: usize = 255;
 
 /// Returns the encoding of `version`, given the first flexible version.
 pub const fn form(version: i16, flexible: i16) -> Form {
@@ -29,7 +31,16 @@ pub fn read_nullable_string(
     reader: &mut Reader<'_>,
     form: Form,
 ) -> Result<Option<String>, WireError> {
-    Ok(read_nullable_str(reader, form)?.map(str::to_owned))
+    let Some(text) = read_nullable_str(reader, form)? else { return Ok(None) };
+    if text.len() > SHORT_TEXT_BYTES_MAX {
+        add_saturating(&mut reader.enclosing_text_bytes, text.len());
+    }
+    Ok(Some(text.to_owned()))
+}
+
+#[cold]
+fn add_saturating(total: &mut u32, bytes: usize) {
+    *total = total.saturating_add(u32::try_from(bytes).unwrap_or(u32::MAX));
 }
 
 /// Reads a nullable string, borrowed from the input.
@@ -124,12 +135,19 @@ pub fn read_nullable_array<'a, T>(
     let Some(count) = read_count(reader, form, element_bytes_min)? else {
         return Ok(None);
     };
+
+    let enclosing = reader.enclosing_text_bytes;
+    if enclosing > 0 {
+        add_saturating(&mut reader.repeated_text_bytes, count.saturating_mul(enclosing as usize));
+    }
+
     // A decoded element may be far larger than its minimum encoding, so the initial capacity is
     // limited by the remaining input rather than by the count.
     let reserved = reader.remaining() / size_of::<T>().max(1);
     let mut list = Vec::with_capacity(count.min(reserved));
     for _ in 0..count {
         list.push(element(reader)?);
+        reader.enclosing_text_bytes = enclosing;
     }
     Ok(Some(list))
 }
@@ -186,6 +204,24 @@ pub fn write_nullable_string(writer: &mut Writer, form: Form, value: Option<&str
 /// Writes a non-null string in the given encoding.
 pub fn write_string(writer: &mut Writer, form: Form, value: &str) {
     write_nullable_string(writer, form, Some(value));
+}
+
+/// Writes a nullable message for people. One that is too long loses its middle, which is usually
+/// a quoted value, and keeps the subject and the reason.
+pub fn write_nullable_message(writer: &mut Writer, form: Form, value: Option<&str>) {
+    const KEPT_BYTES: usize = 500;
+    let Some(text) = value.filter(|text| text.len() > STRING_BYTES_MAX) else {
+        return write_nullable_string(writer, form, value);
+    };
+
+    let head = &text[..text.floor_char_boundary(KEPT_BYTES)];
+    let tail = &text[text.ceil_char_boundary(text.len() - KEPT_BYTES)..];
+    write_string(writer, form, &format!("{head}...{tail}"));
+}
+
+/// Like [`write_nullable_message`], for a message that cannot be null.
+pub fn write_message(writer: &mut Writer, form: Form, value: &str) {
+    write_nullable_message(writer, form, Some(value));
 }
 
 /// Writes nullable bytes in the given encoding.
@@ -275,17 +311,20 @@ impl TaggedFields {
         let start = self.section.len();
         value(&mut self.section);
         let length = self.section.len() - start;
-        let size = u32::try_from(length);
-        assert!(size.is_ok(), "a tagged field of {length} bytes");
+        let size = self.section.prefix(length);
         self.count += 1;
         self.section.uvarint(tag);
-        self.section.uvarint(size.unwrap_or_default());
+        self.section.uvarint(size);
         // The tag and the size belong before the value.
         self.section.as_mut_slice()[start..].rotate_left(length);
     }
 
     /// Writes the field count, followed by the fields.
-    pub fn finish(self, writer: &mut Writer) {
+    pub fn finish(mut self, writer: &mut Writer) {
+        if self.section.check().is_err() {
+            writer.set_too_long();
+        }
+
         writer.uvarint(self.count);
         let mut section = self.section.into_vec();
         writer.raw(&section);
@@ -310,5 +349,45 @@ mod tests {
         assert_eq!(list.len(), 5);
         // Preallocating for the declared count would give a capacity of exactly five.
         assert!(list.capacity() > 5, "{}", list.capacity());
+    }
+
+    #[test]
+    fn a_long_message_keeps_both_ends() {
+        let message = format!("Value {} is wrong.", "€".repeat(STRING_BYTES_MAX));
+        for form in [Form::Classic, Form::Compact] {
+            let mut writer = Writer::new();
+            write_message(&mut writer, form, &message);
+            assert_eq!(writer.check(), Ok(()));
+
+            let read = read_string(&mut Reader::new(writer.as_slice()), form).unwrap();
+            assert!(read.starts_with("Value €") && read.ends_with("€ is wrong."), "{read}");
+        }
+    }
+
+    #[test]
+    fn a_long_string_in_a_tagged_field_fails_the_check_of_its_message() {
+        let mut tagged = TaggedFields::new();
+        tagged.add(0, |writer| write_string(writer, Form::Compact, &"x".repeat(40_000)));
+
+        let mut writer = Writer::new();
+        tagged.finish(&mut writer);
+        assert!(writer.check().is_err());
+    }
+
+    #[test]
+    fn a_long_string_counts_once_for_each_element_that_it_encloses() {
+        let mut writer = Writer::new();
+        write_array(&mut writer, Form::Classic, &[1_000, 249, 300], |writer, length| {
+            write_string(writer, Form::Classic, &"x".repeat(*length));
+            write_array(writer, Form::Classic, &[0; 10], |writer, index| writer.i32(*index));
+        });
+
+        let mut reader = Reader::new(writer.as_slice());
+        let topic = |reader: &mut Reader<'_>| {
+            read_string(reader, Form::Classic)?;
+            read_array(reader, Form::Classic, 4, Reader::i32)
+        };
+        read_array(&mut reader, Form::Classic, 1, topic).unwrap();
+        assert_eq!(reader.repeated_text_bytes(), 13_000);
     }
 }

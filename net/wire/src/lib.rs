@@ -15,7 +15,7 @@ mod read;
 mod write;
 
 pub use read::{Reader, WireError};
-pub use write::Writer;
+pub use write::{TooLong, Writer};
 
 /// A 16-byte identifier, big-endian on the wire; zero means "none".
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

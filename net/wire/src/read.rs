@@ -58,6 +58,9 @@ impl std::error::Error for WireError {}
 pub struct Reader<'a> {
     bytes: &'a [u8],
     at: usize,
+    /// The size of the long strings in the structs that enclose the position.
+    pub(crate) enclosing_text_bytes: u32,
+    pub(crate) repeated_text_bytes: u32,
 }
 
 macro_rules! fixed {
@@ -76,7 +79,16 @@ macro_rules! fixed {
 impl<'a> Reader<'a> {
     /// Creates a reader at the start of `bytes`.
     pub const fn new(bytes: &'a [u8]) -> Self {
-        Self { bytes, at: 0 }
+        Self { bytes, at: 0, enclosing_text_bytes: 0, repeated_text_bytes: 0 }
+    }
+
+    /// Returns the size of the long strings in the decoded messages, each counted once for every
+    /// array element that it applies to.
+    ///
+    /// A topic name applies to each of its partitions, for example. Keys, records and error
+    /// messages repeat it, so a message can cost this much memory however small it is.
+    pub const fn repeated_text_bytes(&self) -> u32 {
+        self.repeated_text_bytes
     }
 
     /// Returns the position of the next byte in the input.

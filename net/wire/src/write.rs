@@ -1,11 +1,28 @@
 //! The writer: appends Kafka's primitive types to one growing buffer.
 
 use crate::Uuid;
+use crate::field::STRING_BYTES_MAX;
+
+/// A string, an array or a frame is longer than the protocol can represent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TooLong;
+
+impl std::fmt::Display for TooLong {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("a value exceeds the protocol's limit, which is 32767 bytes for a string")
+    }
+}
+
+impl std::error::Error for TooLong {}
 
 /// Appends Kafka's primitive types to a byte vector.
+///
+/// Writing never panics. The writer remembers a value that is too long, so a caller whose values
+/// come from outside calls [`Self::check`] once, before it sends or stores the bytes.
 #[derive(Clone, Debug, Default)]
 pub struct Writer {
     bytes: Vec<u8>,
+    is_too_long: bool,
 }
 
 macro_rules! fixed {
@@ -21,12 +38,43 @@ macro_rules! fixed {
 impl Writer {
     /// Creates a writer with an empty buffer.
     pub const fn new() -> Self {
-        Self { bytes: Vec::new() }
+        Self::over(Vec::new())
     }
 
     /// Creates a writer that appends to `bytes`.
     pub const fn over(bytes: Vec<u8>) -> Self {
-        Self { bytes }
+        Self { bytes, is_too_long: false }
+    }
+
+    /// Fails if a value that was written since the previous check is too long.
+    #[inline]
+    pub const fn check(&mut self) -> Result<(), TooLong> {
+        if self.is_too_long {
+            self.is_too_long = false;
+            return Err(TooLong);
+        }
+        Ok(())
+    }
+
+    /// Returns the buffer if [`Self::check`] succeeds.
+    pub fn finish(mut self) -> Result<Vec<u8>, TooLong> {
+        self.check()?;
+        Ok(self.bytes)
+    }
+
+    /// Makes the next check fail.
+    #[cold]
+    pub(crate) const fn set_too_long(&mut self) {
+        self.is_too_long = true;
+    }
+
+    /// Converts a length to the type of its prefix.
+    #[inline]
+    pub(crate) fn prefix<T: TryFrom<usize> + Default>(&mut self, length: usize) -> T {
+        T::try_from(length).unwrap_or_else(|_| {
+            self.set_too_long();
+            T::default()
+        })
     }
 
     /// Returns the number of bytes written.
@@ -120,21 +168,20 @@ impl Writer {
         self.bytes.push((value & 0x7f) as u8);
     }
 
-    /// Writes a STRING or NULLABLE_STRING. A string longer than 32,767 bytes causes a panic.
+    /// Writes a STRING or NULLABLE_STRING. A string that is too long is written as an empty one.
     pub fn nullable_string(&mut self, value: Option<&str>) {
-        match value {
-            None => self.i16(-1),
-            Some(text) => {
-                let length = i16::try_from(text.len());
-                assert!(length.is_ok(), "string of {} bytes exceeds STRING's 32767", text.len());
-                self.i16(length.unwrap_or_default());
-                self.raw(text.as_bytes());
-            }
-        }
+        let Some(text) = value else { return self.i16(-1) };
+        let length: i16 = self.prefix(text.len());
+        self.i16(length);
+        self.raw(&text.as_bytes()[..length as usize]);
     }
 
-    /// Writes a COMPACT_STRING or COMPACT_NULLABLE_STRING.
+    /// Writes a COMPACT_STRING or COMPACT_NULLABLE_STRING. A string that is too long is written in
+    /// full, so that a snapshot keeps the metadata that earlier versions accepted.
     pub fn compact_nullable_string(&mut self, value: Option<&str>) {
+        if value.is_some_and(|text| text.len() > STRING_BYTES_MAX) {
+            self.set_too_long();
+        }
         self.compact_nullable_bytes(value.map(str::as_bytes));
     }
 
@@ -160,17 +207,23 @@ impl Writer {
     /// Writes a 32-bit array count, or -1 for null.
     #[inline]
     pub fn array_count(&mut self, count: Option<usize>) {
-        let count = count.map_or(Ok(-1), i32::try_from);
-        assert!(count.is_ok(), "a count exceeds 2^31 - 1");
-        self.i32(count.unwrap_or_default());
+        let count = count.map_or(-1, |count| self.prefix(count));
+        self.i32(count);
     }
 
     /// Writes a compact array count, which is the count plus 1 as a varint, or 0 for null.
     #[inline]
     pub fn compact_array_count(&mut self, count: Option<usize>) {
-        let count = count.map_or(Ok(0), |count| u32::try_from(count + 1));
-        assert!(count.is_ok(), "a count exceeds 2^32 - 2");
-        self.uvarint(count.unwrap_or_default());
+        let count = count.map_or(0, |count| self.prefix(count.saturating_add(1)));
+        self.uvarint(count);
+    }
+
+    /// Fills in the four-byte placeholder at `start` with the number of bytes after it.
+    #[inline]
+    pub fn end_frame(&mut self, start: usize) {
+        let content = start + size_of::<i32>();
+        let length: i32 = self.prefix(self.len() - content);
+        self.bytes[start..content].copy_from_slice(&length.to_be_bytes());
     }
 
     /// Writes an empty tagged-field section.
@@ -203,6 +256,23 @@ mod tests {
                 }
                 assert_eq!(reader.remaining(), 0);
             }
+        }
+    }
+
+    #[test]
+    fn a_value_that_is_too_long_fails_one_check() {
+        let mut writer = Writer::new();
+        for write in [Writer::nullable_string, Writer::compact_nullable_string] {
+            write(&mut writer, Some(&"x".repeat(STRING_BYTES_MAX + 1)));
+            assert_eq!(writer.check(), Err(TooLong));
+
+            write(&mut writer, Some(&"x".repeat(STRING_BYTES_MAX)));
+            assert_eq!(writer.check(), Ok(()));
+        }
+
+        for write in [Writer::array_count, Writer::compact_array_count] {
+            write(&mut writer, Some(usize::MAX));
+            assert_eq!(writer.check(), Err(TooLong));
         }
     }
 }

@@ -9,6 +9,7 @@ use millrace_io::{Mono, Now};
 use millrace_replication::Image;
 use millrace_replication::random::Random;
 use millrace_wire::Uuid;
+use millrace_wire::field::STRING_BYTES_MAX;
 
 use super::config::GroupConfig;
 use super::consumer::pattern::Resolving;
@@ -169,9 +170,12 @@ impl Context {
         self.now.mono.plus_ms(u64::try_from(ms).unwrap_or(0))
     }
 
-    /// Generates a member id from the client id or instance id, a dash and a UUID.
+    /// Generates a member id from the client id or instance id, a dash and a UUID. The name is
+    /// shortened if necessary, because the id is stored and is sent to the other members.
     pub(super) fn member_id(&mut self, name: &str) -> Arc<str> {
-        Arc::from(format!("{name}-{}", self.uuid()))
+        let suffix = format!("-{}", self.uuid());
+        let name = &name[..name.floor_char_boundary(STRING_BYTES_MAX - suffix.len())];
+        Arc::from(format!("{name}{suffix}"))
     }
 
     /// Generates a random UUID in Java's text format.

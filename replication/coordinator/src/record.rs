@@ -4,7 +4,7 @@
 //! the same versions as Kafka 4.3: version 4 for offsets (version 1 if the client set a retention
 //! time) and version 3 for groups. It reads all older versions. Source: KIP-211, KIP-345, KIP-848.
 
-use millrace_wire::{Reader, WireError, Writer, field};
+use millrace_wire::{Reader, TooLong, WireError, Writer, field};
 
 pub use super::records::group_metadata_value::{
     GroupMetadataValue as GroupValue, MemberMetadata as MemberValue,
@@ -46,8 +46,22 @@ pub enum GroupRecord {
 }
 
 impl GroupRecord {
-    /// Encodes the record's key.
+    /// Encodes the key and the value of a new record. It fails if they could not be decoded again.
+    pub fn encode(&self) -> Result<(Vec<u8>, Option<Vec<u8>>), TooLong> {
+        Ok((self.write_key().finish()?, self.write_value().map(Writer::finish).transpose()?))
+    }
+
+    /// Encodes the key of a record that has been stored before.
     pub fn encode_key(&self) -> Vec<u8> {
+        self.write_key().into_vec()
+    }
+
+    /// Encodes the value of a record that has been stored before, or returns `None` for a tombstone.
+    pub fn encode_value(&self) -> Option<Vec<u8>> {
+        self.write_value().map(Writer::into_vec)
+    }
+
+    fn write_key(&self) -> Writer {
         let mut writer = Writer::new();
         match self {
             Self::Offset(key, _) => return encode_offset_key(key),
@@ -59,11 +73,10 @@ impl GroupRecord {
             Self::Share(group, record) => return record.encode_key(group),
             Self::Streams(group, record) => return record.encode_key(group),
         }
-        writer.into_vec()
+        writer
     }
 
-    /// Encodes the record's value, or returns `None` for a tombstone.
-    pub fn encode_value(&self) -> Option<Vec<u8>> {
+    fn write_value(&self) -> Option<Writer> {
         let mut writer = Writer::new();
         match self {
             Self::Offset(_, value) => return value.as_ref().map(encode_offset_value),
@@ -75,7 +88,7 @@ impl GroupRecord {
             Self::Share(_, record) => return record.encode_value(),
             Self::Streams(_, record) => return record.encode_value(),
         }
-        Some(writer.into_vec())
+        Some(writer)
     }
 
     /// Decodes a record. Returns `Ok(None)` for an unknown type, which a newer broker may have
@@ -131,14 +144,14 @@ impl<'a> OffsetKeyRef<'a> {
     }
 }
 
-pub(super) fn encode_offset_key(key: &OffsetKey) -> Vec<u8> {
+pub(super) fn encode_offset_key(key: &OffsetKey) -> Writer {
     let mut writer = Writer::new();
     writer.i16(OffsetKey::TYPE);
     key.encode(&mut writer, KEY_VERSION);
-    writer.into_vec()
+    writer
 }
 
-pub(super) fn encode_offset_value(value: &OffsetValue) -> Vec<u8> {
+pub(super) fn encode_offset_value(value: &OffsetValue) -> Writer {
     let mut writer = Writer::new();
     let version = if value.expire_timestamp == NEVER {
         OFFSET_VALUE_VERSION
@@ -147,7 +160,7 @@ pub(super) fn encode_offset_value(value: &OffsetValue) -> Vec<u8> {
     };
     writer.i16(version);
     value.encode(&mut writer, version);
-    writer.into_vec()
+    writer
 }
 
 pub(super) fn decode_offset(bytes: &[u8]) -> Result<OffsetValue, WireError> {
@@ -240,5 +253,14 @@ mod tests {
         assert!(GroupRecord::decode(&[0, 2, 0, 9], None).is_err());
         let key = GroupRecord::Group("g".to_owned(), None).encode_key();
         assert!(GroupRecord::decode(&key, Some(&[0, 9])).is_err());
+    }
+
+    #[test]
+    fn a_record_that_could_not_be_decoded_again_is_not_encoded() {
+        let long = "x".repeat(field::STRING_BYTES_MAX + 1);
+        assert_eq!(GroupRecord::Group(long.clone(), None).encode(), Err(TooLong));
+
+        let value = OffsetValue { metadata: long, ..OffsetValue::default() };
+        assert_eq!(GroupRecord::Offset(OffsetKey::default(), Some(value)).encode(), Err(TooLong));
     }
 }

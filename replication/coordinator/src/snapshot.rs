@@ -151,5 +151,5 @@ fn report_offsets(
 }
 
 fn report_offset(key: &OffsetKey, value: &OffsetValue, take: &mut impl FnMut(&[u8], &[u8])) {
-    take(&encode_offset_key(key), &encode_offset_value(value));
+    take(encode_offset_key(key).as_slice(), encode_offset_value(value).as_slice());
 }

@@ -80,7 +80,7 @@ pub enum StoredRecord<S: Schema> {
 }
 
 impl<S: Schema> StoredRecord<S> {
-    pub(crate) fn encode_key(&self, group: &str) -> Vec<u8> {
+    pub(crate) fn encode_key(&self, group: &str) -> Writer {
         let (variant, member) = match self {
             Self::Metadata(_) => (0, None),
             Self::Topics(_) => (1, None),
@@ -95,10 +95,10 @@ impl<S: Schema> StoredRecord<S> {
             Some(member_id) => MemberKey { group_id, member_id }.encode(&mut writer, VERSION),
             None => GroupKey { group_id }.encode(&mut writer, VERSION),
         }
-        writer.into_vec()
+        writer
     }
 
-    pub(crate) fn encode_value(&self) -> Option<Vec<u8>> {
+    pub(crate) fn encode_value(&self) -> Option<Writer> {
         let mut writer = Writer::new();
         writer.i16(VERSION);
         match self {
@@ -109,7 +109,7 @@ impl<S: Schema> StoredRecord<S> {
             Self::Target(_, value) => value.as_ref()?.write(&mut writer),
             Self::Current(_, value) => value.as_ref()?.write(&mut writer),
         }
-        Some(writer.into_vec())
+        Some(writer)
     }
 
     /// Decodes a record whose type is one of [`Schema::TYPES`]. `key` is positioned after the type.

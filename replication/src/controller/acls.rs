@@ -146,16 +146,30 @@ fn check(entry: &AccessControlEntry) -> Result<(), Refusal> {
 pub fn delete_acls(
     image: &Image,
     filters: &[AclFilter],
-) -> (Vec<Record>, Vec<Vec<AccessControlEntry>>) {
+) -> Result<(Vec<Record>, Vec<Vec<AccessControlEntry>>), Refusal> {
+    /// The limit on the copies of ACLs that an earlier filter of the request has matched too.
+    const REPEATED_BYTES_MAX: usize = 16 << 20;
     let mut gone = BTreeSet::new();
-    let responses = filters.iter().map(|filter| {
+    let mut responses = Vec::new();
+    let mut repeated_bytes = 0;
+
+    for filter in filters {
         let matching: Vec<_> = filter.select(image).cloned().collect();
-        gone.extend(matching.iter().map(|entry| entry.id));
-        matching
-    });
-    let responses = responses.collect();
+        for entry in &matching {
+            if !gone.insert(entry.id) {
+                let text = entry.resource_name.len() + entry.principal.len() + entry.host.len();
+                repeated_bytes += size_of_val(entry) + text;
+            }
+        }
+        if repeated_bytes > REPEATED_BYTES_MAX {
+            let why = "too many filters match the same ACLs";
+            return Err(Refusal::new(RefusalKind::InvalidRequest, why));
+        }
+        responses.push(matching);
+    }
+
     let remove = |id| Record::RemoveAccessControlEntry(RemoveAccessControlEntryRecord { id });
-    (gone.into_iter().map(remove).collect(), responses)
+    Ok((gone.into_iter().map(remove).collect(), responses))
 }
 
 #[cfg(test)]
@@ -231,7 +245,7 @@ mod tests {
         ];
         let image = image(&create_acls(&Image::empty(), entries).0);
         let found = |filter| {
-            let (records, responses) = delete_acls(&image, &[filter]);
+            let (records, responses) = delete_acls(&image, &[filter]).unwrap();
             assert_eq!(records.len(), responses[0].len());
             responses[0].iter().map(|entry| entry.id.0).collect::<Vec<_>>()
         };
@@ -247,7 +261,7 @@ mod tests {
     fn what_two_filters_mean_goes_once_and_is_told_to_both() {
         let image = image(&create_acls(&Image::empty(), vec![entry(1, "User:a", 3, "t")]).0);
         let (records, responses) =
-            delete_acls(&image, &[filter(1, None, None), filter(3, Some("t"), None)]);
+            delete_acls(&image, &[filter(1, None, None), filter(3, Some("t"), None)]).unwrap();
         assert_eq!((records.len(), responses[0].len(), responses[1].len()), (1, 1, 1));
     }
 }

@@ -10,6 +10,7 @@ pub(crate) mod admin;
 pub(crate) mod alter_client_quotas;
 pub(crate) mod alter_configs;
 pub(crate) mod alter_partition;
+mod amplification;
 pub(crate) mod api_versions;
 pub(crate) mod assign_replicas_to_dirs;
 pub(crate) mod create_partitions;

@@ -70,7 +70,7 @@ fn raw<'a>(
 macro_rules! table {
     ($($key:ident => $call:ident($handler:ident), $need:ident $(($($operation:ident),+))?, $routing:ident, $when:ident;)*) => {
         /// The APIs of the table, in the order of their keys.
-        pub(crate) const HANDLED: &[ApiKey] = &[$(ApiKey::$key),*];
+        pub const HANDLED: &[ApiKey] = &[$(ApiKey::$key),*];
 
         /// The row of an API, or `None` if the broker does not serve it.
         pub(super) const fn row(key: ApiKey) -> Option<&'static Row> {

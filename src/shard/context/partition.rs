@@ -206,6 +206,12 @@ pub(crate) struct AppendFailure {
     pub log_start_offset: i64,
 }
 
+impl From<ErrorCode> for AppendFailure {
+    fn from(error: ErrorCode) -> Self {
+        Self { error, message: None, records: Vec::new(), log_start_offset: -1 }
+    }
+}
+
 /// The result of a successful read.
 #[derive(Debug, Default)]
 pub(crate) struct ReadDone {

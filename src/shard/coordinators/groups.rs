@@ -205,7 +205,11 @@ impl CoordinatorsMut<'_> {
         for output in outputs {
             match output {
                 Output::Append { id: append, records, producer } => {
-                    let batch = offsets_topic::encode(self.cx.now, &records, producer);
+                    let Ok(batch) = offsets_topic::encode(self.cx.now, &records, producer) else {
+                        self.cx.counters.encoding_failures.add(1);
+                        self.state.groups.refuse_append(self.cx, id, append);
+                        continue;
+                    };
                     self.count_tail(id, batch.bytes.len());
                     self.state.groups.append(self.cx, self.replicas, id, append, batch);
                 }

@@ -13,7 +13,7 @@ use millrace_engine::{
 use millrace_io::Now;
 use millrace_replication::Image;
 use millrace_replication::controller::NewTopic;
-use millrace_wire::{Uuid, WireError};
+use millrace_wire::{TooLong, Uuid, WireError};
 
 use crate::config::View;
 use crate::shard::context::{OFFSETS_TOPIC, PartitionId};
@@ -62,7 +62,7 @@ pub(crate) fn encode(
     now: Now,
     records: &[GroupRecord],
     producer: Option<(i64, i16)>,
-) -> ValidatedBatch {
+) -> Result<ValidatedBatch, TooLong> {
     let stamp = producer.map(|(id, epoch)| {
         // Kafka's coordinators also use base sequence 0.
         ProducerStamp { id: ProducerId(id), epoch, base_sequence: 0 }
@@ -73,11 +73,11 @@ pub(crate) fn encode(
         ..BatchSpec::default()
     });
     for record in records {
-        let (key, value) = (record.encode_key(), record.encode_value());
+        let (key, value) = record.encode()?;
         builder.append(now.wall.0, Some(&key), value.as_deref(), &[]);
     }
     let bytes = builder.build().expect("an uncompressed batch always builds");
-    ValidatedBatch::own(bytes, ProducerRules::Unnumbered)
+    Ok(ValidatedBatch::own(bytes, ProducerRules::Unnumbered))
 }
 
 /// Returns the partition of an internal topic that coordinates the group or transactional id
@@ -172,7 +172,7 @@ mod tests {
             GroupRecord::Offset(key, None)
         };
         let records: Vec<GroupRecord> = (0..4).map(tombstone).collect();
-        let batch = encode(Now::default(), &records, None);
+        let batch = encode(Now::default(), &records, None).unwrap();
         let mut read = Vec::new();
         let (next, unread) = decode(&batch.bytes, 1, |entry| {
             let Entry::Record { producer_id: None, key, value } = entry else {
@@ -188,7 +188,8 @@ mod tests {
     #[test]
     fn records_of_a_transaction_say_so_and_its_end_is_told_once() {
         let key = OffsetKey { group: "g".to_owned(), topic: "t".to_owned(), partition: 0 };
-        let batch = encode(Now::default(), &[GroupRecord::Offset(key, None)], Some((7, 2)));
+        let batch =
+            encode(Now::default(), &[GroupRecord::Offset(key, None)], Some((7, 2))).unwrap();
         assert!(batch.header.is_transactional());
         let stamp = ProducerStamp { id: ProducerId(7), epoch: 2, base_sequence: -1 };
         let outcome = TxnOutcome::Committed;

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use millrace_engine::{ReadPlan, ValidatedBatch};
 use millrace_io::deadlines::Deadlines;
 use millrace_io::slab::{Key, Slab};
-use millrace_io::ticket::REQUESTS_MAX;
+use millrace_io::ticket::{REQUESTS_MAX, Ticket};
 use millrace_io::{Completion, Mono, Now, Op, Token};
 use millrace_net::ErrorCode;
 use millrace_wire::WireError;
@@ -149,6 +149,11 @@ impl<M: StateMachine> Runtime<M> {
         Some((hosted.coordinator, ordered.into_values().collect()))
     }
 
+    /// Returns the number of reads and appends in flight.
+    pub(super) fn pending_count(&self) -> usize {
+        self.pending.len()
+    }
+
     pub(super) fn ids(&self) -> Vec<PartitionId> {
         self.hosted.keys().copied().collect()
     }
@@ -192,12 +197,25 @@ impl<M: StateMachine> Runtime<M> {
         append: M::Append,
         batch: ValidatedBatch,
     ) {
-        let Some(hosted) = self.hosted.get(&id) else { return };
+        if let Some(ticket) = self.begin_append(cx, id, append) {
+            let request = OwnerRequest::Append { batch, acks: Acks::All };
+            replicas.request_locally(cx, id, ticket, request);
+        }
+    }
+
+    /// Fails an append whose records cannot be encoded, as if the log had found them too large.
+    pub(super) fn refuse_append(&mut self, cx: &mut Context, id: PartitionId, append: M::Append) {
+        if let Some(ticket) = self.begin_append(cx, id, append) {
+            cx.respond(ticket, OwnerResponse::Appended(Err(ErrorCode::MessageTooLarge.into())));
+        }
+    }
+
+    /// Returns the ticket for the result, or `None` if the partition has no state machine any more.
+    fn begin_append(&mut self, cx: &Context, id: PartitionId, append: M::Append) -> Option<Ticket> {
+        let instance = (id, self.hosted.get(&id)?.incarnation);
         self.sequence += 1;
-        let key =
-            self.pending.insert(((id, hosted.incarnation), Pending::Append(self.sequence, append)));
-        let ticket = cx.ticket(key, M::RECIPIENT.item());
-        replicas.request_locally(cx, id, ticket, OwnerRequest::Append { batch, acks: Acks::All });
+        let key = self.pending.insert((instance, Pending::Append(self.sequence, append)));
+        Some(cx.ticket(key, M::RECIPIENT.item()))
     }
 
     pub(super) fn on_response(

@@ -363,6 +363,10 @@ impl Controller {
         let mut wait_ms = 0;
         let (entries, response) = self
             .decide(now, request, charge.as_ref(), &mut wait_ms)
+            .and_then(|(entries, response)| {
+                entries.records.iter().try_for_each(Record::check_lengths)?;
+                Ok((entries, response))
+            })
             .unwrap_or_else(|refusal| (Entries::default(), AdminResponse::Refused(refusal)));
         if let Some(charge) = charge.filter(|_| wait_ms > 0) {
             self.buckets.note_wait((charge.user.name(), &charge.client_id), wait_ms);
@@ -440,7 +444,7 @@ impl Controller {
                 (records, AdminResponse::Items(responses))
             }
             AdminRequest::DeleteAcls(filters) => {
-                let (records, responses) = controller::delete_acls(image, &filters);
+                let (records, responses) = controller::delete_acls(image, &filters)?;
                 (records, AdminResponse::DeletedAcls(responses))
             }
             AdminRequest::ChangeToken(change) => self.change_token(now.wall, change),

@@ -399,11 +399,24 @@ impl Network {
         let client_id = if link.client.is_some() { MIRROR_CLIENT_ID } else { client_id.as_str() };
         let header =
             RequestHeader { key: R::KEY, version, correlation_id, client_id: Some(client_id) };
+
+        let mut encoded = Ok(());
         link.drive(&mut cx.ops, |connection, ops| {
             let slot = connection.expect_reply();
-            connection.reply_with(slot, |writer| append_request(writer, &header, request));
-            connection.flush(ops);
+            connection.reply_with(slot, |writer| {
+                append_request(writer, &header, request);
+                encoded = writer.check();
+            });
+            if encoded.is_ok() {
+                connection.flush(ops);
+            }
         });
+        if let Err(error) = encoded {
+            cx.counters.encoding_failures.add(1);
+            self.log_failure(channel, &format!("cannot send {}: {error}", R::KEY.name()));
+            return self.fail_channel(cx, channel);
+        }
+
         self.settle_later(channel);
         self.await_first(channel);
     }

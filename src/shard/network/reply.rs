@@ -5,12 +5,12 @@ use std::net::{IpAddr, SocketAddr};
 use bytes::Bytes;
 use millrace_io::slab::Key;
 use millrace_io::{Chunk, Mono, SocketId};
-use millrace_net::header::{RequestHeader, append_response_header, set_frame_length};
+use millrace_net::header::{RequestHeader, append_response_header};
 use millrace_net::messages::envelope::EnvelopeResponse;
 use millrace_net::{ApiKey, Connection, ErrorCode, ReplySlot, Request as Api};
 use millrace_replication::Principal;
-use millrace_wire::{Reader, WireError, Writer};
-use tracing::debug;
+use millrace_wire::{Reader, TooLong, WireError, Writer};
+use tracing::{debug, warn};
 
 use crate::logging::target;
 use crate::metrics::slowest::{CLIENT_ID_CHARS_MAX, SLOW_NS_MIN, SlowRequest, Slowest};
@@ -74,6 +74,9 @@ impl ReplyTo {
 /// The pseudo-version that marks a raw SASL token.
 pub(crate) const BARE: i16 = -1;
 
+/// The limit on [`Reader::repeated_text_bytes`] of a request.
+const REPEATED_TEXT_BYTES_MAX: u32 = 16 << 20;
+
 /// A request as it is passed to a handler.
 #[derive(Clone, Debug)]
 pub(crate) struct Request {
@@ -93,7 +96,11 @@ impl Request {
     pub(crate) fn decode<R: Api>(&self) -> Result<R, WireError> {
         let mut reader = Reader::new(&self.frame);
         reader.raw(self.body_at)?;
-        R::decode(&mut reader, self.to.version)
+        let body = R::decode(&mut reader, self.to.version)?;
+        if reader.repeated_text_bytes() > REPEATED_TEXT_BYTES_MAX {
+            return Err(WireError::Invalid("a long name applies to too many items"));
+        }
+        Ok(body)
     }
 }
 
@@ -121,21 +128,43 @@ impl Network {
             let body_at = writer.len();
             body(writer, to.version);
             cx.work_ns += (writer.len() - body_at) * RESPONSE_NS_PER_BYTE;
-            set_frame_length(&mut writer.as_mut_slice()[start..]);
+            writer.end_frame(start);
             if to.throttle_ms > 0 {
                 report_wait(writer.as_mut_slice(), to, body_at);
             }
+            writer.check()
         };
         if let Some(slot) = to.slot
             && let Some(client) = self.clients.get_mut(to.client)
         {
-            client.connection.reply_with(slot, encode);
+            let mut encoded = Ok(());
+            client.connection.reply_with(slot, |writer| encoded = encode(writer));
+            if let Err(error) = encoded {
+                return self.fail_unencodable(cx, to, error);
+            }
             self.end_request(cx, to);
         } else {
             let mut frame = Writer::new();
-            encode(&mut frame);
+            if let Err(error) = encode(&mut frame) {
+                return self.fail_unencodable(cx, to, error);
+            }
             self.reply_chunks(cx, to, vec![Chunk::Bytes(frame.into_vec().into())]);
         }
+    }
+
+    /// Fails a request whose response cannot be encoded. It closes the client's connection, but
+    /// not that of a broker which forwarded the request.
+    #[cold]
+    fn fail_unencodable(&mut self, cx: &mut Context, to: &ReplyTo, error: TooLong) {
+        cx.counters.encoding_failures.add(1);
+        warn!(target: target::NETWORK, api = to.api.name(), "cannot encode a response: {error}");
+
+        let envelope = self.clients.get(to.client).and_then(|client| client.envelope.clone());
+        self.close_client(cx, to.client);
+        if let Some(envelope) = envelope {
+            self.reply_envelope(cx, &envelope, Err(ErrorCode::UnknownServerError));
+        }
+        self.end_request(cx, to);
     }
 
     /// Completes a request with encoded chunks that include the length prefix and the header.

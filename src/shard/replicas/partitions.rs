@@ -27,8 +27,8 @@ use tracing::warn;
 use crate::config::topic_config;
 use crate::logging::target;
 use crate::shard::context::{
-    Acks, AppendFailure, Context, Known, LOG_OWNER_BASE, Message, MessageBatch, OwnerRequest,
-    OwnerResponse, PartitionId, PartitionRead, owner_of,
+    Acks, Context, Known, LOG_OWNER_BASE, Message, MessageBatch, OwnerRequest, OwnerResponse,
+    PartitionId, PartitionRead, owner_of,
 };
 use crate::shard::replicas::leading::{Replica, Role};
 use crate::shard::replicas::mirrored::read_only_response;
@@ -637,12 +637,7 @@ pub(crate) fn refuse(request: &OwnerRequest, error: ErrorCode) -> OwnerResponse 
     match request {
         OwnerRequest::Append { .. }
         | OwnerRequest::AppendInTransaction { .. }
-        | OwnerRequest::EndTransaction(_) => OwnerResponse::Appended(Err(AppendFailure {
-            error,
-            message: None,
-            records: Vec::new(),
-            log_start_offset: -1,
-        })),
+        | OwnerRequest::EndTransaction(_) => OwnerResponse::Appended(Err(error.into())),
         OwnerRequest::Read(_) => OwnerResponse::Read(Err(error)),
         OwnerRequest::Offset { .. } => OwnerResponse::Offset(Err(error)),
         OwnerRequest::EpochEnd { .. } => OwnerResponse::EpochEnd(Err(error)),

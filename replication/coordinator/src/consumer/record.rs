@@ -65,7 +65,7 @@ impl ConsumerRecord {
     }
 
     /// Encodes the record's key for `group`.
-    pub(crate) fn encode_key(&self, group: &str) -> Vec<u8> {
+    pub(crate) fn encode_key(&self, group: &str) -> Writer {
         let mut writer = Writer::new();
         let group_id = group.to_owned();
         match self {
@@ -99,11 +99,11 @@ impl ConsumerRecord {
                 RegexKey { group_id, regular_expression }.encode(&mut writer, VERSION);
             }
         }
-        writer.into_vec()
+        writer
     }
 
     /// Encodes the record's value, or returns `None` for a tombstone.
-    pub(crate) fn encode_value(&self) -> Option<Vec<u8>> {
+    pub(crate) fn encode_value(&self) -> Option<Writer> {
         let mut writer = Writer::new();
         writer.i16(VERSION);
         match self {
@@ -115,7 +115,7 @@ impl ConsumerRecord {
             Self::Current(_, value) => value.as_ref()?.encode(&mut writer, VERSION),
             Self::Regex(_, value) => value.as_ref()?.encode(&mut writer, VERSION),
         }
-        Some(writer.into_vec())
+        Some(writer)
     }
 
     /// Decodes a record of type `kind` and returns it with its group id. `key` is positioned after

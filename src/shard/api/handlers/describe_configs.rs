@@ -18,6 +18,7 @@ use crate::config::describe::{self, Described, Wanted};
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::MALFORMED;
 use crate::shard::api::handlers::admin::{Outcome, failure};
+use crate::shard::api::handlers::amplification::is_repetitive;
 use crate::shard::network::ReplyTo;
 
 const ALL: [ResourceType; 5] = [
@@ -31,6 +32,10 @@ const ALL: [ResourceType; 5] = [
 impl Handler<'_> {
     /// Responds from the image and the static configuration.
     pub(crate) fn describe_configs(&mut self, to: &ReplyTo, body: DescribeConfigsRequest) {
+        if is_excessive(&body.resources) {
+            return self.refuse_excessive(to);
+        }
+
         let mut body = body;
         let resources = std::mem::take(&mut body.resources);
         let is_flexible = to.version >= DescribeConfigsResponse::FLEXIBLE_FROM;
@@ -143,6 +148,19 @@ impl Handler<'_> {
             }
         }
     }
+}
+
+/// Only a topic must exist to be described. Any group has settings, and a broker's id has any number
+/// of spellings, so the numbers of those resources are limited.
+fn is_excessive(resources: &[DescribeConfigsResource]) -> bool {
+    const BROKERS_MAX: usize = 1_000;
+    const GROUPS_MAX: usize = 20_000;
+    let count =
+        |kind: ResourceType| resources.iter().filter(|it| it.resource_type == kind.id()).count();
+
+    count(ResourceType::Broker) + count(ResourceType::BrokerLogger) > BROKERS_MAX
+        || count(ResourceType::Group) + count(ResourceType::ClientMetrics) > GROUPS_MAX
+        || is_repetitive(resources.iter().map(|it| (it.resource_type, &it.resource_name)))
 }
 
 fn shown(config: Described, body: &DescribeConfigsRequest) -> DescribeConfigsResourceResult {

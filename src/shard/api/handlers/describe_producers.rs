@@ -9,12 +9,21 @@ use millrace_net::messages::describe_producers::{
 use millrace_replication::controller::topic_name_check;
 
 use crate::shard::api::Handler;
+use crate::shard::api::handlers::amplification::is_repetitive;
 use crate::shard::api::handlers::gather::Gather;
 use crate::shard::context::{OwnerRequest, OwnerResponse};
 use crate::shard::network::ReplyTo;
 
 impl Handler<'_> {
     pub(crate) fn describe_producers(&mut self, to: &ReplyTo, body: DescribeProducersRequest) {
+        let partitions = body
+            .topics
+            .iter()
+            .flat_map(|topic| topic.partition_indexes.iter().map(|index| (index, &topic.name)));
+        if is_repetitive(partitions) {
+            return self.refuse_excessive(to);
+        }
+
         let plan = move |handler: &mut Handler<'_>,
                          to: &ReplyTo,
                          gather: &mut Gather,

@@ -7,6 +7,7 @@ use millrace_net::messages::describe_transactions::{
 use millrace_transactions::{Described, TxnRequest, TxnResponse};
 
 use crate::shard::api::Handler;
+use crate::shard::api::handlers::amplification::is_repetitive;
 use crate::shard::network::ReplyTo;
 
 impl Handler<'_> {
@@ -15,6 +16,10 @@ impl Handler<'_> {
         to: &ReplyTo,
         body: DescribeTransactionsRequest,
     ) {
+        if is_repetitive(body.transactional_ids.iter()) {
+            return self.refuse_excessive(to);
+        }
+
         let named = body.transactional_ids.clone().into_iter().filter(|id| !id.is_empty());
         let requests = named.map(|transactional_id| TxnRequest::Describe { transactional_id });
         self.request_from_transactions(to, requests, |handler, to, results| {

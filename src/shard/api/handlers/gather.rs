@@ -79,9 +79,7 @@ impl Handler<'_> {
     pub(super) fn gather(&mut self, to: &ReplyTo, gather: Gather, then: impl Then<Results>) {
         let Gather { follows_leaders, requests, share_states, results } = gather;
         if results.len() >= ITEMS_MAX as usize {
-            self.cx.counters.frames_refused.add(1);
-            self.network.close_client(self.cx, to.client);
-            return self.network.finish_request(to.client, to.frame_bytes);
+            return self.refuse_excessive(to);
         }
         let left = requests.len() + share_states.len();
         if left == 0 {

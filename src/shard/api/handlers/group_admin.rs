@@ -11,6 +11,7 @@ use millrace_net::messages::describe_groups::{DescribeGroupsRequest, DescribeGro
 use millrace_net::messages::list_groups::{ListGroupsRequest, ListGroupsResponse};
 
 use crate::shard::api::Handler;
+use crate::shard::api::handlers::amplification::{FILTER_BYTES_MAX, filter_bytes, is_repetitive};
 use crate::shard::api::handlers::gather::Gather;
 use crate::shard::context::{OwnerRequest, OwnerResponse};
 use crate::shard::coordinators::coordinators;
@@ -18,6 +19,10 @@ use crate::shard::network::ReplyTo;
 
 impl Handler<'_> {
     pub(crate) fn list_groups(&mut self, to: &ReplyTo, body: ListGroupsRequest) {
+        if filter_bytes(&body.states_filter) + filter_bytes(&body.types_filter) > FILTER_BYTES_MAX {
+            return self.refuse_excessive(to);
+        }
+
         let mut gather = Gather::default();
         for id in coordinators(self.cx) {
             if self.network.is_wanted(self.cx, to.client, id) {
@@ -49,6 +54,10 @@ impl Handler<'_> {
     }
 
     pub(crate) fn describe_groups(&mut self, to: &ReplyTo, body: DescribeGroupsRequest) {
+        if is_repetitive(body.groups.iter()) {
+            return self.refuse_excessive(to);
+        }
+
         let describe = |group_id| GroupRequest::Describe { group_id, version: to.version };
         let requests = body.groups.into_iter().map(describe);
         self.request_from_groups(to, requests, move |handler, to, results| {

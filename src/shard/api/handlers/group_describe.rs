@@ -9,6 +9,7 @@ use millrace_net::messages::{
 use millrace_net::{ErrorCode, Message};
 
 use crate::shard::api::Handler;
+use crate::shard::api::handlers::amplification::is_repetitive;
 use crate::shard::network::ReplyTo;
 
 const HIDDEN: &str =
@@ -150,6 +151,10 @@ impl Handler<'_> {
         with_operations: bool,
         respond: impl FnOnce(Vec<G>) -> R + Send + 'static,
     ) {
+        if is_repetitive(ids.iter()) {
+            return self.refuse_excessive(to);
+        }
+
         let (valid, invalid): (Vec<_>, Vec<_>) =
             ids.into_iter().partition(|id| is_served && !id.is_empty());
         let error =

@@ -9,6 +9,7 @@ use millrace_net::messages::list_transactions::{
 use millrace_transactions::{TRANSACTION_TOPIC, TxnRequest, TxnResponse};
 
 use crate::shard::api::Handler;
+use crate::shard::api::handlers::amplification::{FILTER_BYTES_MAX, filter_bytes};
 use crate::shard::api::handlers::gather::Gather;
 use crate::shard::api::handlers::transactions::txn_response;
 use crate::shard::context::OwnerRequest;
@@ -30,6 +31,11 @@ const STATES: [&str; 8] = [
 impl Handler<'_> {
     /// Queries all coordinators and reports unknown state filters.
     pub(crate) fn list_transactions(&mut self, to: &ReplyTo, body: ListTransactionsRequest) {
+        let id_bytes = size_of_val(body.producer_id_filters.as_slice());
+        if filter_bytes(&body.state_filters) + id_bytes > FILTER_BYTES_MAX {
+            return self.refuse_excessive(to);
+        }
+
         let mut response = ListTransactionsResponse::default();
         let pattern = body.transactional_id_pattern.as_deref().unwrap_or_default();
         if !is_pattern(pattern) {

@@ -10,6 +10,7 @@ use millrace_net::messages::offset_fetch::{
 };
 
 use crate::shard::api::Handler;
+use crate::shard::api::handlers::amplification::is_repetitive;
 use crate::shard::network::ReplyTo;
 
 /// The first version with a group-level error code.
@@ -26,6 +27,10 @@ impl Handler<'_> {
         let query =
             if body.require_stable { GroupRequest::FetchStable } else { GroupRequest::Fetch };
         let mut groups = if to.version < BATCH_FROM { vec![single(body)] } else { body.groups };
+        if has_too_many_repeats(&groups) {
+            return self.refuse_excessive(to);
+        }
+
         let refused: Vec<_> = groups.iter_mut().map(|it| self.check_topics(to, it)).collect();
         // Version 1 reports an error of the group on each of the requested partitions.
         let requested = if to.version < GROUP_ERROR_FROM { groups[0].topics.clone() } else { None };
@@ -84,6 +89,17 @@ impl Handler<'_> {
         }
         [denied, unknown].concat()
     }
+}
+
+fn has_too_many_repeats(groups: &[OffsetFetchRequestGroup]) -> bool {
+    let whole_groups = groups.iter().filter(|group| group.topics.is_none());
+    let partitions = groups.iter().flat_map(|group| {
+        group.topics.iter().flatten().flat_map(|topic| {
+            let indexes = topic.partition_indexes.iter();
+            indexes.map(|index| (index, topic.topic_id, &topic.name, &group.group_id))
+        })
+    });
+    is_repetitive(whole_groups.map(|group| &group.group_id)) || is_repetitive(partitions)
 }
 
 fn single(body: OffsetFetchRequest) -> OffsetFetchRequestGroup {

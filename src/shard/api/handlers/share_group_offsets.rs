@@ -26,6 +26,7 @@ use millrace_wire::Uuid;
 
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::admin::failure;
+use crate::shard::api::handlers::amplification::is_repetitive;
 use crate::shard::api::handlers::gather::Gather;
 use crate::shard::context::{OwnerRequest, OwnerResponse, PartitionId};
 use crate::shard::network::ReplyTo;
@@ -90,6 +91,10 @@ impl Handler<'_> {
         to: &ReplyTo,
         body: DescribeShareGroupOffsetsRequest,
     ) {
+        if is_repetitive(body.groups.iter().map(|group| &group.group_id)) {
+            return self.refuse_excessive(to);
+        }
+
         let (mut groups, mut unlisted, mut requests) = (Vec::new(), Vec::new(), Vec::new());
         for Requested { group_id, topics } in body.groups {
             let mut group = Group { group_id, ..Default::default() };

@@ -140,6 +140,8 @@ const ARROWS: &[(&str, &[&str])] = &[
         "tests/sim",
         &[
             "millrace",
+            "millrace-authorizer",
+            "millrace-codegen",
             "millrace-coordinator",
             "millrace-engine",
             "millrace-io",

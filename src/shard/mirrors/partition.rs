@@ -375,7 +375,7 @@ impl Mirrored {
     /// Handles a response without any records, although the source had room for them. Compaction
     /// has then removed all offsets up to its high watermark.
     pub(super) fn on_no_records(&mut self, env: &Env<'_>, offset: i64) {
-        if let Some(source_end) = self.source_end.filter(|it| *it > offset)
+        if let Some(source_end) = self.source_end.filter(|it| *it > offset && *it < OFFSET_MAX)
             && env.replicas.mirrored_log(self.id).is_some_and(|it| it.spec().config.cleanup_compact)
             && matches!(self.state, State::Verifying(..) | State::Copying)
         {

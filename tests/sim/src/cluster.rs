@@ -9,6 +9,7 @@
 //! and the invariants in `rules.rs` are checked after every turn of every shard. Once the faults
 //! stop, every replica must return to the ISR and every acknowledged record must be read.
 
+pub mod boundaries;
 mod client;
 mod controller;
 pub mod cost;
@@ -69,6 +70,8 @@ struct Cluster {
     overload: Option<Overload>,
     /// The connection whose responses a scripted client reads itself.
     scripted: Option<network::Link>,
+    /// It changes the responses of a mirror's source.
+    source_proxy: Option<boundaries::source::SourceProxy>,
     rules: Rules,
     rng: Rng,
 }
@@ -97,6 +100,7 @@ impl Cluster {
             share_group: None,
             overload: None,
             scripted: None,
+            source_proxy: None,
             rules: Rules::default(),
             rng,
         }

@@ -73,7 +73,7 @@ impl Link {
     }
 
     /// Sends all of a login at once; what follows may be sent, too.
-    fn log_in<M>(&mut self, world: &mut World<M>) {
+    pub(crate) fn log_in<M>(&mut self, world: &mut World<M>) {
         let handshake = SaslHandshakeRequest { mechanism: "PLAIN".to_owned() };
         self.send_only(world, &handshake, 1);
         let token = Bytes::from_static(b"\0sim\0sim");

@@ -11,6 +11,9 @@
 //!   --share         a cluster with the workers of a share group
 //!   --tier          one or three nodes with tiered storage and a faulty object store
 //!   --mirror        one or three nodes that mirror another cluster and are promoted
+//!   --boundaries    boundary values in every field of every request, and restarts
+//!   --bad-source    boundary values in the responses of a mirror's source
+//!   --bad-store     boundary values in the objects of a store
 //!   --power         short runs with plain clients and power losses
 //!   --transactions  short runs with transactions, groups and compaction
 //!   --tell          print every event
@@ -62,6 +65,9 @@ enum Kind {
     Moves,
     Tier,
     Mirror,
+    Boundaries,
+    BadSource,
+    BadStore,
     Power,
     Share,
     Transactions,
@@ -121,13 +127,17 @@ fn options(mut args: impl Iterator<Item = String>) -> Result<Options, String> {
             "--share" => options.kind = Kind::Share,
             "--tier" => options.kind = Kind::Tier,
             "--mirror" => options.kind = Kind::Mirror,
+            "--boundaries" => options.kind = Kind::Boundaries,
+            "--bad-source" => options.kind = Kind::BadSource,
+            "--bad-store" => options.kind = Kind::BadStore,
             "--power" => options.kind = Kind::Power,
             "--transactions" => options.kind = Kind::Transactions,
             "--tell" => options.reports = true,
             "--all" => options.plays_all = true,
             other => {
                 let known = "--seeds --start --time --broker --log --cluster --quorum --power \
-                             --share --transactions --moves --tier --mirror --tell --all --plant";
+                             --share --transactions --moves --tier --mirror --boundaries \
+                             --bad-source --bad-store --tell --all --plant";
                 return Err(format!("{other} is none of {known}"));
             }
         }
@@ -146,6 +156,9 @@ impl Options {
             Kind::Share => " --share",
             Kind::Tier => " --tier",
             Kind::Mirror => " --mirror",
+            Kind::Boundaries => " --boundaries",
+            Kind::BadSource => " --bad-source",
+            Kind::BadStore => " --bad-store",
             Kind::Power => " --power",
             Kind::Transactions => " --transactions",
             Kind::Broker => "",
@@ -204,6 +217,9 @@ fn play(options: &Options, seed: u64) -> Outcome {
         Kind::Moves => millrace_sim::moves::play(seed, report),
         Kind::Tier => cluster::tier::play(seed, report),
         Kind::Mirror => cluster::mirror::play(seed, report),
+        Kind::Boundaries => cluster::boundaries::play(seed, options.cluster_plant, report).0,
+        Kind::BadSource => cluster::mirror::boundaries::play(seed, report),
+        Kind::BadStore => cluster::tier::boundaries::play(seed, report),
         Kind::Log => log_run::run_seed(seed, plant, report),
         Kind::Cluster => cluster::play(Terms::of_brokers(seed, options.cluster_plant), report),
         Kind::Quorum => cluster::play(Terms::of_quorum(seed, options.cluster_plant), report),

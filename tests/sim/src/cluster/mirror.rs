@@ -4,6 +4,7 @@
 //! Faults hit both clusters and the links between them. A run ends with a promotion: planned, forced
 //! after the source has died, or forced after the source has lost records. `checks.rs` has the rules.
 
+pub mod boundaries;
 mod checks;
 mod client;
 

@@ -183,6 +183,19 @@ impl Cluster {
                     self.network.send(now, (from, to.0), packet);
                 }
             }
+            Peer::Server(to) | Peer::Dialler(to)
+                if (from < self.terms.nodes) != (to.0 < self.terms.nodes)
+                    && let Some(proxy) = &mut self.source_proxy =>
+            {
+                for frame in frames(buffer, &bytes) {
+                    let frame = if from < self.terms.nodes {
+                        proxy.on_request(link, &frame)
+                    } else {
+                        proxy.on_response(to, &frame)
+                    };
+                    self.network.send(now, (from, to.0), Packet::Bytes(to, frame.into()));
+                }
+            }
             Peer::Server(to) | Peer::Dialler(to) => {
                 let bytes = self.network.maybe_corrupt(now, (from, to.0), bytes)?;
                 self.network.send(now, (from, to.0), Packet::Bytes(to, bytes));

@@ -18,11 +18,11 @@ use millrace_replication::image::Endpoint;
 use millrace_replication::{BrokerId, Image};
 use millrace_world::{Faults, Next, Rng, World, WorldConfig};
 
-use super::SECOND;
 use super::controller::{SESSION_MS, TOPIC};
 use super::watchdog::Watchdog;
 use super::cost::Meter;
 use super::terms::{Control, Naming, Scenario, Terms};
+use super::{SECOND, boundaries};
 use crate::{moves, setup};
 
 /// Of the first of [`LISTENERS`]; the other one has the next.
@@ -165,12 +165,12 @@ impl Node {
         if self.terms.has_share_group {
             settings.extend(super::share::settings(self.terms));
         }
-        // A scripted client writes its own transaction markers.
-        settings.extend(
-            self.terms
-                .is_scripted()
-                .then(|| ("transaction.partition.verification.enable", "false".to_owned())),
-        );
+        if self.terms.scenario == Scenario::Boundaries {
+            settings.extend(boundaries::SETTINGS.map(|(name, value)| (name, value.to_owned())));
+        } else if self.terms.is_scripted() {
+            // A scripted client writes its own transaction markers.
+            settings.push(("transaction.partition.verification.enable", "false".to_owned()));
+        }
         let endpoint = |(name, port): (&str, u16)| Endpoint {
             name: name.to_owned(),
             host: if port == PORT { self.host.clone() } else { host_of(self.index) },
@@ -212,6 +212,9 @@ impl Node {
         self.apply_naming(&mut setup);
         if self.meter.is_some() {
             super::cost::adjust(&mut setup);
+        }
+        if self.terms.scenario == Scenario::Boundaries {
+            boundaries::extend_setup(&mut setup);
         }
         setup
     }
@@ -397,6 +400,10 @@ impl Node {
         let Some(setup) = self.shards.first().map(Shard::setup) else { return 0 };
         let budgets = setup.memory.requests.all().into_iter().chain([&setup.memory.responses]);
         budgets.map(Budget::used).sum()
+    }
+
+    pub(super) fn cluster_id(&self) -> String {
+        self.shards.first().map(|shard| shard.cluster_id().to_string()).unwrap_or_default()
     }
 
     pub(super) fn share_state_failures(&self) -> u64 {

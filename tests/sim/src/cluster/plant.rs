@@ -30,11 +30,13 @@ pub enum Plant {
     CachedProbe,
     /// Startup overlooks the other voters that a directory was formatted with.
     ForgottenVoters,
+    /// A generated member id is not shortened to the limit of a string.
+    LongMemberId,
 }
 
 impl Plant {
     /// All variants.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::None,
         Self::HastyAck,
         Self::ForgottenEpoch,
@@ -44,6 +46,7 @@ impl Plant {
         Self::UncountedFrames,
         Self::CachedProbe,
         Self::ForgottenVoters,
+        Self::LongMemberId,
     ];
 }
 

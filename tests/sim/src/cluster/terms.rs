@@ -55,6 +55,8 @@ pub(super) enum Scenario {
     Mirrored,
     /// There are no faults, and `cost.rs` measures the work of requests on large metadata.
     Measured,
+    /// `boundaries.rs` supplies the clients, and there are no faults.
+    Boundaries,
 }
 
 /// The parameters of one cluster simulation.
@@ -148,7 +150,7 @@ impl Terms {
     }
 
     pub(super) const fn is_scripted(&self) -> bool {
-        matches!(self.scenario, Scenario::Tiered | Scenario::Mirrored | Scenario::Measured)
+        matches!(self.scenario, Scenario::Tiered | Scenario::Mirrored | Scenario::Measured | Scenario::Boundaries)
     }
 
     /// - `special`: what can be played under this control alone.

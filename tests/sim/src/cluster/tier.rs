@@ -4,6 +4,7 @@
 //! log (`model.rs`). Meanwhile the nodes upload and delete, and `store.rs` checks the store after
 //! every change. [`play`] picks the steps from a seed, and tests use [`Run`] to script them.
 
+pub mod boundaries;
 mod client;
 mod disasters;
 mod model;

@@ -7,6 +7,7 @@ pub(crate) mod compare;
 pub(crate) mod headline;
 pub(crate) mod max;
 pub(crate) mod mirror;
+pub(crate) mod overload;
 pub(crate) mod perf;
 pub(crate) mod returning;
 pub(crate) mod round_trips;

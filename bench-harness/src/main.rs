@@ -92,6 +92,8 @@ enum Command {
     Start(StartArgs),
     /// Measure open-loop produce latency at fixed rates.
     Latency(LatencyArgs),
+    /// Plot acknowledged throughput against offered load, from 0.5 to 10 times the capacity.
+    Overload(commands::overload::OverloadArgs),
     /// Measure the cost of compaction and its effect on producer latency.
     Compaction(CompactionArgs),
     /// Measure how long a group coordinator takes to load a long commit history.
@@ -899,6 +901,7 @@ fn main() -> Result<()> {
         Command::Synced(args) => commands::synced::synced_command(&args),
         Command::Replicas(args) => commands::cluster::replicas_command(&args),
         Command::Failover(args) => commands::cluster::failover_command(&args),
+        Command::Overload(args) => commands::overload::overload_command(&args),
         Command::Sessions(args) => commands::sessions::sessions_command(&args),
         Command::Mirror(args) => commands::mirror::mirror_command(&args),
         Command::Returning(args) => commands::returning::returning_command(&args),

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read as _;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
@@ -94,12 +95,29 @@ fn field(text: &str, name: &str) -> u64 {
 
 /// Returns the ID and the CPU time in ns of each JIT compiler thread of a HotSpot JVM.
 pub(crate) fn compiler_threads(pid: u32) -> impl Iterator<Item = (u64, u64)> {
-    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
-    threads.filter_map(|thread| {
-        let read = |file| std::fs::read_to_string(thread.path().join(file)).ok();
-        read("comm").filter(|name| name.contains(" CompilerThre"))?;
-        Some((thread.file_name().to_str()?.parse().ok()?, field(&read("schedstat")?, "")))
+    threads_named(pid, " CompilerThre").filter_map(|thread| {
+        Some((thread.file_name()?.to_str()?.parse().ok()?, thread_cpu_ns(&thread).ok()?))
     })
+}
+
+/// Returns the /proc directory of each thread of a process whose name contains `part`.
+pub(crate) fn threads_named(pid: u32, part: &str) -> impl Iterator<Item = PathBuf> {
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    threads.map(|thread| thread.path()).filter(move |thread| {
+        std::fs::read_to_string(thread.join("comm")).is_ok_and(|name| name.contains(part))
+    })
+}
+
+/// Returns the CPU time of the thread with this /proc directory. It lags by up to a scheduler tick.
+pub(crate) fn thread_cpu_ns(thread: &Path) -> Result<u64> {
+    Ok(field(&std::fs::read_to_string(thread.join("schedstat"))?, ""))
+}
+
+/// Returns how long the calling thread has been running or waiting for a CPU.
+pub(crate) fn own_runnable_ns() -> Result<u64> {
+    let times = std::fs::read_to_string("/proc/thread-self/schedstat")
+        .context("cannot read the scheduler's statistics")?;
+    times.split_whitespace().take(2).map(|ns| Ok(ns.parse::<u64>()?)).sum()
 }
 
 /// Returns a process, followed by its descendants.

@@ -1,5 +1,5 @@
-//! Draws a report as SVG files: the CPU cost of each arm, and latency by percentile. No fonts are
-//! required.
+//! Draws a report as SVG files: the CPU cost of each arm, latency by percentile, and throughput
+//! under overload. No fonts are required.
 
 use std::path::{Path, PathBuf};
 
@@ -9,7 +9,7 @@ use plotters::prelude::*;
 use crate::chart::{Axis, COLOURS, Chart, Drawn, Frame, Scale, Series};
 use crate::compare::SuiteResult;
 use crate::report::Report;
-use crate::suites::LatencyResult;
+use crate::suites::{LatencyResult, OverloadResult};
 use crate::units::time;
 
 const SIZE: (u32, u32) = (960, 540);
@@ -33,7 +33,32 @@ pub fn draw(report: &Report, dir: &Path) -> Result<Vec<PathBuf>> {
             .map_err(|error| anyhow!("{}: {error}", path.display()))?;
         files.push(path);
     }
+    if !report.overloads.is_empty() {
+        let path = dir.join("overload.svg");
+        std::fs::write(&path, throughput_by_load(&report.overloads).svg(SIZE, Frame::Standalone))
+            .map_err(|error| anyhow!("{}: {error}", path.display()))?;
+        files.push(path);
+    }
     Ok(files)
+}
+
+fn throughput_by_load(results: &[OverloadResult]) -> Chart {
+    let series = results.iter().map(|result| {
+        let mark = if result.is_generator_limited() { " (limited by the generator)" } else { "" };
+        Series {
+            name: format!("{}{mark}", result.server),
+            points: result.steps.iter().map(|step| (step.load, step.mb_per_s())).collect(),
+        }
+    });
+    Chart {
+        title: "Acknowledged throughput in MB/s".to_owned(),
+        note: "Offered load, as a multiple of each broker's own capacity".to_owned(),
+        x: Axis { scale: Scale::Log, label: |load| format!("{load}x") },
+        y: Axis { scale: Scale::Linear, label: |mb_per_s| format!("{mb_per_s:.0}") },
+        series: series.collect(),
+        shaded_to: None,
+        marks: Vec::new(),
+    }
 }
 
 /// CPU time per request of each arm, the median and the range of its samples.

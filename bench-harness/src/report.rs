@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::canary::Canaries;
 use crate::compare::SuiteResult;
 use crate::figures::Figures;
-use crate::suites::{CompactionResult, LatencyResult};
+use crate::suites::{CompactionResult, LatencyResult, OverloadResult};
 
 /// The results of one invocation.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -30,6 +30,9 @@ pub struct Report {
     /// The results of producing during compaction.
     #[serde(default)]
     pub compactions: Vec<CompactionResult>,
+    /// The throughput of each broker under overload.
+    #[serde(default)]
+    pub overloads: Vec<OverloadResult>,
     /// Additional tables.
     pub tables: Vec<Figures>,
 }

@@ -138,6 +138,12 @@ impl Server {
         Ok(server)
     }
 
+    /// Like [`Self::start`], but Apache Kafka is confined to the servers' CPU too.
+    pub(crate) fn start_pinned(spec: &Spec, place: &Place) -> Result<Self> {
+        let inherited = Place { server_cpu: None, ..place.clone() };
+        on_cpus(place.server_cpu.as_slice(), || Self::start(spec, &inherited))
+    }
+
     /// Starts one of several, which may not answer before the others are there.
     ///
     /// - `more`: further arguments.
@@ -351,8 +357,11 @@ fn launch(
             let addr = SocketAddr::from(([127, 0, 0, 1], port));
             let mut command = Command::new(script);
             command.arg(addr.port().to_string()).arg(&data).args(set).args(more);
-            let unpinned = Place { server_cpu: None, ..place.clone() };
-            let child = spawn(command.stdout(log.try_clone()?).stderr(log), &unpinned)?;
+            command.stdout(log.try_clone()?).stderr(log);
+
+            // Kafka is not pinned, so it must not inherit the CPU of a pinned generator.
+            let cpus = place.server_cpu.map_or(Vec::new(), |_| (0..sys::online_cpus()).collect());
+            let child = spawn_on(&mut command, &cpus)?;
             Ok((child, addr, None))
         }
     }
@@ -373,21 +382,27 @@ fn own_program() -> Result<PathBuf> {
     Ok(directory.join("millrace-bench"))
 }
 
-/// Spawns with the server's CPU: children inherit it from the thread that makes them.
+/// Starts a process on the servers' CPU.
 pub(crate) fn spawn(command: &mut Command, place: &Place) -> Result<Child> {
-    let shown = format!("{}", command.get_program().display());
-    command.stdin(Stdio::null());
+    spawn_on(command, place.server_cpu.as_slice())
+}
+
+fn spawn_on(command: &mut Command, cpus: &[usize]) -> Result<Child> {
+    on_cpus(cpus, || Ok(command.stdin(Stdio::null()).spawn()?))
+        .with_context(|| format!("cannot start {}", command.get_program().display()))
+}
+
+/// Runs `start` on a thread that is confined to `cpus`, which its child processes inherit. An empty
+/// list stands for the caller's CPUs.
+fn on_cpus<T: Send>(cpus: &[usize], start: impl FnOnce() -> Result<T> + Send) -> Result<T> {
     std::thread::scope(|scope| {
         let spawner = scope.spawn(|| {
-            if let Some(cpu) = place.server_cpu {
-                sys::pin_thread(cpu)?;
+            if !cpus.is_empty() {
+                sys::confine_thread(cpus)?;
             }
-            command.spawn()
+            start()
         });
-        spawner
-            .join()
-            .map_err(|_| anyhow::anyhow!("the spawning thread has exited"))?
-            .with_context(|| format!("cannot start {shown}"))
+        spawner.join().map_err(|_| anyhow::anyhow!("the spawning thread has exited"))?
     })
 }
 

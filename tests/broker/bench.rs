@@ -438,3 +438,26 @@ fn three_nodes_are_measured_under_load_and_during_a_failover() {
         dir.path(),
     );
 }
+
+#[test]
+fn overload_adds_producers_with_the_load_and_is_plotted() {
+    use millrace_bench::suites::{OverloadOptions, overload};
+    let dir = tempfile::tempdir().expect("a directory");
+    let duration = std::time::Duration::from_millis(40);
+    let options = OverloadOptions { producers: 2, duration, warmup: 0, rounds: 1 };
+    let result = overload(&broker(&[]), options, &place(dir.path())).expect("measured");
+
+    let producers: Vec<usize> = result.steps.iter().map(|step| step.producers).collect();
+    assert_eq!(producers, [1, 2, 4, 6, 10, 20]);
+    assert!(result.capacity.runs[0].in_flight_mb > 0.6, "ten batches are in flight: {result:?}");
+    for run in result.steps.iter().flat_map(|step| &step.runs) {
+        assert!(run.mb_per_s > 0.0 && run.wait_shard_cpu_ms.is_some(), "{run:?}");
+    }
+
+    let tables = vec![result.figures()];
+    let report = Report { tables, overloads: vec![result], ..Report::default() };
+    assert_reported(&report, dir.path());
+    let files = millrace_bench::plot::draw(&report, dir.path()).expect("drawn");
+    let plot = std::fs::read_to_string(&files[0]).expect("written");
+    assert!(["millrace epoll", "0.5x", "10x"].iter().all(|text| plot.contains(text)), "{plot}");
+}

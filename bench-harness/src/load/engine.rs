@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::net::{SocketAddr, TcpStream};
 use std::os::fd::AsFd as _;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use hdrhistogram::Histogram;
@@ -70,6 +71,17 @@ const LATENCY_NS_MAX: u64 = 120 * 1_000_000_000;
 const SPIN_NS: u64 = 2_000_000;
 /// No answer for so long ends a run, ns.
 const SILENCE_NS_MAX: u64 = 30 * 1_000_000_000;
+/// The shortest timeout in a run of fixed duration, whose CPU time must show the generator's work.
+const TIMED_WAIT_NS_MIN: u64 = 1_000_000;
+
+/// When a run ends.
+#[derive(Clone, Copy)]
+enum End {
+    /// The run ends after this many responses.
+    Responses(u64),
+    /// The run ends at this monotonic time, in ns.
+    Time(u64),
+}
 
 struct Link<C> {
     stream: TcpStream,
@@ -136,6 +148,36 @@ impl<P: Plan> Connected<P> {
     /// Like [`run`], over the first `options.connections` connections. They are unusable after an
     /// error.
     pub fn run(&mut self, plan: &mut P, options: RunOptions) -> Result<Outcome> {
+        self.run_until(plan, options, End::Responses(options.requests))
+    }
+
+    /// Like [`Self::run`], but ends with the first response after `duration`, and leaves the other
+    /// requests in flight. The generator does not spin, so a request may be a millisecond late.
+    pub fn run_for(
+        &mut self,
+        plan: &mut P,
+        options: RunOptions,
+        duration: Duration,
+    ) -> Result<Outcome> {
+        let end = sys::mono().0 + u64::try_from(duration.as_nanos())?;
+        self.run_until(plan, options, End::Time(end))
+    }
+
+    /// Drops the requests that found no room, waits for those in flight, and returns their number.
+    pub fn drain(&mut self, plan: &mut P) -> Result<usize> {
+        let mut in_flight = 0;
+        for link in &mut self.links {
+            link.backlog.clear();
+            in_flight += link.in_flight.len();
+        }
+
+        let connections = self.links.len();
+        let options = RunOptions { connections, depth: 1, requests: 0, pace: Pace::Closed };
+        self.run_until(plan, options, End::Responses(in_flight as u64))?;
+        Ok(in_flight)
+    }
+
+    fn run_until(&mut self, plan: &mut P, options: RunOptions, until: End) -> Result<Outcome> {
         ensure!(
             options.connections > 0 && options.depth > 0,
             "at least one request must be allowed in flight"
@@ -145,15 +187,16 @@ impl<P: Plan> Connected<P> {
         let empty = || Histogram::new_with_bounds(1, LATENCY_NS_MAX, 3).context("histogram");
         let (latency, lateness, poller) = (empty()?, empty()?, &mut self.poller);
         let bytes_before = plan.record_bytes();
-        let engine =
+        let mut engine =
             Engine { plan, options, links, poller, issued: 0, responded: 0, latency, lateness };
         let cpu = sys::usage();
         let start = sys::mono().0;
-        let (latency, lateness) = engine.run(start)?;
+        engine.run(start, until)?;
+        let Engine { responded, latency, lateness, .. } = engine;
         let end = sys::mono().0;
         let used = sys::usage();
         Ok(Outcome {
-            requests: options.requests,
+            requests: responded,
             record_bytes: plan.record_bytes() - bytes_before,
             wall_ns: end - start,
             client_cpu_ns: used.user_ns + used.system_ns - cpu.user_ns - cpu.system_ns,
@@ -164,7 +207,7 @@ impl<P: Plan> Connected<P> {
 }
 
 impl<P: Plan> Engine<'_, P> {
-    fn run(mut self, start: u64) -> Result<(Histogram<u64>, Histogram<u64>)> {
+    fn run(&mut self, start: u64, end: End) -> Result<()> {
         if !matches!(self.options.pace, Pace::Open(_)) {
             let sharing = if self.options.pace == Pace::Shared { self.links.len() } else { 1 };
             for index in 0..self.links.len() {
@@ -174,10 +217,13 @@ impl<P: Plan> Engine<'_, P> {
         }
         let mut ready = Vec::new();
         let mut heard = start;
-        while self.responded < self.options.requests {
+        while !self.has_reached(end, heard) {
             let wait = self.issue_due(start)?;
             // A wait ends a millisecond late, which would be in every latency: the last of it is spun.
-            let timeout = wait.saturating_sub(SPIN_NS);
+            let timeout = match end {
+                End::Responses(_) => wait.saturating_sub(SPIN_NS),
+                End::Time(_) => wait.max(TIMED_WAIT_NS_MIN),
+            };
             ready.clear();
             ready.extend(self.poller.wait(Some(timeout))?);
             let now = sys::mono().0;
@@ -193,7 +239,14 @@ impl<P: Plan> Engine<'_, P> {
                 }
             }
         }
-        Ok((self.latency, self.lateness))
+        Ok(())
+    }
+
+    const fn has_reached(&self, end: End, last_event_ns: u64) -> bool {
+        match end {
+            End::Responses(count) => self.responded >= count,
+            End::Time(end_ns) => last_event_ns >= end_ns && self.responded > 0,
+        }
     }
 
     /// Issues what the schedule says is due and returns how long to wait for the next, ns.

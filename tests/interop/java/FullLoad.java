@@ -3,7 +3,7 @@
 // usage: FullLoad produce BOOTSTRAP TOPIC SAMPLE STOP_FILE PRODUCER_ID
 //        FullLoad check BOOTSTRAP TOPIC SAMPLE STOP_FILE
 // Each runs until STOP_FILE exists. Record N of a producer is "PRODUCER_ID N LINE", where LINE is line N of the
-// endlessly repeated SAMPLE.
+// endlessly repeated SAMPLE. A producer pauses while STOP_FILE.pause exists.
 
 import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
@@ -61,7 +61,7 @@ public class FullLoad {
     }
 
     /** Sends lines with the default settings, and prints their number once all are acknowledged. */
-    private void produce(String id) {
+    private void produce(String id) throws InterruptedException {
         int number = 0;
         Map<String, Object> config = Map.of("bootstrap.servers", bootstrap);
         try (var producer = new KafkaProducer<>(config, new ByteArraySerializer(), new ByteArraySerializer())) {
@@ -77,6 +77,10 @@ public class FullLoad {
                     }
                 });
                 number++;
+
+                while (number % 1000 == 0 && Files.exists(Path.of(stopFile + ".pause"))) {
+                    Thread.sleep(100);
+                }
             } while (number % 1000 != 0 || !Files.exists(stopFile));
         }
         System.out.println(number);
@@ -108,7 +112,7 @@ public class FullLoad {
             "auto.offset.reset", "earliest",
             "auto.commit.interval.ms", 500,
             "max.poll.records", 10_000,
-            "max.partition.fetch.bytes", 8 << 20,
+            "max.partition.fetch.bytes", 50 << 20,
             "receive.buffer.bytes", -1);
         try (var consumer = new KafkaConsumer<>(config, new ByteArrayDeserializer(), new ByteArrayDeserializer())) {
             consumer.subscribe(List.of(topic));

@@ -8,6 +8,7 @@ FULLLOAD_SHARDS   the clusters, separated by spaces; each is one shard count for
 Records are deleted once the group has checked and committed them, so the disk holds only the group's lag.
 """
 
+import itertools
 import json
 import os
 import re
@@ -27,9 +28,15 @@ SECONDS = int(os.environ.get("FULLLOAD_SECONDS", "15"))
 CLUSTERS = os.environ.get("FULLLOAD_SHARDS", "1,2,16").split()
 MEMORY_BYTES = 512 << 20
 DISK_BYTES_MAX = 15 * 10**9
+# Above this, the producers get no new lines until the group has caught up. Their queues still reach the disk.
+DISK_BYTES_PAUSE = 9 * 10**9
 KCAT_PRODUCERS = 10
+# This many of them write to one partition, so that its shard is overloaded even on a small machine.
+HOT_PRODUCERS = 8
+ANY_PARTITION = "-1"
 JAVA_PRODUCERS = 2
 SAMPLE_LINES = 50_000
+JOINED_LINES_MAX = 30
 PARTITIONS = 6
 # The group has the same name.
 TOPIC = "logs"
@@ -40,16 +47,28 @@ TOPIC_SETTINGS = {"segment.bytes": str(128 << 20), "file.delete.delay.ms": "0"}
 
 # This awk program writes the same records as FullLoad.java, and then prints their number on descriptor 3.
 FEEDER = r"""
+function exists(path) { status = (getline unused <path); close(path); return status >= 0 }
 { sample[NR - 1] = $0 }
 END {
     do {
         printf "%d %d %s\n", id, number, sample[number % NR]
         number++
-    } while (number % 1000 || (getline unused <stop) < 0)
+        while (number % 1000 == 0 && exists(stop ".pause")) system("sleep 0.1")
+    } while (number % 1000 || !exists(stop))
     printf "%d\n", number >"/dev/fd/3"
 }
 """
-KCAT = 'exec 3>&1; exec kcat -P -b "$1" -t "$2" < <(LC_ALL=C awk -v stop="$4" -v id="$5" "$0" "$3")'
+KCAT = 'exec 3>&1; exec kcat -P -b "$1" -t "$2" -p "$6" < <(LC_ALL=C awk -v stop="$4" -v id="$5" "$0" "$3")'
+
+
+def write_sample(path):
+    """Joins this machine's log lines into longer ones. With short lines, the clients are slower than the nodes."""
+    subprocess.run([f"{INTEROP}/logs.sh", str(SAMPLE_LINES), path], check=True)
+    lines = iter(path.read_bytes().splitlines())
+    counts = itertools.cycle(range(1, JOINED_LINES_MAX + 1))
+    with open(path, "wb") as sample:
+        while joined := b" ".join(itertools.islice(lines, next(counts))):
+            sample.write(joined + b"\n")
 
 
 def disk_bytes(directory):
@@ -82,6 +101,7 @@ class Job:
         self.producers = []
         self.peak_disk_bytes = 0
         self.peak_lag = 0
+        self.paused_seconds = 0
 
     def start_nodes(self):
         for shards in self.shards.split(","):
@@ -120,7 +140,8 @@ class Job:
         for number in range(KCAT_PRODUCERS + JAVA_PRODUCERS):
             arguments = [*self.client_arguments(self.stop_producers), str(number)]
             if number < KCAT_PRODUCERS:
-                command = ["bash", "-c", KCAT, FEEDER, *arguments]
+                partition = "0" if number < HOT_PRODUCERS else ANY_PARTITION
+                command = ["bash", "-c", KCAT, FEEDER, *arguments, partition]
             else:
                 command = self.java_client("produce", *arguments)
             self.producers.append(Process(f"producer-{number}", command, self.cluster.folder))
@@ -163,17 +184,26 @@ class Job:
         for producer in self.producers:
             self.checks.true(f"{producer.name} has not failed", not producer.process.poll())
 
+    def limit_disk_use(self):
+        used = disk_bytes(self.cluster.folder)
+        self.peak_disk_bytes = max(self.peak_disk_bytes, used)
+        self.checks.true(f"the disk use of {used:,} bytes is within the limit", used < DISK_BYTES_MAX)
+
+        pause = self.stop_producers.with_suffix(".pause")
+        if used > DISK_BYTES_PAUSE and not pause.exists():
+            pause.touch()
+        elif used <= DISK_BYTES_PAUSE and pause.exists():
+            self.paused_seconds += time.time() - pause.stat().st_mtime
+            pause.unlink()
+
     def supervise_until(self, what, is_done, seconds):
         """Watches the processes and the disk, and deletes the records that the group has checked."""
         deadline = time.monotonic() + seconds
         while not is_done():
             self.checks.true(f"{what} within {seconds} s", time.monotonic() < deadline)
             self.check_processes()
-
             self.peak_lag = max(self.peak_lag, self.lag())
-            self.peak_disk_bytes = max(self.peak_disk_bytes, disk_bytes(self.cluster.folder))
-            self.checks.true(f"the disk use stays below 15 GB; the group lags by up to {self.peak_lag:,} lines",
-                             self.peak_disk_bytes < DISK_BYTES_MAX)
+            self.limit_disk_use()
 
             for deletion in self.admin.delete_records(self.committed()).values():
                 deletion.result(90)
@@ -219,7 +249,7 @@ class Job:
         memory = "/".join(str(peak >> 20) for peak in peaks)
         limit = "" if len(self.cgroups) == 3 else ", NO CGROUP"
         print(f"{lines:,} lines in {seconds:.0f} s, largest lag {self.peak_lag:,} lines, "
-              f"peak disk use {self.peak_disk_bytes / 1e9:.1f} GB, "
+              f"peak disk use {self.peak_disk_bytes / 1e9:.1f} GB, input paused for {self.paused_seconds:.0f} s, "
               f"{sum(self.metric('isr_shrinks_total')):.0f} ISR shrinks")
         print(f"shards {self.shards}{limit}: {size / seconds / 1e6:.1f} MB/s, {lines / seconds:,.0f} lines/s, "
               f"peak RSS {memory} MiB", flush=True)
@@ -231,7 +261,7 @@ class Job:
 
 
 def main(directory):
-    subprocess.run([f"{INTEROP}/logs.sh", str(SAMPLE_LINES), f"{directory}/sample"], check=True)
+    write_sample(Path(directory, "sample"))
     javac("FullLoad.java", directory)
 
     for shards in CLUSTERS:

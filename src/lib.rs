@@ -5,6 +5,7 @@
 pub mod admin;
 pub mod config;
 pub mod decoders;
+pub mod descriptors;
 mod error_map;
 pub mod health;
 pub mod logging;

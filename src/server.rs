@@ -32,6 +32,7 @@ use self::turns::ShardSlots;
 use self::watchdog::Observations;
 use crate::admin::MetricSources;
 use crate::config::{AdvertisedHost, BrokerConfig, Loaded, TABLES, View};
+use crate::descriptors::Descriptors;
 use crate::logging::{self, target};
 use crate::memory::Memory;
 use crate::metrics::counters::Counters;
@@ -369,6 +370,8 @@ fn setup(
         rack: config.rack.clone(),
         tier: crate::config::tier::settings(&view, shards, &memory),
         replication_use: Arc::default(),
+        descriptors: Arc::new(Descriptors::new(sys::open_files_max(), shards)),
+        restrictions: Arc::default(),
         share_sessions: Arc::default(),
         telemetry: Arc::default(),
         shard_counters: Vec::new(),

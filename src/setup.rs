@@ -147,6 +147,10 @@ pub struct Setup {
     pub rack: Option<String>,
     /// The recent traffic of throttled replicas. All shards add to it.
     pub replication_use: Arc<ReplicationUse>,
+    /// The budget of file descriptors.
+    pub descriptors: Arc<crate::descriptors::Descriptors>,
+    /// The connections that exceed a connection limit.
+    pub restrictions: Arc<crate::shard::Restrictions>,
     /// The share sessions. A member may use its session on connections of different shards.
     pub share_sessions: Arc<std::sync::Mutex<millrace_share::Sessions>>,
     /// The client metrics subscriptions, and what clients have pushed to any shard.

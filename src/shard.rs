@@ -60,6 +60,7 @@ pub use context::DiskSpace;
 pub use context::messages::MessageBatch;
 pub use context::tokens::WAL_OWNER;
 pub use coordinators::groups::GroupState;
+pub use network::screening::Restrictions;
 pub use replicas::throttles::ReplicationUse;
 
 /// The state of one shard.
@@ -125,6 +126,7 @@ impl Shard {
         self.cx.now = now;
         std::mem::swap(&mut self.cx.ops, ops);
         self.network.begin_turn(&mut self.cx);
+        let first_op = self.cx.ops.len();
         self.replicas.begin_turn();
         self.supervisor().begin_lifecycle();
         for completion in completions.drain(..) {
@@ -141,6 +143,7 @@ impl Shard {
             self.deliver_events();
             self.settle();
         }
+        self.replicas.limit_open_files(&mut self.cx, first_op);
         std::mem::swap(&mut self.cx.ops, ops);
         self.cx.outbox.post(ops);
         self.cx.responses.release_spare();
@@ -189,7 +192,7 @@ impl Shard {
                 self.network.on_connected(&mut self.cx, token, result);
             }
             Completion::Accepted { socket, listener, peer, local } => {
-                self.network.on_accepted(&mut self.cx, socket, listener, (peer, local));
+                self.network.on_accepted(&mut self.cx, socket, listener, peer, local);
             }
             Completion::Received { socket, data } => {
                 self.network.on_received(&mut self.cx, socket, data);
@@ -208,8 +211,12 @@ impl Shard {
                 self.cx.outbox.reuse(messages);
             }
             Completion::Stop => self.supervisor().begin_stop(),
-            Completion::Opened { token, .. }
-            | Completion::Read { token, .. }
+            Completion::Opened { token, ref result } => {
+                if self.replicas.on_file_opened(&mut self.cx, token, result) {
+                    self.on_token_completion(token, completion);
+                }
+            }
+            Completion::Read { token, .. }
             | Completion::Wrote { token, .. }
             | Completion::Done { token, .. }
             | Completion::Listed { token, .. }

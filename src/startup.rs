@@ -10,7 +10,7 @@ use crate::secured::ListenerTls;
 use crate::server::keystores;
 
 /// The `client.id` of these calls.
-const CLIENT_ID: &str = "millrace-cli";
+const CLIENT_ID: &str = crate::shard::network::screening::STARTING_CLIENT_ID;
 
 /// Returns the TLS and SASL settings with which this node connects to others.
 fn security(config: &PeerConfig) -> Result<Security, String> {

@@ -1,12 +1,13 @@
 //! Releases the open files, loaded indexes and buffers of an idle log.
 
-use millrace_io::{Now, Op};
+use millrace_io::{Now, Op, Token};
 
 use crate::Offset;
 use crate::append::queue::Storage;
 use crate::log::{Log, Phase};
 use crate::segment::{LazyFile, Segment};
 use crate::sync::pass::LazyHeld;
+use crate::wires::Pending;
 
 /// The idle time in milliseconds after which a log closes its files and frees memory.
 pub(crate) const IDLE_MS: u64 = 30_000;
@@ -14,7 +15,44 @@ pub(crate) const IDLE_MS: u64 = 30_000;
 /// When file descriptors are scarce, a log is synced after this many idle milliseconds.
 pub(crate) const SHED_REST_MS: u64 = 500;
 
+/// Which logs are synced so that their files can be closed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Shedding {
+    /// Descriptors are scarce, so the logs that have not been used for a moment are synced.
+    Idle,
+    /// Another log is waiting for a descriptor, so all logs are synced.
+    Urgent,
+}
+
+/// Why a running log opens a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OpenPurpose {
+    /// The file is a segment for which no append is waiting.
+    Read,
+    /// The file is the active segment, and an append is waiting for it.
+    Append,
+    /// A roll, a sync, an index flush or a compaction needs the file, and closes one when it ends.
+    Maintenance,
+}
+
 impl Log {
+    /// Returns the purpose of an open that is in flight, or `None` if the log is not running.
+    pub fn open_purpose(&self, token: Token) -> Option<OpenPurpose> {
+        let pending = self.wires.get(token).filter(|_| self.is_running())?;
+        let Pending::SegmentOpened { base } = *pending else {
+            return Some(OpenPurpose::Maintenance);
+        };
+
+        let index = self.segments.binary_search_by_key(&base, |segment| segment.base_offset);
+        Some(if index.is_ok_and(|index| self.segments[index].is_unsynced()) {
+            OpenPurpose::Maintenance
+        } else if base == self.active().base_offset && !self.appender.is_idle() {
+            OpenPurpose::Append
+        } else {
+            OpenPurpose::Read
+        })
+    }
+
     /// Returns whether the log holds resources that it would release when idle.
     pub(crate) fn is_holding(&self) -> bool {
         let holds = |segment: &Segment| {
@@ -69,17 +107,18 @@ impl Log {
 
     /// Closes files that are not needed, because file descriptors are scarce.
     ///
-    /// This covers segments that are synced and not in use. Readers keep their own handles. Data
-    /// written a while ago is synced, so that a later call can close its file too.
-    pub fn shed_files(&mut self, now: Now) {
+    /// This covers segments that are synced and not in use. It also starts a sync, so that a later
+    /// call can close the other files.
+    pub fn shed_files(&mut self, now: Now, shedding: Shedding) {
         if !matches!(self.phase, Phase::Running) || self.sync.is_running() {
             return;
         }
         let is_quiet = self.appender.is_idle()
             && self.appender.storage == Storage::Healthy
             && self.durable == self.written;
-        let is_at_rest = now.mono >= self.last_activity.plus_ms(SHED_REST_MS);
-        self.sync.is_wanted |= self.durable < self.written && is_at_rest;
+        let may_sync =
+            shedding == Shedding::Urgent || now.mono >= self.last_activity.plus_ms(SHED_REST_MS);
+        self.sync.is_wanted |= self.durable < self.written && may_sync;
         let active = self.segments.len() - 1;
         for (index, segment) in self.segments.iter_mut().enumerate() {
             let is_busy = segment.is_pinned
@@ -88,7 +127,8 @@ impl Log {
                 || segment.is_loading
                 || segment.is_unsynced()
                 || (index == active && !is_quiet);
-            if !is_busy && segment.file.get().is_some() {
+            // A file that a reader shares would stay open, and the next use would open it twice.
+            if !is_busy && segment.file.get().is_some_and(|file| !file.is_shared()) {
                 segment.file = LazyFile::Closed;
             }
         }

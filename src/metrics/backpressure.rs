@@ -58,7 +58,9 @@ impl Resource {
             Self::Cpu => "requests wait for the CPU time of a shard",
             Self::Decompression => "very large compressed batches wait to be validated",
             Self::Connections => "new connections have reached a connection limit",
-            Self::Descriptors => "the process is near its limit on open files",
+            Self::Descriptors => {
+                "the process is near its limit on open files; raise LimitNOFILE (ulimit -n)"
+            }
         }
     }
 }

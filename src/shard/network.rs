@@ -3,6 +3,8 @@
 //!
 //! This component yields request frames and accepts responses. It does not interpret requests.
 
+mod acceptor;
+mod admission;
 mod audit;
 mod authorization;
 mod certificates;
@@ -19,6 +21,7 @@ mod quotas;
 mod receiving;
 mod reply;
 mod scheduler;
+pub(crate) mod screening;
 mod shard_addresses;
 mod socket_buffers;
 mod stalled_clients;
@@ -40,31 +43,31 @@ pub(crate) use scheduler::{TURN_NS, request_work_ns};
 pub(crate) use shard_addresses::{Telling, led_here};
 
 use std::collections::{BTreeMap, VecDeque};
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use millrace_io::deadlines::Deadlines;
 use millrace_io::slab::{Key, Slab};
 use millrace_io::ticket::REQUESTS_MAX;
-use millrace_io::{ListenerId, Mono, ShardId, SocketId};
+use millrace_io::{Mono, ShardId, SocketId};
 use millrace_net::quota::Usage;
 use millrace_replication::{BrokerId, Principal};
 use millrace_tls::Names;
 
 use crate::metrics::slowest::SLOW_NS_MIN;
 use crate::shard::context::{CHANNEL_OWNER, ComponentMessage, Context};
+use crate::shard::network::acceptor::Acceptor;
 use crate::shard::network::audit::Audit;
 use crate::shard::network::authorization::Authorization;
 use crate::shard::network::certificates::Renewal;
 use crate::shard::network::channels::Channels;
 use crate::shard::network::client::Client;
-use crate::shard::network::clients::connection_limits;
-use crate::shard::network::limiter::ConnectionLimiter;
+use crate::shard::network::limiter::ConnectionId;
 use crate::shard::network::logins::{Logins, Refusal};
 use crate::shard::network::quota_use::QuotaReport;
 use crate::shard::network::quotas::Quotas;
 use crate::shard::network::scheduler::Scheduler;
+use crate::shard::network::screening::Screening;
 use crate::shard::network::token_logins::TokenLogin;
 use crate::shard::network::unsent::SharedResponse;
 
@@ -77,6 +80,8 @@ enum Timer {
     IdleClients,
     /// The connection limits may admit a waiting connection.
     ConnectionLimiter,
+    /// A connection that exceeds a limit has not been recognized as a node's in time.
+    Screening(Key),
     /// Quota usage is sent to the other shards.
     Quotas,
     /// Quota usage is published to the admin port.
@@ -105,8 +110,14 @@ enum Timer {
 
 #[derive(Debug)]
 pub(crate) enum NetworkMessage {
-    /// The sender closed a connection that had this listener and client address.
-    Gone(ListenerId, IpAddr),
+    /// The sender closed a connection.
+    Gone(ConnectionId),
+    /// A connection that exceeds a limit has the client id of a node.
+    ClaimsToBeNode(ConnectionId),
+    /// The sender has recognized a connection as a node's.
+    IsNode(ConnectionId),
+    /// Shard 0 has admitted or rejected a connection that the receiver is screening.
+    RestrictionChanged(ConnectionId),
     /// What the sender's clients used of their quotas since its last report.
     QuotaUsage(Arc<[Usage]>),
     /// The memory for which this connection waits has been granted.
@@ -190,10 +201,10 @@ pub(crate) struct Network {
     watches_for_stalls: bool,
     /// The size of all requests that were received and have no response yet.
     request_bytes: usize,
-    /// The number of connections that each shard has or is about to get (shard 0 only).
-    loads: Vec<u32>,
-    /// The connection limits (shard 0 only).
-    limiter: Option<ConnectionLimiter>,
+    /// The connections in `clients` that are not admitted.
+    screenings: BTreeMap<ConnectionId, Screening>,
+    /// The connection limits and the placement of connections (shard 0 only).
+    acceptor: Option<Acceptor>,
     limiter_deadline: Option<Mono>,
     /// The minimum duration for a request to rank among the slowest of `slow_period`.
     slow_ns_min: u64,
@@ -205,7 +216,6 @@ pub(crate) struct Network {
 impl Network {
     pub(crate) fn new(cx: &Context) -> Self {
         let setup = &cx.setup;
-        let limiter = || ConnectionLimiter::new(connection_limits(setup, &cx.image));
         Self {
             clients: Slab::new(CLIENTS_MAX),
             sockets: Vec::new(),
@@ -231,8 +241,8 @@ impl Network {
             shared_response: None,
             watches_for_stalls: false,
             request_bytes: 0,
-            loads: vec![0; usize::from(setup.shards)],
-            limiter: (cx.id == ShardId(0)).then(limiter),
+            screenings: BTreeMap::new(),
+            acceptor: (cx.id == ShardId(0)).then(|| Acceptor::new(cx)),
             limiter_deadline: None,
             slow_ns_min: SLOW_NS_MIN,
             slow_period: 0,
@@ -284,7 +294,10 @@ impl Network {
 
     pub(crate) fn on_message(&mut self, cx: &mut Context, from: ShardId, message: NetworkMessage) {
         match message {
-            NetworkMessage::Gone(listener, ip) => self.on_gone(cx, from, (listener, ip)),
+            NetworkMessage::Gone(id) => self.on_gone(cx, from, id),
+            NetworkMessage::ClaimsToBeNode(id) => self.acceptor().on_claim(id),
+            NetworkMessage::IsNode(id) => self.on_node_connection(cx, id),
+            NetworkMessage::RestrictionChanged(id) => self.apply_restriction(cx, id),
             NetworkMessage::QuotaUsage(usage) => self.on_quota_usage(cx, &usage),
             // The connection is resumed with the flush, after all completions of the turn.
             NetworkMessage::Granted(key) => self.flushable.push(key),
@@ -297,6 +310,7 @@ impl Network {
         match timer {
             Timer::IdleClients => self.close_idle_clients(cx),
             Timer::ConnectionLimiter => self.on_limiter_due(cx),
+            Timer::Screening(key) => self.close_client(cx, key),
             Timer::Quotas => self.on_quotas_due(cx),
             Timer::QuotaUse => self.on_quota_use_due(cx),
             Timer::Certificates => self.on_certificates_due(cx),

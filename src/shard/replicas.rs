@@ -9,6 +9,7 @@ mod image_changes;
 mod leading;
 mod mirrored;
 mod moves;
+mod open_files;
 mod opening;
 mod partitions;
 mod repair;
@@ -28,7 +29,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use millrace_engine::{Log, Offset};
+use millrace_engine::{Log, Offset, Shedding};
 use millrace_io::Mono;
 use millrace_io::deadlines::Deadlines;
 use millrace_io::slab::Slab;
@@ -45,6 +46,7 @@ use crate::shard::replicas::deferred::Deferred;
 use crate::shard::replicas::following::Followers;
 use crate::shard::replicas::image_changes::ImageChanges;
 use crate::shard::replicas::moves::Moves;
+use crate::shard::replicas::open_files::OpenFiles;
 use crate::shard::replicas::partitions::Partitions;
 use crate::shard::replicas::partitions::tiering::Tiering;
 use crate::shard::replicas::reports::Reports;
@@ -77,12 +79,16 @@ enum Timer {
     Follow(BrokerId),
     /// The shard stops waiting for the files of new logs to be created.
     Making,
+    /// Idle files are closed, and the opens that wait for a descriptor are retried.
+    OpenFiles,
 }
 
 #[derive(Debug)]
 pub(crate) enum ReplicaMessage {
     /// A log of the sender is compacted up to an offset. The key is log directory, topic and index.
     Cleaned((usize, Arc<str>, i32), Offset),
+    /// File descriptors are scarce, so the receiver closes the files that it can do without.
+    ShedFiles(Shedding),
     /// A stray directory was renamed, so a partition of that name can be created.
     Vacated { dir: usize, directory: String },
     /// These replicas, by topic and index, are to be created in these log directories.
@@ -148,6 +154,7 @@ pub(crate) struct Replicas {
     reports: Reports,
     compactions: Compactions,
     moves: Moves,
+    open_files: OpenFiles,
     shortage: Shortage,
     deadlines: Deadlines<Timer>,
     events: VecDeque<ReplicaEvent>,
@@ -169,6 +176,7 @@ impl Replicas {
             reports: Reports::default(),
             compactions: Compactions::new((cx.random.u64(), cx.random.u64())),
             moves: Moves::default(),
+            open_files: OpenFiles::default(),
             shortage: Shortage::default(),
             deadlines: Deadlines::default(),
             events: VecDeque::new(),
@@ -235,6 +243,7 @@ impl Replicas {
         match message {
             ReplicaMessage::Cleaned(key, offset) => self.on_cleaned(cx, key, offset),
             ReplicaMessage::Preferences(all) => self.on_preferences(cx, &all),
+            ReplicaMessage::ShedFiles(shedding) => self.on_shed_files(cx, shedding),
             ReplicaMessage::Vacated { dir, directory } => self.on_vacated(cx, dir, &directory),
         }
     }
@@ -254,6 +263,7 @@ impl Replicas {
             Timer::ImageChanges => self.on_image_changes_due(cx, network),
             Timer::Replicas => self.on_replicas_due(cx),
             Timer::Follow(leader) => self.on_follow_due(cx, network, leader),
+            Timer::OpenFiles => self.on_open_files_due(cx, network),
             Timer::Making => self.maybe_report_applied(cx),
         }
     }

@@ -3,8 +3,9 @@
 
 use std::net::TcpStream;
 
-use crate::support::{Broker, Connection, backends, batch, wait_until};
+use crate::support::{Broker, Connection, backends, batch, produce_request, wait_until};
 use millrace_engine::ProducerStamp;
+use millrace_net::messages::produce::PartitionProduceData;
 
 /// The descriptor limit, which is lower than the partitions alone would need.
 const FILES_MAX: u32 = 80;
@@ -38,7 +39,7 @@ fn running_out_of_file_descriptors_loses_nothing_on_each_driver() {
         for _ in 0..ROUNDS {
             produce_to_all(&mut connection);
         }
-        // The connections that exceed the descriptors wait in the kernel's backlog.
+        // The connections that exceed the descriptors wait or are closed.
         let held: Vec<TcpStream> =
             (0..2 * FILES_MAX).filter_map(|_| TcpStream::connect(broker.address).ok()).collect();
         wait_until("the broker says what to do", || {
@@ -66,4 +67,34 @@ fn running_out_of_file_descriptors_loses_nothing_on_each_driver() {
         drop(connection);
         assert!(broker.stop(), "{said}");
     }
+}
+
+#[test]
+fn no_write_is_refused_with_more_partitions_and_clients_than_descriptors() {
+    const FILES_MAX: u32 = 160;
+    const PARTITIONS: i32 = 170;
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = Broker::start_with_files(FILES_MAX, dir.path(), &["--shards", "2"]);
+    let mut connection = Connection::open(broker.address).expect("the broker is up");
+    connection.metadata().expect("it is admitted");
+    let _idle: Vec<TcpStream> =
+        (0..FILES_MAX).filter_map(|_| TcpStream::connect(broker.address).ok()).collect();
+
+    // The second round rolls every log.
+    connection.create_topic("t", PARTITIONS, &[("segment.ms", "1")]);
+    for round in 0..ROUNDS {
+        let records = batch(ProducerStamp::default(), ["value"]);
+        let mut request = produce_request("t", 0, records.clone());
+        request.timeout_ms = 120_000;
+        request.topic_data[0].partition_data = (0..PARTITIONS)
+            .map(|index| PartitionProduceData { index, records: Some(records.clone()) })
+            .collect();
+
+        let response = connection.request(&request, 9).expect("a response");
+        for partition in &response.responses[0].partition_responses {
+            assert_eq!((partition.error_code, partition.base_offset), (0, round), "{partition:?}");
+        }
+    }
+    assert!(dir.path().join("t-0/00000000000000000001.log").exists());
+    broker.wait_for_log("near its limit on open files");
 }

@@ -98,3 +98,26 @@ fn a_node_without_inter_broker_credentials_rejects_joins_with_the_reason() {
         first.said().iter().any(|line| line.contains("set its credentials"))
     });
 }
+
+#[test]
+fn a_secured_node_rejoins_while_its_address_may_have_no_clients() {
+    let root = tempfile::tempdir().expect("a directory");
+    let dir = root.path();
+    prepare(dir);
+    let first = start(dir, (0, "node"), ANY_PORT, &[]);
+    let first_address = first.address.to_string();
+    let second = start(dir, (1, "node"), ANY_PORT, &["--join", &first_address]);
+    let listen = format!("SASL_SSL://{}", second.address);
+    assert!(second.stop());
+
+    let limit = "config set --broker all max.connections.per.ip.overrides=127.0.0.1:0";
+    // The command may fail after the change, when it needs another connection.
+    let _ = run(dir, &format!("{limit} -b {first_address}"));
+    wait_until("the limit applies", || {
+        let _client = std::net::TcpStream::connect(first.address);
+        first.said().iter().any(|line| line.contains("reached a connection limit"))
+    });
+
+    let second = start(dir, (1, "node"), &listen, &["--admin", "127.0.0.1:0"]);
+    wait_until("it has rejoined", || second.metric("millrace_caught_up") == 1);
+}

@@ -2,7 +2,7 @@
 
 use std::any::Any;
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 /// A handle to an open file. Clones share the file, also across shards, and dropping the last clone
 /// closes it.
@@ -31,6 +31,11 @@ impl FileRef {
         Arc::strong_count(&self.handle) > 1
     }
 
+    /// Returns a reference that does not keep the file open.
+    pub fn downgrade(&self) -> WeakFileRef {
+        WeakFileRef(Arc::downgrade(&self.handle))
+    }
+
     /// Returns the driver's handle if it has type `T`.
     pub fn handle<T: Any>(&self) -> Option<&T> {
         self.handle.downcast_ref()
@@ -50,6 +55,17 @@ impl PartialEq for FileRef {
 }
 
 impl Eq for FileRef {}
+
+/// Observes whether a file is open, without keeping it open.
+#[derive(Debug)]
+pub struct WeakFileRef(Weak<dyn Any + Send + Sync>);
+
+impl WeakFileRef {
+    /// Returns whether any [`FileRef`] to the file is left.
+    pub fn is_open(&self) -> bool {
+        self.0.strong_count() > 0
+    }
+}
 
 /// How a file is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

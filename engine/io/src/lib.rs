@@ -43,7 +43,7 @@ mod work;
 
 pub use buffer::{BufferPool, PooledBuffer};
 pub use completion::{CloseReason, Completion, Details, DirEntry, IoError, IoErrorKind};
-pub use file::{FileRef, OpenMode};
+pub use file::{FileRef, OpenMode, WeakFileRef};
 pub use op::{Chunk, Op, SocketLimit};
 pub use store::{
     Condition, StoreAction, StoreError, StoreErrorKind, StoreRequest, StoreResponse, StoreResult,

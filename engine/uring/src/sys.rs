@@ -226,15 +226,25 @@ pub fn start_writeback(fd: BorrowedFd<'_>, position: u64, length: u64) -> io::Re
 /// Raises the soft limit on open files to the hard limit and returns it. The default soft limit is
 /// meant for programs that use `select` (see getrlimit(2)).
 pub fn raise_open_files() -> io::Result<u64> {
-    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: the pointer is to a live `rlimit`, which is written.
-    check_int(unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit) })?;
+    let mut limit = open_files_limit()?;
     if limit.rlim_cur < limit.rlim_max {
         limit.rlim_cur = limit.rlim_max;
         // SAFETY: the pointer is to a live `rlimit`, which is read.
         check_int(unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &raw const limit) })?;
     }
     Ok(limit.rlim_cur)
+}
+
+/// Returns the limit on open files that is in effect, if it is known.
+pub fn open_files_max() -> Option<usize> {
+    usize::try_from(open_files_limit().ok()?.rlim_cur).ok()
+}
+
+fn open_files_limit() -> io::Result<libc::rlimit> {
+    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
+    // SAFETY: the pointer is to a live `rlimit`, which is written.
+    check_int(unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit) })?;
+    Ok(limit)
 }
 
 /// Grows the descriptor table to `count` entries, which must be within the open file limit. Call

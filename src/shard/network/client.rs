@@ -14,6 +14,7 @@ use millrace_net::Connection;
 use millrace_replication::{BrokerId, Principal};
 use millrace_tls::Channel;
 
+use crate::shard::network::limiter::ConnectionId;
 use crate::shard::network::login::Login;
 use crate::shard::network::receiving::Sender;
 use crate::shard::network::reply::ReplyTo;
@@ -156,6 +157,10 @@ impl Client {
             ended: 0,
             held_until: None,
         }
+    }
+
+    pub(crate) const fn connection_id(&self) -> ConnectionId {
+        ConnectionId { peer: self.peer, local: self.local }
     }
 
     pub(crate) const fn socket(&self) -> SocketId {

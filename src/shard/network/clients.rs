@@ -1,29 +1,22 @@
-//! Client connections: accepting them, queueing their requests, sending responses and closing.
-
-use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+//! Client connections: queueing their requests, sending responses and closing.
 
 use bytes::Bytes;
 use millrace_io::slab::Key;
 use millrace_io::spare::Spare as _;
-use millrace_io::{CloseReason, ListenerId, Mono, Op, PooledBuffer, ShardId, SocketId};
+use millrace_io::{CloseReason, Op, PooledBuffer, SocketId};
 use millrace_net::{Connection, FrameError};
-use millrace_replication::Image;
-use millrace_replication::random::Random;
 use tracing::warn;
 
-use crate::config::{View, connections, topic_config};
 use crate::logging::target;
 use crate::metrics::counters::Stage;
-use crate::setup::{BoundListener, Setup};
 use crate::shard::context::Context;
 use crate::shard::network::audit::Audited;
 use crate::shard::network::client::{Busy, Client, Held};
-use crate::shard::network::limiter::{Arrival, Limits, Share, Verdict};
+use crate::shard::network::limiter::Arrival;
 use crate::shard::network::login::Login;
 use crate::shard::network::socket_buffers::{SEND_BYTES_MIN, limit_unsent};
 use crate::shard::network::tls::channel;
-use crate::shard::network::{Network, NetworkEvent, NetworkMessage, Timer};
+use crate::shard::network::{Network, NetworkEvent, Timer};
 
 /// The number of scans for idle connections per idle timeout.
 const IDLE_LOOKS: u64 = 10;
@@ -33,98 +26,17 @@ const HELD_MS_MAX: u64 = 10;
 const BURST_BYTES: usize = 4 << 10;
 
 impl Network {
-    /// Handles a new connection. Shard 0 accepts all connections and passes each to the shard whose
-    /// address the client used, or else to one of the least loaded.
-    pub(crate) fn on_accepted(
-        &mut self,
-        cx: &mut Context,
-        socket: SocketId,
-        listener: ListenerId,
-        (peer, local): (SocketAddr, SocketAddr),
-    ) {
-        let arrival = Arrival { socket, listener, peer, local };
-        if self.limiter.is_some() && !self.admit(cx, socket, peer) {
-            return;
-        }
-        let Some(limiter) = &mut self.limiter else {
-            return self.take_client(cx, arrival);
-        };
-        if limiter.arrive(arrival) {
-            self.open_limiter(cx);
-        } else {
-            cx.counters.connections_refused.add(1);
-            cx.ops.push(Op::Close { socket });
-        }
-    }
-
-    /// Admits or rejects the waiting connections that the limits allow to proceed (shard 0 only).
-    fn open_limiter(&mut self, cx: &mut Context) {
-        while let Some(verdict) =
-            self.limiter.as_mut().and_then(|limiter| limiter.next(cx.now.mono))
-        {
-            match verdict {
-                Verdict::In(arrival) => self.place(cx, arrival),
-                Verdict::Refused(arrival) => {
-                    cx.counters.connections_refused.add(1);
-                    cx.ops.push(Op::Close { socket: arrival.socket });
-                }
-            }
-        }
-        let Some(limiter) = &self.limiter else { return };
-        cx.counters.connections_waiting.set(limiter.waiting() as u64);
-        let deadline = limiter.deadline();
-        self.deadlines.reset(&mut self.limiter_deadline, deadline, Timer::ConnectionLimiter);
-    }
-
-    pub(super) fn on_limiter_due(&mut self, cx: &mut Context) {
-        self.limiter_deadline = None;
-        self.open_limiter(cx);
-    }
-
-    /// Applies the current connection limits (shard 0 only).
-    pub(crate) fn update_limiter(&mut self, cx: &Context) {
-        if let Some(limiter) = &mut self.limiter {
-            limiter.set_limits(connection_limits(&cx.setup, &cx.image));
-            // Re-evaluate the waiting connections under the new limits.
-            if limiter.waiting() > 0 && self.limiter_deadline.is_none() {
-                self.limiter_deadline = Some(Mono(0));
-                self.deadlines.add(Mono(0), Timer::ConnectionLimiter);
-            }
-        }
-    }
-
-    pub(crate) fn place(&mut self, cx: &mut Context, arrival: Arrival) {
-        let listener = cx.setup.listeners.get(usize::from(arrival.listener.0));
-        let requested = listener.and_then(|listener| listener.shard);
-        let shard = requested.unwrap_or_else(|| {
-            // An unresponsive shard would never serve the connection.
-            let mut loads = self.loads.clone();
-            for (shard, load) in loads.iter_mut().enumerate() {
-                if cx.health.stalls.is_shard_unresponsive(shard) {
-                    *load = u32::MAX;
-                }
-            }
-            least_loaded(&loads, arrival.peer.port())
-        });
-        self.loads[usize::from(shard.0)] += 1;
-        if shard == cx.id {
-            self.take_client(cx, arrival);
-        } else {
-            cx.ops.push(Op::HandOver { socket: arrival.socket, to: shard });
-        }
-    }
-
     /// Registers a connection that was assigned to this shard.
-    fn take_client(&mut self, cx: &mut Context, arrival: Arrival) {
+    pub(super) fn take_client(&mut self, cx: &mut Context, arrival: Arrival) {
         let Arrival { socket, listener, peer, local } = arrival;
         if self.clients.is_full() || cx.is_stopping() {
             cx.ops.push(Op::Close { socket });
-            report_gone(cx, listener, peer.ip());
+            self.report_gone(cx, arrival.id());
             return;
         }
         let Ok(channel) = channel(cx, socket, listener) else {
             cx.ops.push(Op::Close { socket });
-            report_gone(cx, listener, peer.ip());
+            self.report_gone(cx, arrival.id());
             return;
         };
         let sasl = self.logins.config(listener.0);
@@ -142,8 +54,8 @@ impl Network {
             self.sockets.resize(slot + 1, None);
         }
         self.sockets[slot] = Some(key);
-        cx.counters.connections_accepted.add(1);
-        cx.counters.connections.set(self.clients.len() as u64);
+        self.begin_screening(cx, arrival.id(), key);
+        self.count_connections(cx);
         if cx.is_serving() || self.accepts_nodes {
             self.start_client(cx, key);
         }
@@ -208,6 +120,9 @@ impl Network {
 
     /// Handles plaintext bytes received from a client.
     pub(super) fn take_received(&mut self, cx: &mut Context, key: Key, data: Bytes) {
+        if !self.screenings.is_empty() && self.screen(cx, key, &data) {
+            return;
+        }
         if data.len() >= BURST_BYTES {
             self.size_receive_buffer(cx, key);
         }
@@ -402,7 +317,7 @@ impl Network {
             self.close_client(cx, key);
         } else if self.end_parting(cx, socket) {
             // The peer closed the socket before the TLS close notification was sent.
-        } else if self.limiter.as_mut().is_some_and(|limiter| limiter.forget(socket)) {
+        } else if self.acceptor.as_mut().is_some_and(|acceptor| acceptor.forget(socket)) {
             cx.ops.push(Op::Close { socket });
         } else {
             self.on_peer_closed(cx, socket);
@@ -449,22 +364,7 @@ impl Network {
         if let Busy::Exclusive(Some(request)) = client.busy {
             self.events.push_back(NetworkEvent::Abandoned(request));
         }
-        cx.counters.connections.set(self.clients.len() as u64);
-        report_gone(cx, ListenerId(client.listener), client.peer.ip());
-    }
-
-    /// Accounts for a connection that closed on any shard, which may admit another (shard 0 only).
-    pub(super) fn on_gone(
-        &mut self,
-        cx: &mut Context,
-        from: ShardId,
-        (listener, ip): (ListenerId, IpAddr),
-    ) {
-        self.loads[usize::from(from.0)] -= 1;
-        if let Some(limiter) = &mut self.limiter {
-            limiter.on_gone(listener, ip);
-            self.open_limiter(cx);
-        }
+        self.report_gone(cx, client.connection_id());
     }
 
     /// Closes connections that have been idle for `connections.max.idle.ms`.
@@ -504,80 +404,5 @@ impl Network {
         for key in self.clients.iter().map(|(key, _)| key).collect::<Vec<_>>() {
             self.close_client(cx, key);
         }
-    }
-}
-
-/// Returns the connection limits in effect. Host names use the addresses resolved at startup; a
-/// host name that was added later is ignored.
-pub(super) fn connection_limits(setup: &Setup, image: &Image) -> Limits {
-    let view = topic_config::view(setup, image);
-    // Stored settings may predate the validation rules. Fall back to the static configuration.
-    let connections = connections(&view).or_else(|_| connections(&View::of(&setup.statics)));
-    let mut per_ip_overrides = BTreeMap::new();
-    let (per_ip_max, overrides) =
-        connections.map_or((i32::MAX, BTreeMap::new()), |it| (it.per_ip_max, it.per_ip_overrides));
-    for (host, limit) in overrides {
-        let known = setup.hosts.get(&host).cloned().unwrap_or_default();
-        for ip in host.parse().into_iter().chain(known) {
-            per_ip_overrides.insert(ip, unsigned(limit));
-        }
-    }
-    let share = |limit: &dyn Fn(&str) -> Option<i32>| Share {
-        count_max: limit("max.connections").map_or(u32::MAX, unsigned),
-        rate_max: limit("max.connection.creation.rate")
-            .filter(|rate| *rate < i32::MAX)
-            .map(unsigned),
-    };
-    let of_listener = |listener: &BoundListener| {
-        share(&|name| view.of_listener(&listener.name, name)?.parse().ok())
-    };
-    let line_of =
-        |name: &str| setup.listeners.iter().position(|listener| listener.name == name).unwrap_or(0);
-    let lines = setup.listeners.iter().map(|listener| line_of(&listener.name));
-    Limits {
-        broker: share(&|name| view.text(name)?.parse().ok()),
-        listeners: setup.listeners.iter().map(of_listener).collect(),
-        lines: lines.collect(),
-        per_ip_max: unsigned(per_ip_max),
-        per_ip_overrides,
-        samples: unsigned(view.int("quota.window.num")),
-        sample_seconds: unsigned(view.int("quota.window.size.seconds")),
-    }
-}
-
-/// Converts a count, treating negative values as 0.
-fn unsigned(count: i32) -> u32 {
-    u32::try_from(count).unwrap_or(0)
-}
-
-/// Returns a shard with the fewest connections, breaking ties pseudo-randomly by the client's port.
-/// With a fixed order, clients that pair an idle connection with a busy one, as Java clients do,
-/// would put all busy ones on every second shard. `loads` holds each shard's connection count and
-/// must not be empty.
-fn least_loaded(loads: &[u32], port: u16) -> ShardId {
-    let least = loads.iter().min();
-    let shards = (0..).zip(loads).filter(|(_, load)| Some(*load) == least);
-    let lot = Random::new(port.into()).u32() as usize % shards.clone().count().max(1);
-    ShardId(shards.map(|(shard, _)| shard).nth(lot).unwrap_or(0))
-}
-
-/// Notifies shard 0 that a connection of this shard has closed.
-fn report_gone(cx: &mut Context, listener: ListenerId, ip: IpAddr) {
-    cx.send(ShardId(0), NetworkMessage::Gone(listener, ip));
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn each_of_the_least_loaded_shards_is_drawn_and_no_other() {
-        let mut drawn = [0; 4];
-        // Linux assigns even ephemeral ports to outgoing connections.
-        for port in (40_000..41_200).step_by(2) {
-            drawn[usize::from(least_loaded(&[3, 4, 3, 3], port).0)] += 1;
-        }
-        assert_eq!(drawn.map(|count| count > 150), [true, false, true, true], "{drawn:?}");
-        assert_eq!(drawn[1], 0);
     }
 }

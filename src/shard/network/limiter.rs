@@ -1,7 +1,7 @@
 //! Connection limits: per broker, per listener, per IP address and per second.
 //!
 //! As in Kafka's acceptors, new connections wait in order while a count or rate limit is exceeded,
-//! and are closed if their address has too many. A waiting connection is accepted but not read.
+//! and are closed if their address has too many. A waiting connection is accepted but not served.
 //! Shard 0 runs the limiter for all shards, which notify it when a connection closes.
 //!
 //! This module does no I/O and takes the time as an argument, so it is deterministic.
@@ -11,9 +11,6 @@ use std::net::{IpAddr, SocketAddr};
 
 use millrace_io::{ListenerId, Mono, SocketId};
 
-/// The most connections that may wait on one listener; further ones are closed. Kafka leaves them
-/// in the kernel's backlog, which is smaller.
-pub(crate) const WAITING_MAX: usize = 1024;
 /// How long a connection waits if the rate limit is 0, in ms.
 const NEVER_MS: u64 = 3_600_000;
 
@@ -21,6 +18,9 @@ const NEVER_MS: u64 = 3_600_000;
 pub(crate) struct Limits {
     /// The broker-wide limits.
     pub broker: Share,
+    /// The most connections that may wait; further ones are closed. Kafka leaves them in the
+    /// kernel's backlog.
+    pub waiting_max: usize,
     /// The limits of each listener, by queue index. A missing entry means no limits.
     pub listeners: Vec<Share>,
     /// The queue index for each listener id; a missing entry means the id itself. All addresses of
@@ -64,6 +64,19 @@ pub(crate) struct Arrival {
     pub listener: ListenerId,
     pub peer: SocketAddr,
     /// The local address that the client connected to.
+    pub local: SocketAddr,
+}
+
+impl Arrival {
+    pub(crate) const fn id(&self) -> ConnectionId {
+        ConnectionId { peer: self.peer, local: self.local }
+    }
+}
+
+/// Identifies an open connection on all shards. Its socket id changes when it is handed over.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ConnectionId {
+    pub peer: SocketAddr,
     pub local: SocketAddr,
 }
 
@@ -122,7 +135,6 @@ impl ConnectionLimiter {
     }
 
     /// Returns the number of admitted connections.
-    #[cfg(test)]
     pub(crate) const fn count(&self) -> u32 {
         self.count
     }
@@ -138,10 +150,12 @@ impl ConnectionLimiter {
         if self.lines.len() <= number {
             self.lines.resize_with(number + 1, Line::default);
         }
-        let waiting = &mut self.lines[number].waiting;
-        let has_room = waiting.len() < WAITING_MAX;
+
+        // The queues of other listeners must not lock this one out.
+        let has_room =
+            self.lines[number].waiting.is_empty() || self.waiting() < self.limits.waiting_max;
         if has_room {
-            waiting.push_back(arrival);
+            self.lines[number].waiting.push_back(arrival);
         }
         has_room
     }
@@ -214,6 +228,11 @@ impl ConnectionLimiter {
         }
     }
 
+    /// Returns the waiting connection that has this socket.
+    pub(crate) fn find(&self, socket: SocketId) -> Option<&Arrival> {
+        self.lines.iter().flat_map(|line| &line.waiting).find(|arrival| arrival.socket == socket)
+    }
+
     /// Removes a waiting connection that has closed. Returns false if it was not waiting.
     pub(crate) fn forget(&mut self, socket: SocketId) -> bool {
         for line in &mut self.lines {
@@ -265,9 +284,12 @@ impl Samples {
 mod tests {
     use super::*;
 
+    const WAITING_MAX: usize = 1024;
+
     fn limits() -> Limits {
         Limits {
             broker: Share::ALL,
+            waiting_max: WAITING_MAX,
             listeners: Vec::new(),
             lines: Vec::new(),
             per_ip_max: u32::MAX,

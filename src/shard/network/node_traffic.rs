@@ -30,6 +30,7 @@ impl Network {
             && let Some(client) = self.clients.get_mut(key)
         {
             client.is_node = true;
+            self.exempt_connection(cx, key);
         }
     }
 

@@ -35,8 +35,6 @@ use crate::shard::network::{Network, NetworkMessage, Timer};
 const NEWS_MS: u64 = 100;
 /// The interval at which the meters of idle clients are removed, in ms.
 const SWEEP_MS: u64 = 1_000;
-/// The most over-rate sockets that are held before being closed. Further ones close immediately.
-const HELD_SOCKETS_MAX: usize = 1_024;
 /// The number of request bytes that cost about as much to handle as the fixed cost of a request.
 const BYTES_PER_REQUEST: u64 = 4_096;
 
@@ -409,16 +407,15 @@ impl Network {
         }
     }
 
-    /// Applies the per-IP connection rate quota on the accepting shard. Returns false if the
-    /// connection exceeds it; the socket is then held unread for a while and closed. Source:
-    /// KIP-612.
-    pub(super) fn admit(&mut self, cx: &mut Context, socket: SocketId, peer: SocketAddr) -> bool {
+    /// Applies the per-IP connection rate quota on the accepting shard. Returns how long the
+    /// connection is held before it is closed, or 0 if it is within the quota. Source: KIP-612.
+    pub(super) fn connection_throttle_ms(&mut self, cx: &Context, peer: SocketAddr) -> u64 {
         let config = self.quotas.config;
         let wait_max = self.quotas.bounded_wait_ms();
         let connections = &mut self.quotas.connections;
         let address = peer.ip().to_canonical();
         let limit = connections.limits.get(&address).copied().or(connections.default);
-        let Some(limit) = limit else { return true };
+        let Some(limit) = limit else { return 0 };
         let now = cx.now.mono;
         if connections.rates.len() >= METERS_MAX {
             connections.rates.retain(|_, rate| !rate.is_idle(&config, ms(now)));
@@ -426,19 +423,23 @@ impl Network {
         let rate = connections.rates.entry(address).or_default();
         rate.record(&config, ms(now), 1);
         let wait_ms = rate.throttle_ms(&config, ms(now), limit).min(wait_max);
-        if wait_ms == 0 {
-            return true;
+        if wait_ms > 0 {
+            rate.record(&config, ms(now), -1);
+            cx.counters.connections_throttled.add(1);
         }
-        rate.record(&config, ms(now), -1);
-        cx.counters.connections_throttled.add(1);
-        if connections.held.len() >= HELD_SOCKETS_MAX {
-            cx.ops.push(Op::Close { socket });
-            return false;
+        wait_ms
+    }
+
+    /// Leaves an over-rate connection unread for `wait_ms`, and then closes it.
+    pub(super) fn hold_socket(&mut self, cx: &mut Context, socket: SocketId, wait_ms: u64) {
+        let held = &mut self.quotas.connections.held;
+        if held.len() >= cx.setup.descriptors.rejected_max() {
+            return cx.ops.push(Op::Close { socket });
         }
-        let until = now.plus_ms(wait_ms);
-        connections.held.push_back((until, socket));
+
+        let until = cx.now.mono.plus_ms(wait_ms);
+        held.push_back((until, socket));
         self.deadlines.add(until, Timer::HeldSockets);
-        false
     }
 
     /// Closes the over-rate connections whose hold time has ended.

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use millrace_coordinator::GroupRequest;
-use millrace_engine::{Log, LogEvent, Opening, ProducerError};
+use millrace_engine::{Log, LogEvent, Opening, ProducerError, Shedding};
 use millrace_io::slab::{Key, Slab};
 use millrace_io::ticket::Ticket;
 use millrace_io::{Mono, Now, Op};
@@ -167,15 +167,23 @@ impl Partitions {
             .filter_map(|key| Some((key.slot, self.slab.get(*key)?.as_ref())))
     }
 
-    /// Closes the files that logs keep open only as a cache.
-    pub(super) fn shed_files(&mut self, now: Now) {
-        let slots: Vec<u32> = self.by_id.values().map(|key| key.slot).collect();
+    /// Closes the files that these logs keep open only as a cache.
+    pub(super) fn shed_files(
+        &mut self,
+        now: Now,
+        slots: impl IntoIterator<Item = u32>,
+        shedding: Shedding,
+    ) {
         for slot in slots {
             if let Some(partition) = self.slab.at_mut(slot) {
-                partition.log.shed_files(now);
+                partition.log.shed_files(now, shedding);
                 self.touch(slot);
             }
         }
+    }
+
+    pub(super) fn at(&self, slot: u32) -> Option<&Partition> {
+        self.slab.at(slot).map(Box::as_ref)
     }
 
     pub(super) fn at_mut(&mut self, slot: u32) -> Option<&mut Partition> {

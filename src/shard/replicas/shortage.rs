@@ -3,6 +3,7 @@
 //! Logs and listeners retry on their own. Closing the files that logs keep open only as a cache
 //! makes the retry more likely to succeed.
 
+use millrace_engine::Shedding;
 use millrace_io::{IoError, Mono};
 use tracing::warn;
 
@@ -15,7 +16,7 @@ const REPORT_MS: u64 = 60_000;
 /// The minimum interval between rounds of closing idle files.
 const SHED_MS: u64 = 1_000;
 /// The errno values for the per-process and the system-wide limit on open files.
-const EMFILE: i32 = 24;
+pub(super) const EMFILE: i32 = 24;
 const ENFILE: i32 = 23;
 
 #[derive(Debug, Default)]
@@ -72,7 +73,8 @@ impl Replicas {
         }
         if is_due(self.shortage.shed_at, now, SHED_MS) {
             self.shortage.shed_at = Some(now);
-            self.partitions.shed_files(cx.now);
+            let slots: Vec<u32> = self.partitions.iter_slots().map(|(slot, _)| slot).collect();
+            self.partitions.shed_files(cx.now, slots, Shedding::Idle);
         }
     }
 }

@@ -14,6 +14,7 @@ mod client;
 mod controller;
 pub mod cost;
 mod disks;
+pub mod exhaustion;
 pub mod mirror;
 mod network;
 mod node;

@@ -123,6 +123,8 @@ pub fn setup(
         rack: None,
         tier: None,
         replication_use: Arc::default(),
+        descriptors: millrace::descriptors::Descriptors::new(None, shards).into(),
+        restrictions: std::sync::Arc::default(),
         share_sessions: Arc::default(),
         telemetry: Arc::default(),
         shard_counters: Vec::new(),

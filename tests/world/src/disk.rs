@@ -266,6 +266,11 @@ impl Disk {
         Ok(())
     }
 
+    /// Returns the number of descriptors of open files.
+    pub fn open_files(&self) -> usize {
+        self.tree.open_files()
+    }
+
     /// Simulates a power loss, which also closes all descriptors.
     pub(crate) fn lose_power(&mut self, rng: &mut Rng, torn_page: u32) {
         self.tree.lose_power(rng, torn_page);

@@ -10,7 +10,7 @@ use millrace_io::ListenerId;
 use millrace_world::{ClientId, Rng};
 
 use super::node::{self, PLAYED};
-use super::{Cluster, MS, Plant, plant};
+use super::{Cluster, MS};
 
 /// How the first record of a client's batch begins: its length, no key, and a value of eight bytes.
 const FIRST_RECORD: [u8; 8] = [0x1c, 0, 0, 0, 1, 0x10, 0, 0];
@@ -177,9 +177,9 @@ impl Cluster {
         let Some((peer, buffer)) = self.network.peers.get_mut(&link) else { return Ok(()) };
         let peer = *peer;
         match peer {
-            Peer::Server(to) if self.terms.plant == Plant::ForgottenEpoch => {
+            Peer::Server(to) if let Some(rewrite) = self.terms.plant.request_rewriter() => {
                 for frame in frames(buffer, &bytes) {
-                    let packet = Packet::Bytes(to, plant::pervert(&frame).into());
+                    let packet = Packet::Bytes(to, rewrite(&frame).into());
                     self.network.send(now, (from, to.0), packet);
                 }
             }

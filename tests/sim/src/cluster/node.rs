@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use millrace::config::{ControllerRole, ListenerSecurity, Membership, PeerConfig};
+use millrace::descriptors::Descriptors;
 use millrace::setup::{BoundListener, LogDir, Setup};
 use millrace::shard::MessageBatch;
 use millrace::shard::Shard;
@@ -19,9 +20,9 @@ use millrace_replication::{BrokerId, Image};
 use millrace_world::{Faults, Next, Rng, World, WorldConfig};
 
 use super::controller::{SESSION_MS, TOPIC};
-use super::watchdog::Watchdog;
 use super::cost::Meter;
 use super::terms::{Control, Naming, Scenario, Terms};
+use super::watchdog::Watchdog;
 use super::{SECOND, boundaries};
 use crate::{moves, setup};
 
@@ -53,6 +54,8 @@ pub(super) struct Node {
     boot_id: u128,
     /// The name under which the broker is reached. A controller listener keeps the first one.
     pub(super) host: String,
+    /// The limit on open files that its processes are told.
+    pub(super) descriptors_max: Option<usize>,
     /// Processes that were started.
     pub(super) incarnations: u64,
     pub(super) world: World<MessageBatch>,
@@ -99,6 +102,7 @@ impl Node {
             terms,
             boot_id: 1,
             host: host_of(index),
+            descriptors_max: None,
             incarnations: 0,
             world,
             shards: Vec::new(),
@@ -198,6 +202,7 @@ impl Node {
             metadata_snapshot_bytes: 1 << self.rng.between(9, 16),
             offset_files_ms: [5_000, 5_000, 2_000],
             checkpoint_ms: 2_000,
+            descriptors: Descriptors::new(self.descriptors_max, self.world.shard_count()).into(),
             tier: is_tiered.then(|| super::tier::settings(&mut self.rng)),
             ..setup::setup(self.world.shard_count(), self.boot_id, &settings, 4 << 20)
         };

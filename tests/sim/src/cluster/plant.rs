@@ -13,6 +13,10 @@ pub enum Plant {
     /// No bug is planted.
     #[default]
     None,
+    /// A node ignores its limit on open files. Only `exhaustion.rs` sets one.
+    UncountedFiles,
+    /// Nodes have the client id of a client, so the limits in `exhaustion.rs` apply to them.
+    AnonymousNodes,
     /// Records are acknowledged as soon as the leader has them.
     HastyAck,
     /// Followers omit their last fetched epoch, so log divergence goes undetected.
@@ -35,7 +39,7 @@ pub enum Plant {
 }
 
 impl Plant {
-    /// All variants.
+    /// The bugs that the seeded modes can find.
     pub const ALL: [Self; 10] = [
         Self::None,
         Self::HastyAck,
@@ -48,12 +52,23 @@ impl Plant {
         Self::ForgottenVoters,
         Self::LongMemberId,
     ];
+
+    /// Returns the function that plants the bug in requests between nodes, if it needs one.
+    pub(super) fn request_rewriter(self) -> Option<fn(&Bytes) -> Vec<u8>> {
+        if self == Self::ForgottenEpoch {
+            Some(pervert)
+        } else if self == Self::AnonymousNodes {
+            Some(anonymize)
+        } else {
+            None
+        }
+    }
 }
 
 /// What a follower asks, as one with the bug would.
 ///
 /// - `frame`: a request without its length. Returns one with it.
-pub(super) fn pervert(frame: &Bytes) -> Vec<u8> {
+fn pervert(frame: &Bytes) -> Vec<u8> {
     let as_it_is = || {
         let length = u32::try_from(frame.len()).unwrap_or(0);
         [&length.to_be_bytes()[..], &frame[..]].concat()
@@ -70,4 +85,13 @@ pub(super) fn pervert(frame: &Bytes) -> Vec<u8> {
         partition.last_fetched_epoch = -1;
     }
     request_frame(&request, header.version, header.correlation_id, header.client_id)
+}
+
+/// Changes the client id of a request. Takes a frame without its length, and returns one with it.
+fn anonymize(frame: &Bytes) -> Vec<u8> {
+    const CLIENT_ID_AT: usize = 14;
+    let length = u32::try_from(frame.len()).expect("frames are small");
+    let mut changed = [&length.to_be_bytes()[..], frame].concat();
+    changed[CLIENT_ID_AT] = b'x';
+    changed
 }

@@ -150,7 +150,10 @@ impl Terms {
     }
 
     pub(super) const fn is_scripted(&self) -> bool {
-        matches!(self.scenario, Scenario::Tiered | Scenario::Mirrored | Scenario::Measured | Scenario::Boundaries)
+        matches!(
+            self.scenario,
+            Scenario::Tiered | Scenario::Mirrored | Scenario::Measured | Scenario::Boundaries
+        )
     }
 
     /// - `special`: what can be played under this control alone.

@@ -1,7 +1,7 @@
 //! Runs a few cluster seeds under `cargo test`. Use `millrace-sim --cluster` or `--quorum` to run
 //! more.
 
-use millrace_sim::cluster::{Plant, Terms, play};
+use millrace_sim::cluster::{Plant, Terms, exhaustion, play};
 
 const SEEDS: u64 = 60;
 /// How many seeds a planted bug may survive.
@@ -39,11 +39,25 @@ fn sick_node_gives_up_its_work_and_returns() {
 }
 
 #[test]
+fn exhausted_descriptors_stop_neither_writes_nor_a_restarted_node() {
+    for seed in 0..6 {
+        assert_eq!(exhaustion::play(seed, Plant::None), Ok(()), "seed {seed}");
+    }
+}
+
+#[test]
 fn unnoticed_disk_stall_is_found() {
     let mut terms =
         (0..50).map(|seed| Terms::of_brokers(seed, Plant::CachedProbe).with_sick_node());
     let violation = terms.find_map(|terms| play(terms, None).violation);
     assert!(violation.as_ref().is_some_and(|it| it.contains("still in an ISR")), "{violation:?}");
+}
+
+#[test]
+fn uncounted_files_and_nodes_that_wait_behind_clients_are_found() {
+    let violation = |plant| exhaustion::play(0, plant).expect_err("the bug is found");
+    assert!(violation(Plant::UncountedFiles).contains("files are open"));
+    assert!(violation(Plant::AnonymousNodes).contains("does not rejoin"));
 }
 
 #[test]

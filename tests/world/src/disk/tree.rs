@@ -140,6 +140,11 @@ impl Tree {
         self.file(handle.ino).expect("an open file has its inode")
     }
 
+    pub(super) fn open_files(&self) -> usize {
+        let handles = self.inodes.values().flat_map(|inode| &inode.handles);
+        handles.filter(|handle| handle.strong_count() > 0).count()
+    }
+
     pub(super) fn open_file_mut(&mut self, handle: &Handle) -> &mut FileData {
         self.file_mut(handle.ino)
     }

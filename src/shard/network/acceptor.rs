@@ -1,0 +1,339 @@
+//! Decides which new connections are served, and by which shard. It runs on shard 0.
+//!
+//! The limits apply to clients only. Where other nodes may connect, a connection that exceeds a
+//! limit still goes to a shard, which checks whether it is a node's (`screening.rs`).
+
+use std::collections::{BTreeMap, VecDeque};
+
+use millrace_io::{Mono, Op, ShardId, SocketId};
+use millrace_replication::Image;
+use millrace_replication::random::Random;
+
+use crate::config::{View, connections, topic_config};
+use crate::metrics::backpressure::Resource;
+use crate::setup::{BoundListener, Setup};
+use crate::shard::context::Context;
+use crate::shard::network::NetworkMessage;
+use crate::shard::network::limiter::{
+    Arrival, ConnectionId, ConnectionLimiter, Limits, Share, Verdict,
+};
+use crate::shard::network::screening::Restriction;
+
+/// The most exempt connections for each node of the cluster. Without authentication, any client
+/// can pose as a node.
+const CONNECTIONS_PER_NODE_MAX: usize = 512;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Status {
+    /// The connection counts against the limits.
+    Client,
+    /// The connection is exempt from the limits.
+    Node,
+    Restricted(Restriction),
+}
+
+#[derive(Debug)]
+struct Accepted {
+    arrival: Arrival,
+    status: Status,
+    /// `None` while the connection waits without being read.
+    shard: Option<ShardId>,
+    claims_to_be_node: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Acceptor {
+    limiter: ConnectionLimiter,
+    connections: BTreeMap<ConnectionId, Accepted>,
+    /// The refused and throttled connections that are being screened, oldest first.
+    rejected: VecDeque<ConnectionId>,
+    /// The number of connections whose status is [`Status::Node`].
+    nodes: usize,
+    /// The number of connections that each shard has or is about to get.
+    loads: Vec<u32>,
+    /// The connections that were assigned to shard 0 and that it has not taken yet.
+    own: VecDeque<Arrival>,
+}
+
+impl Acceptor {
+    pub(super) fn new(cx: &Context) -> Self {
+        Self {
+            limiter: ConnectionLimiter::new(connection_limits(&cx.setup, &cx.image)),
+            connections: BTreeMap::new(),
+            rejected: VecDeque::new(),
+            nodes: 0,
+            loads: vec![0; usize::from(cx.setup.shards)],
+            own: VecDeque::new(),
+        }
+    }
+
+    /// Applies the current limits. Returns whether connections are waiting.
+    pub(super) fn update_limits(&mut self, cx: &Context) -> bool {
+        self.limiter.set_limits(connection_limits(&cx.setup, &cx.image));
+        self.limiter.waiting() > 0
+    }
+
+    /// Handles a new connection. `is_throttled` means that it exceeds the rate of its address.
+    pub(super) fn arrive(&mut self, cx: &mut Context, arrival: Arrival, is_throttled: bool) {
+        let id = arrival.id();
+        if self.connections.contains_key(&id) {
+            // The peer has reused the port of a connection whose reset no shard has reported yet.
+            return cx.ops.push(Op::Close { socket: arrival.socket });
+        }
+        let status = Status::Restricted(Restriction::Waiting);
+        let accepted = Accepted { arrival, status, shard: None, claims_to_be_node: false };
+        self.connections.insert(id, accepted);
+
+        if is_throttled {
+            return self.reject(cx, arrival, Restriction::Throttled);
+        }
+        if !self.limiter.arrive(arrival) {
+            return self.reject(cx, arrival, Restriction::Refused);
+        }
+
+        self.admit_waiting(cx);
+        if self.connections.get(&id).is_some_and(|accepted| accepted.status == status) {
+            self.report_limit(cx);
+            if may_be_node(cx, &arrival) {
+                self.assign(cx, id, status);
+            }
+        }
+    }
+
+    /// Admits or rejects the waiting connections that the limits allow to proceed.
+    pub(super) fn admit_waiting(&mut self, cx: &mut Context) {
+        while let Some(verdict) = self.limiter.next(cx.now.mono) {
+            match verdict {
+                Verdict::In(arrival) => self.assign(cx, arrival.id(), Status::Client),
+                Verdict::Refused(arrival) => self.reject(cx, arrival, Restriction::Refused),
+            }
+        }
+
+        cx.counters.connections_waiting.set(self.limiter.waiting() as u64);
+        // This node has about as many connections to the other nodes as they have to it.
+        cx.setup.descriptors.set_sockets(self.connections.len() + self.nodes);
+    }
+
+    /// Returns when [`Self::admit_waiting`] may admit a connection even if none closes.
+    pub(super) fn deadline(&self) -> Option<Mono> {
+        self.limiter.deadline()
+    }
+
+    /// Returns the next connection that shard 0 itself must take.
+    pub(super) fn next_own(&mut self) -> Option<Arrival> {
+        self.own.pop_front()
+    }
+
+    /// Protects a connection from eviction while it logs in.
+    pub(super) fn on_claim(&mut self, id: ConnectionId) {
+        if let Some(accepted) = self.connections.get_mut(&id) {
+            accepted.claims_to_be_node = true;
+        }
+    }
+
+    /// Exempts a connection that was recognized as a node's.
+    pub(super) fn on_node(&mut self, cx: &mut Context, id: ConnectionId) {
+        let for_cluster = CONNECTIONS_PER_NODE_MAX * cx.image.brokers().count().max(1);
+        if self.nodes < for_cluster.min(cx.setup.descriptors.nodes_max()) {
+            self.release(id);
+            self.nodes += 1;
+            self.assign(cx, id, Status::Node);
+        }
+    }
+
+    /// Accounts for a connection that a shard has closed.
+    pub(super) fn on_gone(&mut self, cx: &Context, from: ShardId, id: ConnectionId) {
+        self.release(id);
+        self.loads[usize::from(from.0)] -= 1;
+
+        let status = self.connections.remove(&id).map(|accepted| accepted.status);
+        if let Some(Status::Restricted(restriction)) = status {
+            cx.setup.restrictions.set(id, None);
+            if matches!(restriction, Restriction::Refused | Restriction::Evicted) {
+                cx.counters.connections_refused.add(1);
+            }
+        }
+    }
+
+    /// Removes a waiting connection that no shard has. Returns false for any other socket.
+    pub(super) fn forget(&mut self, socket: SocketId) -> bool {
+        let waiting = self.limiter.find(socket).map(Arrival::id);
+        let Some(id) = waiting.filter(|id| self.connections[id].shard.is_none()) else {
+            return false;
+        };
+        self.release(id);
+        self.connections.remove(&id);
+        true
+    }
+
+    /// Frees what a connection occupies under its current status.
+    fn release(&mut self, id: ConnectionId) {
+        let Accepted { arrival, status, .. } = self.connections[&id];
+        match status {
+            Status::Client => self.limiter.on_gone(arrival.listener, arrival.peer.ip()),
+            Status::Node => self.nodes -= 1,
+            Status::Restricted(Restriction::Waiting) => {
+                let was_waiting = self.limiter.forget(arrival.socket);
+                debug_assert!(was_waiting, "{arrival:?} is not in the limiter's queue");
+            }
+            Status::Restricted(_) => self.rejected.retain(|other| *other != id),
+        }
+    }
+
+    fn reject(&mut self, cx: &mut Context, arrival: Arrival, restriction: Restriction) {
+        let id = arrival.id();
+        self.report_limit(cx);
+        if self.connections[&id].shard.is_none() && !may_be_node(cx, &arrival) {
+            self.connections.remove(&id);
+            cx.counters.connections_refused.add(1);
+            return cx.ops.push(Op::Close { socket: arrival.socket });
+        }
+
+        // The newest connection always gets a place, so silent clients cannot lock a node out.
+        if self.rejected.len() >= cx.setup.descriptors.rejected_max() {
+            let oldest =
+                self.rejected.iter().position(|id| !self.connections[id].claims_to_be_node);
+            let evicted = self.rejected.remove(oldest.unwrap_or(0)).expect("the queue is full");
+            self.assign(cx, evicted, Status::Restricted(Restriction::Evicted));
+        }
+        self.rejected.push_back(id);
+        self.assign(cx, id, Status::Restricted(restriction));
+    }
+
+    /// Sets a connection's status and notifies its shard. A connection without one goes to the
+    /// shard whose address it used, or else to one of the least loaded.
+    fn assign(&mut self, cx: &mut Context, id: ConnectionId, status: Status) {
+        let accepted = self.connections.get_mut(&id).expect("the connection is open");
+        let previous = std::mem::replace(&mut accepted.status, status);
+        let restriction = match status {
+            Status::Restricted(restriction) => Some(restriction),
+            Status::Client | Status::Node => None,
+        };
+        cx.setup.restrictions.set(id, restriction);
+
+        if let Some(shard) = accepted.shard {
+            if matches!(previous, Status::Restricted(_)) {
+                cx.send(shard, NetworkMessage::RestrictionChanged(id));
+            }
+            return;
+        }
+
+        let arrival = accepted.arrival;
+        let requested = cx.setup.listeners[usize::from(arrival.listener.0)].shard;
+        let shard = requested.unwrap_or_else(|| {
+            // An unresponsive shard would never serve the connection.
+            let mut loads = self.loads.clone();
+            for (shard, load) in loads.iter_mut().enumerate() {
+                if cx.health.stalls.is_shard_unresponsive(shard) {
+                    *load = u32::MAX;
+                }
+            }
+            least_loaded(&loads, arrival.peer.port())
+        });
+        accepted.shard = Some(shard);
+        self.loads[usize::from(shard.0)] += 1;
+        if shard == cx.id {
+            self.own.push_back(arrival);
+        } else {
+            cx.ops.push(Op::HandOver { socket: arrival.socket, to: shard });
+        }
+    }
+
+    fn report_limit(&self, cx: &mut Context) {
+        if self.limiter.count() as usize >= cx.setup.descriptors.clients_max() {
+            cx.counters.exhausted.add(1);
+            cx.report_backpressure(Resource::Descriptors);
+        } else {
+            cx.report_backpressure(Resource::Connections);
+        }
+    }
+}
+
+/// Returns whether this node has or expects other nodes, and they use the connection's listener.
+pub(super) fn may_be_node(cx: &Context, arrival: &Arrival) -> bool {
+    let setup = &cx.setup;
+    let has_peers =
+        cx.is_member() || setup.discovery.founding_peers > 0 || cx.image.brokers().nth(1).is_some();
+
+    let name = &setup.listeners[usize::from(arrival.listener.0)].name;
+    let serves_nodes = *name == setup.inter_broker
+        || name == setup.quorum_listener()
+        || setup.controller_role().is_some_and(|role| role.listeners.contains(name));
+    has_peers && serves_nodes
+}
+
+/// Returns the connection limits in effect. Host names use the addresses resolved at startup; a
+/// host name that was added later is ignored.
+fn connection_limits(setup: &Setup, image: &Image) -> Limits {
+    let view = topic_config::view(setup, image);
+    // Stored settings may predate the validation rules. Fall back to the static configuration.
+    let connections = connections(&view).or_else(|_| connections(&View::of(&setup.statics)));
+    let mut per_ip_overrides = BTreeMap::new();
+    let (per_ip_max, overrides) =
+        connections.map_or((i32::MAX, BTreeMap::new()), |it| (it.per_ip_max, it.per_ip_overrides));
+    for (host, limit) in overrides {
+        let known = setup.hosts.get(&host).cloned().unwrap_or_default();
+        for ip in host.parse().into_iter().chain(known) {
+            per_ip_overrides.insert(ip, unsigned(limit));
+        }
+    }
+    let share = |limit: &dyn Fn(&str) -> Option<i32>| Share {
+        count_max: limit("max.connections").map_or(u32::MAX, unsigned),
+        rate_max: limit("max.connection.creation.rate")
+            .filter(|rate| *rate < i32::MAX)
+            .map(unsigned),
+    };
+    let of_listener = |listener: &BoundListener| {
+        share(&|name| view.of_listener(&listener.name, name)?.parse().ok())
+    };
+    let line_of =
+        |name: &str| setup.listeners.iter().position(|listener| listener.name == name).unwrap_or(0);
+    let lines = setup.listeners.iter().map(|listener| line_of(&listener.name));
+
+    let mut broker = share(&|name| view.text(name)?.parse().ok());
+    if let Ok(clients_max) = u32::try_from(setup.descriptors.clients_max()) {
+        broker.count_max = broker.count_max.min(clients_max);
+    }
+    Limits {
+        broker,
+        waiting_max: setup.descriptors.waiting_max(),
+        listeners: setup.listeners.iter().map(of_listener).collect(),
+        lines: lines.collect(),
+        per_ip_max: unsigned(per_ip_max),
+        per_ip_overrides,
+        samples: unsigned(view.int("quota.window.num")),
+        sample_seconds: unsigned(view.int("quota.window.size.seconds")),
+    }
+}
+
+/// Converts a count, treating negative values as 0.
+fn unsigned(count: i32) -> u32 {
+    u32::try_from(count).unwrap_or(0)
+}
+
+/// Returns a shard with the fewest connections, breaking ties pseudo-randomly by the client's port.
+/// With a fixed order, clients that pair an idle connection with a busy one, as Java clients do,
+/// would put all busy ones on every second shard. `loads` holds each shard's connection count and
+/// must not be empty.
+fn least_loaded(loads: &[u32], port: u16) -> ShardId {
+    let least = loads.iter().min();
+    let shards = (0..).zip(loads).filter(|(_, load)| Some(*load) == least);
+    let lot = Random::new(port.into()).u32() as usize % shards.clone().count().max(1);
+    ShardId(shards.map(|(shard, _)| shard).nth(lot).unwrap_or(0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_of_the_least_loaded_shards_is_drawn_and_no_other() {
+        let mut drawn = [0; 4];
+        // Linux assigns even ephemeral ports to outgoing connections.
+        for port in (40_000..41_200).step_by(2) {
+            drawn[usize::from(least_loaded(&[3, 4, 3, 3], port).0)] += 1;
+        }
+        assert_eq!(drawn.map(|count| count > 150), [true, false, true, true], "{drawn:?}");
+        assert_eq!(drawn[1], 0);
+    }
+}

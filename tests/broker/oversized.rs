@@ -81,6 +81,9 @@ fn a_request_that_would_multiply_its_size_loses_only_its_connection() {
     let elect = ElectLeadersRequest { topic_partitions: Some(vec![topic]), ..Default::default() };
     assert!(call(&broker, &elect, 2).is_err());
 
+    let protocols = vec![JoinGroupRequestProtocol::default(); 101];
+    assert!(call(&broker, &JoinGroupRequest { protocols, ..Default::default() }, 0).is_err());
+
     let list =
         ListGroupsRequest { states_filter: vec![String::new(); 20_000], ..Default::default() };
     assert!(call(&broker, &list, 4).is_err());

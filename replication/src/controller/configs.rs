@@ -250,8 +250,9 @@ pub(super) fn plan_overrides(
     let tables = context.tables;
     let mut after = current.clone();
     let mut records = Vec::new();
-    for (index, change) in changes.iter().enumerate() {
-        if changes[..index].iter().any(|before| before.name == change.name) {
+    let mut names = BTreeSet::new();
+    for change in changes {
+        if !names.insert(&change.name) {
             return Err(invalid_request(format!(
                 "configuration '{}' is given more than once",
                 change.name

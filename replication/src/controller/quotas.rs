@@ -2,6 +2,8 @@
 //!
 //! Source: KIP-546, KIP-612 (IP quotas).
 
+use std::collections::BTreeSet;
+
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
@@ -80,8 +82,9 @@ fn plan(image: &Image, entity: &QuotaEntity, request: &AlterQuota) -> Result<Vec
     let keys = check_entity(entity)?;
     let current = image.quota(entity);
     let mut records = Vec::new();
-    for (index, (key, value)) in request.changes.iter().enumerate() {
-        if request.changes[..index].iter().any(|(before, _)| before == key) {
+    let mut changed = BTreeSet::new();
+    for (key, value) in &request.changes {
+        if !changed.insert(key) {
             return Err(refuse(format!("quota '{key}' is given more than once")));
         }
         let is_set = current.is_some_and(|current| current.contains_key(key));

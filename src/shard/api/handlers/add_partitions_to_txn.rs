@@ -12,6 +12,7 @@ use millrace_replication::controller::is_internal_topic;
 use millrace_transactions::{Producer, Protocol, TxnRequest, TxnResponse};
 
 use crate::shard::api::Handler;
+use crate::shard::api::handlers::amplification::is_repetitive;
 use crate::shard::api::handlers::transactions::code_of;
 use crate::shard::network::ReplyTo;
 
@@ -38,6 +39,10 @@ impl Handler<'_> {
                 topics: body.v3_and_below_topics,
             }]
         };
+        if transactions.iter().any(has_too_many_repeats) {
+            return self.refuse_excessive(to);
+        }
+
         let mut results: Vec<_> =
             transactions.iter().map(|it| self.check_partitions(client, it, version)).collect();
         let valid = transactions.into_iter().zip(&results).filter(|(_, result)| is_valid(result));
@@ -103,6 +108,13 @@ impl Handler<'_> {
         }
         result
     }
+}
+
+fn has_too_many_repeats(transaction: &AddPartitionsToTxnTransaction) -> bool {
+    let topics = transaction.topics.iter();
+    is_repetitive(
+        topics.flat_map(|topic| topic.partitions.iter().map(|index| (index, &topic.name))),
+    )
 }
 
 fn request_of(transaction: AddPartitionsToTxnTransaction) -> TxnRequest {

@@ -20,10 +20,16 @@ const PROTOCOL_FROM: i16 = 5;
 
 /// The first version of LeaveGroup that lists several members, each with its own result.
 const BATCH_FROM: i16 = 3;
+/// The most protocols of one member. The coordinator compares each with all others.
+const PROTOCOLS_MAX: usize = 100;
 
 impl Handler<'_> {
     /// Sends the request to the coordinator, which responds once the other members have joined.
     pub(crate) fn join_group(&mut self, to: &ReplyTo, body: JoinGroupRequest) {
+        if body.protocols.len() > PROTOCOLS_MAX {
+            return self.refuse_excessive(to);
+        }
+
         let query = GroupRequest::Join(Box::new(body), self.requester(to));
         self.request_from_group(to, query, |result| {
             if let GroupResponse::Joined(it) = result { Some(it) } else { None }

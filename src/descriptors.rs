@@ -86,6 +86,11 @@ impl Descriptors {
         self.files() > self.files_max() / 4 * 3
     }
 
+    /// Whether files have taken descriptors of the reserve.
+    pub(crate) fn is_exceeded(&self) -> bool {
+        self.files() > self.files_max()
+    }
+
     fn files_min(&self) -> usize {
         self.share(8)
     }

@@ -88,7 +88,12 @@ impl Acceptor {
             return self.reject(cx, arrival, Restriction::Throttled);
         }
         if !self.limiter.arrive(arrival) {
-            return self.reject(cx, arrival, Restriction::Refused);
+            if !self.lacks_descriptors(cx) {
+                return self.reject(cx, arrival, Restriction::Refused);
+            }
+            // The queue is short, and a burst may have filled it with clients that have given up.
+            let oldest = self.limiter.replace_oldest(arrival);
+            self.reject(cx, oldest, Restriction::Refused);
         }
 
         self.admit_waiting(cx);
@@ -239,8 +244,12 @@ impl Acceptor {
         }
     }
 
+    fn lacks_descriptors(&self, cx: &Context) -> bool {
+        self.limiter.count() as usize >= cx.setup.descriptors.clients_max()
+    }
+
     fn report_limit(&self, cx: &mut Context) {
-        if self.limiter.count() as usize >= cx.setup.descriptors.clients_max() {
+        if self.lacks_descriptors(cx) {
             cx.counters.exhausted.add(1);
             cx.report_backpressure(Resource::Descriptors);
         } else {

@@ -160,6 +160,14 @@ impl ConnectionLimiter {
         has_room
     }
 
+    /// Queues a connection that [`Self::arrive`] had no room for, and returns the oldest one of its
+    /// listener, which must be closed instead.
+    pub(crate) fn replace_oldest(&mut self, arrival: Arrival) -> Arrival {
+        let waiting = &mut self.lines[self.limits.line_of(arrival.listener)].waiting;
+        waiting.push_back(arrival);
+        waiting.pop_front().expect("a connection was just queued")
+    }
+
     /// Returns the decision on the next connection that may proceed, if there is one.
     pub(crate) fn next(&mut self, now: Mono) -> Option<Verdict> {
         let (first, count) = (self.first, self.lines.len());

@@ -130,7 +130,8 @@ impl Replicas {
             }
         }
 
-        if now >= self.open_files.check_at {
+        // Recovering logs do not wait for the budget, so they can exceed it quickly.
+        if now >= self.open_files.check_at || cx.setup.descriptors.is_exceeded() {
             self.open_files.check_at = now.plus_ms(SCARCE_MS);
             if cx.setup.descriptors.is_scarce() {
                 self.schedule_open_files(cx);
@@ -191,7 +192,9 @@ impl Replicas {
     pub(super) fn on_open_files_due(&mut self, cx: &mut Context, network: &mut Network) {
         self.open_files.retry_at = None;
         if self.open_files.waiting.is_empty() {
-            return cx.send_all(|| ReplicaMessage::ShedFiles(Shedding::Idle));
+            let is_exceeded = cx.setup.descriptors.is_exceeded();
+            let shedding = if is_exceeded { Shedding::Urgent } else { Shedding::Idle };
+            return cx.send_all(|| ReplicaMessage::ShedFiles(shedding));
         }
 
         cx.send_all(|| ReplicaMessage::ShedFiles(Shedding::Urgent));

@@ -11,7 +11,7 @@ use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, Topi
 use super::node::id_of;
 use super::script::Script as _;
 use super::terms::{Control, Scenario};
-use super::{Cluster, HEALING_NS, Plant, SECOND, Terms, controller};
+use super::{Cluster, Plant, SECOND, Terms, controller};
 
 /// Each node's `RLIMIT_NOFILE`. There are more partitions, and more clients.
 const DESCRIPTORS: usize = 160;
@@ -92,7 +92,7 @@ fn restart_among_idle_clients(cluster: &mut Cluster, restarted: usize) -> Result
     }
     cluster.run(6 * SECOND)?;
 
-    let deadline = cluster.now + HEALING_NS;
+    let deadline = cluster.now + 20 * SECOND;
     while !cluster.nodes[restarted].is_serving() || !controller::is_whole(cluster.image()) {
         if cluster.now > deadline {
             return Err(format!("node {} does not rejoin", id_of(restarted)));
@@ -100,6 +100,8 @@ fn restart_among_idle_clients(cluster: &mut Cluster, restarted: usize) -> Result
         cluster.pause(100)?;
     }
 
+    // Recovered logs must be synced before their files can be closed.
+    cluster.run(3 * SECOND)?;
     for (node, clients) in cluster.nodes.iter().zip(clients) {
         let open =
             clients.iter().filter(|client| node.world.client_end(**client).is_none()).count();

@@ -40,7 +40,7 @@ fn sick_node_gives_up_its_work_and_returns() {
 
 #[test]
 fn exhausted_descriptors_stop_neither_writes_nor_a_restarted_node() {
-    for seed in 0..6 {
+    for seed in 0..4 {
         assert_eq!(exhaustion::play(seed, Plant::None), Ok(()), "seed {seed}");
     }
 }

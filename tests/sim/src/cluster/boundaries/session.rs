@@ -97,7 +97,7 @@ impl Session {
                 self.set("topic", value.clone());
             }
             (ApiKey::DescribeQuorum, name @ ("leader_epoch" | "leader_id")) => {
-                self.set(name, value.clone())
+                self.set(name, value.clone());
             }
             (_, "generation_id") => self.set("member_epoch", value.clone()),
             (ApiKey::ListTransactions, _) => {}

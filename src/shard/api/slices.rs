@@ -5,7 +5,7 @@
 
 use millrace_io::slab::Key;
 use millrace_net::Message;
-use millrace_wire::Writer;
+use millrace_wire::{TooLong, Writer};
 
 use crate::shard::api::Handler;
 use crate::shard::api::requests::{Pending, Then};
@@ -88,21 +88,25 @@ impl Handler<'_> {
         self.in_slices(
             to,
             items.into_iter(),
-            body,
-            move |handler, to, body, item| {
+            Ok::<Writer, TooLong>(body),
+            move |handler, to, encoded, item| {
+                let Ok(body) = encoded else { return 1 };
                 let mut single = Writer::new();
                 describe(handler, to, item).encode(&mut single, to.version);
-                let single = single.into_vec();
-                body.raw(&single[head_bytes..single.len() - tail_bytes]);
+                match single.finish() {
+                    Ok(single) => body.raw(&single[head_bytes..single.len() - tail_bytes]),
+                    Err(error) => *encoded = Err(error),
+                }
                 SETTINGS_WORK
             },
-            move |handler, to, mut body: Writer| {
-                if is_flexible {
-                    body.no_tagged_fields();
-                }
-                handler
-                    .network
-                    .reply_with(handler.cx, to, |writer, _| writer.raw(&body.into_vec()));
+            move |handler, to, encoded: Result<Writer, TooLong>| match encoded {
+                Ok(body) => handler.network.reply_with(handler.cx, to, |writer, _| {
+                    writer.raw(&body.into_vec());
+                    if is_flexible {
+                        writer.no_tagged_fields();
+                    }
+                }),
+                Err(error) => handler.network.fail_unencodable(handler.cx, to, error),
             },
         );
     }

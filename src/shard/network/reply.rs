@@ -155,7 +155,7 @@ impl Network {
     /// Fails a request whose response cannot be encoded. It closes the client's connection, but
     /// not that of a broker which forwarded the request.
     #[cold]
-    fn fail_unencodable(&mut self, cx: &mut Context, to: &ReplyTo, error: TooLong) {
+    pub(crate) fn fail_unencodable(&mut self, cx: &mut Context, to: &ReplyTo, error: TooLong) {
         cx.counters.encoding_failures.add(1);
         warn!(target: target::NETWORK, api = to.api.name(), "cannot encode a response: {error}");
 

@@ -31,12 +31,11 @@ const ALL: [ResourceType; 5] = [
 
 impl Handler<'_> {
     /// Responds from the image and the static configuration.
-    pub(crate) fn describe_configs(&mut self, to: &ReplyTo, body: DescribeConfigsRequest) {
+    pub(crate) fn describe_configs(&mut self, to: &ReplyTo, mut body: DescribeConfigsRequest) {
         if is_excessive(&body.resources) {
             return self.refuse_excessive(to);
         }
 
-        let mut body = body;
         let resources = std::mem::take(&mut body.resources);
         let is_flexible = to.version >= DescribeConfigsResponse::FLEXIBLE_FROM;
         self.reply_with_settings(to, is_flexible, resources, move |handler, to, resource| {

@@ -34,8 +34,6 @@ pub struct Membership {
 /// A controller with dedicated controller listeners.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ControllerRole {
-    /// The names of the controller listeners.
-    pub listeners: Vec<String>,
     /// `controller.quorum.voters`. Empty if the voters are stored in the metadata log.
     pub voters: StaticVoters,
     /// Whether the process is also a broker.
@@ -175,7 +173,6 @@ impl Membership {
             incarnation: None,
             is_joining,
             controller_role: is_controller.then_some(ControllerRole {
-                listeners,
                 voters: voters(view)?,
                 has_broker: has_role(view, "broker"),
             }),

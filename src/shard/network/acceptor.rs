@@ -267,7 +267,7 @@ pub(super) fn may_be_node(cx: &Context, arrival: &Arrival) -> bool {
     let name = &setup.listeners[usize::from(arrival.listener.0)].name;
     let serves_nodes = *name == setup.inter_broker
         || name == setup.quorum_listener()
-        || setup.controller_role().is_some_and(|role| role.listeners.contains(name));
+        || setup.controller_endpoint(name).is_some();
     has_peers && serves_nodes
 }
 

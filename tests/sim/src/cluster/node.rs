@@ -140,7 +140,6 @@ impl Node {
             incarnation: None,
             is_joining: control == Control::Joined,
             controller_role: controllers.contains(&self.index).then(|| ControllerRole {
-                listeners: vec![LISTENERS[1].to_owned()],
                 voters: controllers.map(|index| (id_of(index), address(index))).collect(),
                 has_broker: self.index < self.terms.brokers(),
             }),

@@ -147,7 +147,7 @@ impl Cluster {
             let to = node::index_of(&host);
             if to == PLAYED {
                 self.network.add((from, client), Peer::Controller);
-            } else if self.nodes[to].is_up()
+            } else if self.nodes[to].listens_on(port)
                 && (port != node::PORT
                     || host == self.nodes[to].host && self.network.refused_until[to] <= self.now)
             {

@@ -238,6 +238,11 @@ impl Node {
         !self.shards.is_empty()
     }
 
+    pub(super) fn listens_on(&self, port: u16) -> bool {
+        let Some(setup) = self.shards.first().map(Shard::setup) else { return false };
+        setup.listeners.iter().any(|listener| listener.port == port)
+    }
+
     pub(super) fn is_serving(&self) -> bool {
         self.is_up() && self.shards.iter().all(Shard::is_serving)
     }

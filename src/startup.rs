@@ -9,8 +9,8 @@ use crate::config::PeerConfig;
 use crate::secured::ListenerTls;
 use crate::server::keystores;
 
-/// The `client.id` of these calls.
-const CLIENT_ID: &str = crate::shard::network::screening::STARTING_CLIENT_ID;
+/// The `client.id` of these calls. It is also their software name, which a founding node checks.
+const CLIENT_ID: &str = "millrace-cli";
 
 /// Returns the TLS and SASL settings with which this node connects to others.
 fn security(config: &PeerConfig) -> Result<Security, String> {

@@ -16,8 +16,6 @@ use crate::shard::context::Context;
 use crate::shard::network::limiter::ConnectionId;
 use crate::shard::network::{Network, NetworkMessage, Timer};
 
-/// The client id of a node that has no node id yet.
-pub(crate) const STARTING_CLIENT_ID: &str = "millrace-node";
 /// How long a rejected connection may take to send its client id.
 const CLIENT_ID_MS: u64 = 1_000;
 /// How long a connection with the client id of a node may take to log in and to be recognized.
@@ -187,7 +185,7 @@ fn is_node_client_id(client_id: &str) -> bool {
         Some(rest) => rest.split_once('-').map_or(rest, |(node_id, _)| node_id),
         None => client_id.strip_prefix("raft-client-").unwrap_or(client_id),
     };
-    node_id.parse::<u32>().is_ok() || client_id == STARTING_CLIENT_ID
+    node_id.parse::<u32>().is_ok()
 }
 
 #[cfg(test)]
@@ -200,7 +198,7 @@ mod tests {
     #[test]
     fn a_claim_depends_on_the_whole_client_id() {
         let frame = |client_id| request_frame(&greeting(), 3, 1, client_id);
-        for id in ["broker-2", "broker-2-fetcher-0", "raft-client-3", "3", STARTING_CLIENT_ID] {
+        for id in ["broker-2", "broker-2-fetcher-0", "raft-client-3", "3"] {
             let frame = frame(Some(id));
             assert_eq!(claim_of(&frame), Claim::Node, "{id}");
             assert!((0..14 + id.len()).all(|end| claim_of(&frame[..end]) == Claim::Unknown));

@@ -93,13 +93,16 @@ struct Queue {
     starved_until: Mono,
     /// Whether clients wait for these jobs.
     is_waited_for: bool,
+    /// Whether the thread of normal priority is running a job. The aside thread then starts none,
+    /// because the memory budget allows for one job at a time.
+    is_normal_busy: bool,
     is_closing: bool,
 }
 
 impl Queue {
     /// Returns the thread that should take the next job.
     fn lane(&self) -> Lane {
-        let is_starved = sys::mono() < self.starved_until;
+        let is_starved = self.is_normal_busy || sys::mono() < self.starved_until;
         match (self.is_waited_for, is_starved) {
             (false, false) => Lane::Idle,
             (false, true) => Lane::Nice,
@@ -257,6 +260,7 @@ impl Shared {
                 continue;
             }
             let Some(job) = queue.jobs.pop_front() else { continue };
+            queue.is_normal_busy = lane == Lane::Normal;
             drop(queue);
             let is_starved = self.run_job(lane, job, free_since);
             if lane == Lane::Aside && !is_starved {
@@ -266,6 +270,7 @@ impl Shared {
                 files::give_way();
             }
             queue = self.lock();
+            queue.is_normal_busy = false;
             if is_starved && matches!(lane, Lane::Idle | Lane::Aside) {
                 queue.starved_until = Mono(sys::mono().0 + STARVED_FOR_NS);
                 if lane == Lane::Aside {

@@ -121,6 +121,8 @@ pub(crate) struct Context {
     pub ops: Vec<Op<MessageBatch>>,
     /// The estimated CPU time of this turn's requests. See `network/scheduler.rs`.
     pub work_ns: usize,
+    /// The number of requests that wait for their next slice. See `api/slices.rs`.
+    pub sliced_requests: usize,
     backpressure_log: backpressure::BackpressureLog,
     pub pool: BufferPool,
     pub random: Random,
@@ -164,6 +166,7 @@ impl Context {
             now: Now { mono: Mono(0), wall: WallMs(0) },
             ops: Vec::new(),
             work_ns: 0,
+            sliced_requests: 0,
             backpressure_log: backpressure::BackpressureLog::default(),
             pool: BufferPool::new(setup.memory.shard.free_per_class),
             random: Random::new(seed ^ u64::from(id.0).wrapping_mul(0x9e37_79b9_7f4a_7c15)),

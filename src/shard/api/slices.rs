@@ -47,11 +47,13 @@ impl Handler<'_> {
             self.set_deadline(self.cx.now.mono.next_turn(), key);
         }
         self.api.slices.push_back(key);
+        self.cx.sliced_requests += 1;
     }
 
     /// Runs the next slice of the request at the front of the queue.
     pub(super) fn on_slice_due(&mut self, key: Key) {
         let front = self.api.slices.pop_front();
+        self.cx.sliced_requests -= 1;
         debug_assert_eq!(front, Some(key), "only the first request has a deadline");
         if let Some(&next) = self.api.slices.front() {
             self.set_deadline(self.cx.now.mono.next_turn(), next);

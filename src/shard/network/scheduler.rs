@@ -10,7 +10,6 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use millrace_io::Mono;
-use millrace_io::budget::Budget;
 use millrace_io::slab::Key;
 use millrace_net::ApiKey;
 
@@ -32,6 +31,8 @@ const LIGHT_BYTES_MAX: usize = 4 << 10;
 const REPORTED_WAIT_NS: u64 = 100_000_000;
 /// How soon requests that wait for response memory are tried again. Another shard may release it.
 const MEMORY_RETRY_MS: u64 = 10;
+/// A response that is built in slices counts only when it is complete, so few are built at a time.
+const SLICED_REQUESTS_MAX: usize = 2;
 
 /// Requests that wait only behind each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,11 +92,15 @@ impl Class {
     /// Returns whether the class must wait for response memory. Administrative tools get only half
     /// of it, so that they cannot keep clients from their metadata.
     #[inline]
-    fn lacks_memory(self, responses: &Budget) -> bool {
+    fn lacks_memory(self, cx: &Context) -> bool {
+        let responses = &cx.setup.memory.responses;
         match self {
             Self::Light | Self::Bulk => false,
             Self::Lookup => responses.used() >= responses.limit(),
-            Self::Admin => responses.used() >= responses.limit() / 2,
+            Self::Admin => {
+                responses.used() >= responses.limit() / 2
+                    || cx.sliced_requests >= SLICED_REQUESTS_MAX
+            }
         }
     }
 }
@@ -143,8 +148,7 @@ impl Network {
             self.begin_congested_turn();
         }
 
-        let must_queue =
-            self.scheduler.is_congested || Class::Admin.lacks_memory(&cx.setup.memory.responses);
+        let must_queue = self.scheduler.is_congested || Class::Admin.lacks_memory(cx);
         self.scheduler.slice_end_ns = if must_queue { 0 } else { TURN_NS };
     }
 
@@ -174,9 +178,7 @@ impl Network {
     pub(crate) fn next_frame(&mut self, cx: &mut Context, key: Key) -> Option<(Bytes, Mono)> {
         loop {
             let client = self.clients.get_mut(key)?;
-            let lacks_memory = |frame: &Bytes| {
-                Class::of_frame(frame, false).lacks_memory(&cx.setup.memory.responses)
-            };
+            let lacks_memory = |frame: &Bytes| Class::of_frame(frame, false).lacks_memory(cx);
             let must_wait = cx.work_ns >= self.scheduler.slice_end_ns
                 || self.scheduler.is_congested && client.next_unstarted().is_some_and(lacks_memory);
             if must_wait && !client.is_node {
@@ -228,13 +230,13 @@ impl Network {
         for class in Class::ALL {
             let queue = &mut self.scheduler.queues[class as usize];
             let Some(&(key, since)) = queue.clients.front() else { continue };
-            if class.lacks_memory(&cx.setup.memory.responses) {
+            if class.lacks_memory(cx) {
                 cx.report_backpressure(Resource::ResponseMemory);
                 next_turn.get_or_insert(now.plus_ms(MEMORY_RETRY_MS));
                 continue;
             }
             if queue.spent_ns >= TURN_NS {
-                next_turn = Some(Mono(now.0 + 1));
+                next_turn = Some(now.next_turn());
                 continue;
             }
 

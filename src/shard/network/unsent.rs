@@ -102,6 +102,10 @@ impl Network {
         let to = &request.to;
         let mut body = Writer::new();
         response.encode(&mut body, to.version);
+        if let Err(error) = body.check() {
+            return self.fail_unencodable(cx, to, error);
+        }
+
         let inputs = if body.len() > UNSENT_BYTES_MAX { self.inputs_of(request) } else { None };
         let Some(inputs) = inputs else {
             return self.reply_with(cx, to, |writer, _| writer.raw(body.as_slice()));

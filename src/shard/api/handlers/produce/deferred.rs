@@ -12,7 +12,7 @@ use millrace_engine::validate::{Effort, validate_within};
 use millrace_engine::{Origin, ProduceError, ValidatedBatch};
 use millrace_io::slab::Key;
 use millrace_io::ticket::Ticket;
-use millrace_io::{Completion, Computed, Mono, Op, Token, WallMs, Work};
+use millrace_io::{Completion, Computed, Op, Token, WallMs, Work};
 use millrace_net::ErrorCode;
 
 use super::{Waiting, failure};
@@ -57,7 +57,7 @@ impl Handler<'_> {
     /// Queues a parked request that has unvalidated batches.
     pub(super) fn defer_validation(&mut self, key: Key) {
         if self.api.deferred_produces.inline.is_empty() {
-            self.set_deadline(Mono(self.cx.now.mono.0 + 1), VALIDATION_TIMER);
+            self.set_deadline(self.cx.now.mono.next_turn(), VALIDATION_TIMER);
         }
         self.api.deferred_produces.inline.push_back(key);
     }
@@ -78,7 +78,7 @@ impl Handler<'_> {
         }
 
         if !self.api.deferred_produces.inline.is_empty() {
-            self.set_deadline(Mono(self.cx.now.mono.0 + 1), VALIDATION_TIMER);
+            self.set_deadline(self.cx.now.mono.next_turn(), VALIDATION_TIMER);
         }
     }
 

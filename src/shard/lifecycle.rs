@@ -184,6 +184,11 @@ impl Supervisor<'_> {
         let LifecycleMessage::Notice(MetadataNotice::Image(_, delta)) = message else {
             return is_opening && matches!(message, LifecycleMessage::ReportOffsets);
         };
+        // A shard that recovers from a stall receives several images at once.
+        if self.replicas.is_applying_image() {
+            return true;
+        }
+
         // A new idempotent producer needs a block of ids before its first record.
         let others = || ImageDelta { producer_ids_changed: false, ..ImageDelta::clone(delta) };
         // After a crash, a successor of the deleted topic would adopt a directory without an id.

@@ -1,7 +1,7 @@
 //! Applies the changes of a metadata image to the shard's partitions.
 //!
 //! Leaders and ISRs change at once. Deleting, creating and reconfiguring logs is spread over turns.
-//! The shard reports the image as applied only afterwards, and receives no other image before that.
+//! The shard reports the image as applied only afterwards, and holds back the next image until then.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -68,6 +68,11 @@ impl ImageChanges {
 }
 
 impl Replicas {
+    /// Whether a part of the current image is left for later turns.
+    pub(crate) fn is_applying_image(&self) -> bool {
+        !self.image_changes.is_empty()
+    }
+
     /// Begins to delete, create and change partitions for a new image.
     pub(crate) fn apply_delta(
         &mut self,

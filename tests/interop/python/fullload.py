@@ -136,15 +136,19 @@ class Job:
         self.group = Process("group", command, self.cluster.folder)
         self.cluster.wait("the group has all partitions", lambda: len(self.committed()) == PARTITIONS, 120)
 
+    def start_producer(self, command, *options):
+        number = str(len(self.producers))
+        command = [*command, *self.client_arguments(self.stop_producers), number, *options]
+        self.producers.append(Process(f"producer-{number}", command, self.cluster.folder))
+
     def start_producers(self):
-        for number in range(KCAT_PRODUCERS + JAVA_PRODUCERS):
-            arguments = [*self.client_arguments(self.stop_producers), str(number)]
-            if number < KCAT_PRODUCERS:
-                partition = "0" if number < HOT_PRODUCERS else ANY_PARTITION
-                command = ["bash", "-c", KCAT, FEEDER, *arguments, partition]
-            else:
-                command = self.java_client("produce", *arguments)
-            self.producers.append(Process(f"producer-{number}", command, self.cluster.folder))
+        # Under full load, a JVM would need most of a short run to start.
+        for _ in range(JAVA_PRODUCERS):
+            self.start_producer(self.java_client("produce"))
+        self.cluster.wait("a Java producer has started", lambda: self.stored() > 0, 120)
+
+        for index in range(KCAT_PRODUCERS):
+            self.start_producer(["bash", "-c", KCAT, FEEDER], "0" if index < HOT_PRODUCERS else ANY_PARTITION)
 
     def committed(self):
         futures = self.admin.list_consumer_group_offsets([ConsumerGroupTopicPartitions(TOPIC)])
@@ -211,8 +215,8 @@ class Job:
 
     def produce(self):
         """Runs the producers, and returns the seconds until their last line was acknowledged."""
-        start = time.monotonic()
         self.start_producers()
+        start = time.monotonic()
         self.supervise_until("the load ends", lambda: time.monotonic() >= start + SECONDS, SECONDS + 300)
 
         self.stop_producers.touch()

@@ -124,6 +124,8 @@ struct Queue {
     clients: VecDeque<(Key, Mono)>,
     /// The work of the class in this turn.
     spent_ns: usize,
+    /// When the class last waited for memory, and not for the CPU.
+    blocked_at: Mono,
 }
 
 /// The connections whose requests wait for a later slice.
@@ -231,6 +233,7 @@ impl Network {
             let queue = &mut self.scheduler.queues[class as usize];
             let Some(&(key, since)) = queue.clients.front() else { continue };
             if class.lacks_memory(cx) {
+                queue.blocked_at = now;
                 cx.report_backpressure(Resource::ResponseMemory);
                 next_turn.get_or_insert(now.plus_ms(MEMORY_RETRY_MS));
                 continue;
@@ -244,7 +247,7 @@ impl Network {
             if let Some(client) = self.clients.get_mut(key) {
                 client.is_deferred = false;
             }
-            if now.since(since) > REPORTED_WAIT_NS {
+            if now.since(since.max(queue.blocked_at)) > REPORTED_WAIT_NS {
                 cx.report_backpressure(Resource::Cpu);
             }
             self.scheduler.running = Some((key, class));

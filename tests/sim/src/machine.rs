@@ -124,7 +124,8 @@ impl Machine {
         setup.log_dirs = self.log_dirs.iter().map(dir).collect();
         self.in_flight = InFlight::default();
         setup.wal_bytes = self.wal_bytes;
-        if self.incarnations % 3 == 2 {
+        // Tiny budgets send batches to the worker thread, and a batch on which it panics is refused.
+        if self.incarnations % 3 == 2 && self.world.faults().work_dies == 0 {
             setup.memory = Arc::new(setup::tiny_memory(self.shard_count));
         }
         if self.world.is_veiled() {

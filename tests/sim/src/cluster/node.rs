@@ -208,6 +208,8 @@ impl Node {
         (setup.replicas.wait_ms_max, setup.replicas.lag_ms_max) = (400, 600);
         if self.terms.has_overload() {
             setup.memory = Arc::new(super::overload::memory(self.terms, setup.shards));
+            // A burst takes many fetches, in addition to the long poll that precedes it.
+            setup.replicas.lag_ms_max = 1_500;
         }
         // A node uses a wiped disk again only if it is a mount point.
         let second = LogDir { is_mount: true, ..LogDir::at(moves::LOG_DIRS[1], self.boot_id) };

@@ -88,7 +88,14 @@ fn fields(text: &str, left_out: &[&str]) -> Vec<String> {
     // The other crate spells KRaft as two words.
     let mut text = text.replace("unknown_tagged_fields: {}", "").replace("k_raft", "kraft");
     // Millrace's own tagged fields are never sampled, and the foreign side lacks them.
-    for own in ["replica_states: []", "mirror: b\"\"", "wants_report: false"] {
+    for own in [
+        "replica_states: []",
+        "mirror: b\"\"",
+        "wants_report: false",
+        "is_sick: false",
+        "unreachable_brokers: []",
+        "is_unreachable: false",
+    ] {
         text = text.replace(own, "");
     }
     for own in ["caller: Caller {", "responder: Responder {", "report: NodeReport {"] {

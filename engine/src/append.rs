@@ -34,8 +34,9 @@ use crate::sync::pass::Holding;
 use crate::validate::ValidatedBatch;
 use crate::wires::{Outcome, Pending};
 
-/// The maximum number of queued batches. Further appends are rejected.
-pub const QUEUE_BATCHES_MAX: usize = 16_384;
+/// The maximum number of queued batches. Further appends are rejected. The broker slows producers
+/// down by the bytes in flight, which must take effect first even if batches are tiny.
+pub const QUEUE_BATCHES_MAX: usize = 1 << 20;
 /// The maximum number of batches per write. Each needs two iovecs, and `IOV_MAX` is 1024.
 pub const GROUP_BATCHES_MAX: usize = 512;
 /// A vectored write takes no further batch once it has reached this many bytes.

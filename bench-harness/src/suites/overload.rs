@@ -23,7 +23,6 @@ use light_client::LightClient;
 /// The offered loads, in percent of the capacity.
 const LOADS_PERCENT: [usize; 6] = [50, 100, 200, 300, 500, LOAD_PERCENT_MAX];
 const LOAD_PERCENT_MAX: usize = 1000;
-const TOPIC: &str = "overload";
 const PARTITIONS: i32 = 16;
 /// The requests that a producer has in flight, as in Kafka's Java client.
 const DEPTH: usize = 5;
@@ -79,20 +78,26 @@ fn measure(server: &Server, options: OverloadOptions) -> Result<OverloadResult> 
     Ok(OverloadResult { server: server.spec().name(), capacity, steps: steps.into() })
 }
 
+/// Each run has its own topic, because a broker refuses writes while it is still deleting a topic of
+/// the same name. All names have one length, so that the connections keep their frame positions.
+fn shape_of(run: usize) -> ProduceShape {
+    let topic = format!("overload-{run:08}");
+    ProduceShape { topic, partitions: PARTITIONS, batch: BATCH, acks: -1 }
+}
+
 /// The connections to the broker, which all runs share.
 struct Clients {
     admin: Client,
     light: LightClient,
-    plan: ProducePlan,
+    /// The number of runs so far.
+    runs: usize,
     producers: Connected<ProducePlan>,
     duration: Duration,
 }
 
 impl Clients {
     fn connect(server: &Server, options: OverloadOptions) -> Result<Self> {
-        let topic = TOPIC.to_owned();
-        let shape = ProduceShape { topic, partitions: PARTITIONS, batch: BATCH, acks: -1 };
-        let plan = ProducePlan::new(&shape)?;
+        let plan = ProducePlan::new(&shape_of(0))?;
         let leaders = Leader::of_all(server.addr(), PARTITIONS);
         Ok(Self {
             admin: Client::connect(server.addr())?,
@@ -102,17 +107,21 @@ impl Clients {
                 &plan,
                 options.producers * LOAD_PERCENT_MAX / 100,
             )?,
-            plan,
+            runs: 0,
             duration: options.duration,
         })
     }
 
     /// Loads a new topic while the light client runs, and deletes the topic.
     fn run(&mut self, connections: usize, pace: Pace) -> Result<OverloadRun> {
-        let Self { admin, light, plan, producers, duration } = self;
+        let Self { admin, light, runs, producers, duration } = self;
+        *runs += 1;
+        let shape = shape_of(*runs);
+        let plan = &mut ProducePlan::new(&shape)?;
+
         let options = RunOptions { connections, depth: DEPTH, requests: u64::MAX, pace };
         let configs = [("file.delete.delay.ms".to_owned(), "0".to_owned())];
-        admin.create_topic(TOPIC, PARTITIONS, &configs)?;
+        admin.create_topic(&shape.topic, PARTITIONS, &configs)?;
 
         let mut load = || -> Result<OverloadRun> {
             // The queues fill before the measurement starts.
@@ -145,7 +154,7 @@ impl Clients {
             })
         })?;
 
-        admin.delete_topic(TOPIC)?;
+        admin.delete_topic(&shape.topic)?;
         Ok(run)
     }
 }

@@ -21,6 +21,8 @@ use crate::shard::network::{ReplyTo, Request, request_work_ns};
 
 /// The most parked requests before those of clients are refused. The rest is reserved for nodes.
 const CLIENT_REQUESTS_MAX: usize = REQUESTS_MAX as usize / 16 * 15;
+/// The most that an Envelope adds to a forwarded request: a header, a principal and an address.
+const ENVELOPE_BYTES_MAX: usize = 128 << 10;
 
 impl Handler<'_> {
     /// Starts a request. As in Kafka, a malformed or unsupported request closes the connection,
@@ -40,8 +42,11 @@ impl Handler<'_> {
         let is_understood = served || header.key == ApiKey::ApiVersions;
         // A decoded message can be tens of times larger than its wire form, so requests other than
         // Produce, which is parsed in place, have a much lower size limit.
-        let is_small =
-            header.key == ApiKey::Produce || frame.len() <= self.cx.setup.small_request_bytes_max;
+        let small_bytes_max = self.cx.setup.small_request_bytes_max;
+        let is_small = header.key == ApiKey::Produce
+            || frame.len() <= small_bytes_max
+            || header.key == ApiKey::Envelope
+                && frame.len() <= small_bytes_max + ENVELOPE_BYTES_MAX;
         let has_room = self.api.requests.len() < CLIENT_REQUESTS_MAX
             || self.network.is_node(client) && !self.api.requests.is_full();
         if !is_understood || !is_small || !has_room {

@@ -16,6 +16,8 @@ use millrace::server::{Machine, Server};
 use millrace::startup;
 use millrace_cli::{Arguments, Command, Serve};
 use millrace_replication::random::Random;
+use millrace_uring::MapLargeBlocks;
+use mimalloc::MiMalloc;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag::register_conditional_shutdown;
 use tracing::{info, warn};
@@ -23,7 +25,7 @@ use tracing::{info, warn};
 /// Each request makes several small allocations that live until the responses of its turn are sent.
 /// glibc's per-thread cache holds only seven of each size and frees the rest on a slow path.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: MapLargeBlocks<MiMalloc> = MapLargeBlocks(MiMalloc);
 
 /// The exit status for an invalid configuration: `EX_CONFIG` in sysexits.h.
 const EXIT_CONFIG: u8 = 78;

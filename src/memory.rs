@@ -1,6 +1,6 @@
 //! Divides the node's memory limit among the buffers that load can enlarge.
 //!
-//! Each use has a fixed part, so that none can starve another. The parts add up to 13/16 of the
+//! Each use has a fixed part, so that none can starve another. The parts add up to 7/8 of the
 //! limit. The rest, and whatever is not in use, holds the broker's state and the page cache.
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,6 +24,10 @@ pub struct Memory {
     pub requests: RequestBudgets,
     /// Large responses that the kernel has not accepted yet.
     pub responses: Budget,
+    /// The same for administrative requests, so that tools cannot keep clients from their metadata.
+    pub admin_responses: Budget,
+    /// The state of consumers' long polls and fetch sessions that have many partitions.
+    pub fetches: Budget,
     /// The sockets' send buffers, where they exceed the minimum.
     pub socket_sends: Budget,
     /// The sockets' receive buffers, where they exceed the minimum.
@@ -34,8 +38,8 @@ pub struct Memory {
     pub tier_uploads: Budget,
     /// The buffers of downloads from the object store.
     pub tier_downloads: Budget,
-    /// The largest decompressed size of a batch. The node holds one such batch at a time.
-    pub decompressed_bytes_max: usize,
+    /// The memory for a batch that is too large for a shard. The node validates one at a time.
+    pub decompression_bytes: usize,
     /// The limits that each shard applies by itself.
     pub shard: ShardLimits,
 }
@@ -85,13 +89,15 @@ impl Memory {
                 oversized: Budget::new(request_bytes / 8),
                 next_trial: AtomicU64::new(0),
             },
-            responses: Budget::new(limit_bytes / 16),
+            responses: Budget::new(limit_bytes / 32),
+            admin_responses: Budget::new(limit_bytes / 32),
+            fetches: Budget::new(limit_bytes / 16),
             socket_sends: Budget::new(limit_bytes / 32),
             socket_receives: Budget::new(limit_bytes / 32),
             autotuned_receive_bytes: None,
             tier_uploads: Budget::new(limit_bytes / 16),
             tier_downloads: Budget::new(limit_bytes / 32),
-            decompressed_bytes_max: UNPACKED_BYTES_MAX.min(limit_bytes / 4),
+            decompression_bytes: limit_bytes / 4,
             shard: ShardLimits {
                 in_flight: request_bytes / 4 / shards,
                 received: shard_bytes / 32,
@@ -105,13 +111,20 @@ impl Memory {
         }
     }
 
+    /// Returns the largest decompressed size of a batch of which `copies` must fit in memory.
+    pub(crate) fn decompressed_bytes_max(&self, copies: usize) -> usize {
+        UNPACKED_BYTES_MAX.min(self.decompression_bytes / copies)
+    }
+
     /// Returns the shared budgets with their names in the metrics.
-    pub const fn budgets(&self) -> [(&'static str, &Budget); 8] {
+    pub const fn budgets(&self) -> [(&'static str, &Budget); 10] {
         [
             ("fast_requests", &self.requests.fast),
             ("slow_requests", &self.requests.slow),
             ("oversized_requests", &self.requests.oversized),
             ("responses", &self.responses),
+            ("admin_responses", &self.admin_responses),
+            ("fetches", &self.fetches),
             ("socket_sends", &self.socket_sends),
             ("socket_receives", &self.socket_receives),
             ("tier_uploads", &self.tier_uploads),
@@ -155,8 +168,8 @@ mod tests {
             let own =
                 in_flight + received + fetched + decompressed + compaction + 8 * free_per_class;
 
-            let total = shared + memory.decompressed_bytes_max + usize::from(shards) * own;
-            assert!(total <= limit / 16 * 13, "{total} of {limit} with {shards} shards");
+            let total = shared + memory.decompression_bytes + usize::from(shards) * own;
+            assert!(total <= limit / 8 * 7, "{total} of {limit} with {shards} shards");
         }
     }
 }

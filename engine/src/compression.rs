@@ -14,12 +14,13 @@ mod snappy;
 
 use std::io::{self, Read, Write};
 
-use output::{DOUBLED_BYTES_MAX, LARGE_BYTES};
 pub(crate) use reuse::with_decompressed;
 
 /// The compression ratio for which the output is allocated up front, so that it is seldom copied to
 /// grow.
 const USUAL_RATIO: usize = 4;
+/// A decoder is read in steps, because `read_to_end` zeroes capacity that may never be needed.
+const READ_STEP_BYTES: u64 = 1 << 20;
 
 /// The reason that compression or decompression failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -178,10 +179,12 @@ fn read_bounded(
     let corrupt = |error: io::Error| CompressionError::Corrupt { codec, reason: error.to_string() };
     let mut decoder = decoder.take((limit_bytes as u64).saturating_add(1));
 
-    decoder.by_ref().take(DOUBLED_BYTES_MAX as u64).read_to_end(&mut plain).map_err(corrupt)?;
-    if plain.len() == DOUBLED_BYTES_MAX {
-        plain.reserve_exact(LARGE_BYTES - DOUBLED_BYTES_MAX);
-        decoder.read_to_end(&mut plain).map_err(corrupt)?;
+    loop {
+        let mut step = decoder.by_ref().take(READ_STEP_BYTES);
+        step.read_to_end(&mut plain).map_err(corrupt)?;
+        if step.limit() > 0 {
+            break;
+        }
     }
 
     if plain.len() > limit_bytes {

@@ -9,6 +9,8 @@ pub enum Resource {
     RequestMemory,
     /// The memory of responses that clients have not read.
     ResponseMemory,
+    /// The memory of long polls and fetch sessions.
+    FetchMemory,
     /// The kernel's socket buffers.
     SocketMemory,
     /// The CPU time of a shard.
@@ -23,10 +25,11 @@ pub enum Resource {
 
 impl Resource {
     /// All resources, in the order of their discriminants.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::InFlightRequests,
         Self::RequestMemory,
         Self::ResponseMemory,
+        Self::FetchMemory,
         Self::SocketMemory,
         Self::Cpu,
         Self::Decompression,
@@ -40,6 +43,7 @@ impl Resource {
             Self::InFlightRequests => "in_flight_requests",
             Self::RequestMemory => "request_memory",
             Self::ResponseMemory => "response_memory",
+            Self::FetchMemory => "fetch_memory",
             Self::SocketMemory => "socket_memory",
             Self::Cpu => "cpu",
             Self::Decompression => "decompression",
@@ -54,6 +58,7 @@ impl Resource {
             Self::InFlightRequests => "requests arrive faster than they are stored and replicated",
             Self::RequestMemory => "large requests wait for memory (queued.max.request.bytes)",
             Self::ResponseMemory => "unread responses fill their part of millrace.memory.bytes",
+            Self::FetchMemory => "consumers' fetches fill their part of millrace.memory.bytes",
             Self::SocketMemory => "socket buffers fill their part of millrace.memory.bytes",
             Self::Cpu => "requests wait for the CPU time of a shard",
             Self::Decompression => "very large compressed batches wait to be validated",

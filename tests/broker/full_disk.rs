@@ -124,6 +124,12 @@ impl Filled {
         let mut offset = start.log_start_offset;
         while offset < self.acknowledged {
             let response = connection.fetch(self.topic, 0, offset).expect("a response");
+            if response.error_code == millrace_net::ErrorCode::OffsetOutOfRange.code() {
+                let end = connection.fetch(self.topic, 0, self.acknowledged).expect("a response");
+                assert!(end.log_start_offset > offset, "only retention may remove offset {offset}");
+                offset = end.log_start_offset;
+                continue;
+            }
             assert_eq!(response.error_code, 0, "{} at offset {offset}", self.topic);
             let records = response.records.unwrap_or_default();
             let before = offset;

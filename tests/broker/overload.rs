@@ -93,7 +93,7 @@ fn plain(bytes: usize) -> Bytes {
 fn compressible(timestamps: std::ops::Range<i64>) -> Bytes {
     let mut builder = BatchBuilder::new(BatchSpec { codec: Codec::Zstd, ..BatchSpec::default() });
     for timestamp in timestamps {
-        builder.append(timestamp, None, Some(&vec![0; 1 << 20]), &[]);
+        builder.append(timestamp, Some(b"key"), Some(&vec![0; 1 << 20]), &[]);
     }
     builder.build().unwrap()
 }
@@ -259,9 +259,40 @@ fn unread_administrative_responses_are_bounded_and_leave_room_for_other_clients(
     let _unread: Vec<_> = (0..100).map(|_| node.send_only(&frames)).collect();
 
     wait_until("the budget is used up", || node.backpressure("response_memory") > 0);
-    assert!(node.reserved("responses") < 5 * MIB);
+    assert!((1..5 * MIB).contains(&node.reserved("admin_responses")));
+    assert_eq!(node.reserved("responses"), 0);
     assert_eq!(node.connect().metadata().unwrap().topics.len(), 1);
     node.broker.wait_for_log("does not read its responses");
+}
+
+#[test]
+fn a_fetch_whose_state_does_not_fit_neither_waits_nor_gets_a_session() {
+    let node = Node::with_topic("2", 1);
+    let mut request = fetch_request(TOPIC, &vec![0; 15_000], 0, i32::MAX);
+    request.session_epoch = 0;
+    let _waiting = node.send_only(&request_frame(&request, FETCH_VERSION, 0, None));
+    wait_until("the first fetch waits", || node.reserved("fetches") > 4 * MIB);
+
+    let response = node.connect().request(&request, FETCH_VERSION).unwrap();
+    assert_eq!((response.error_code, response.session_id), (0, 0));
+    assert_eq!(node.backpressure("fetch_memory"), 1);
+
+    request.max_wait_ms = 0;
+    request.topics[0].partitions.truncate(1);
+    assert_ne!(node.connect().request(&request, FETCH_VERSION).unwrap().session_id, 0);
+}
+
+#[test]
+fn a_compacted_topic_refuses_a_batch_that_compaction_could_not_rewrite() {
+    let node = Node::start(&[]);
+    let mut connection = node.connect();
+    connection.create_topic(TOPIC, 1, &[("cleanup.policy", "compact")]);
+
+    let now = now_ms();
+    let errors = [15, 17].map(|mebibytes| {
+        connection.produce(TOPIC, 0, compressible(now..now + mebibytes)).unwrap().error_code
+    });
+    assert_eq!(errors, [0, ErrorCode::MessageTooLarge.code()]);
 }
 
 #[test]
@@ -301,7 +332,12 @@ fn batches_that_are_validated_later_keep_their_order_and_can_be_searched() {
     let partition = ListOffsetsPartition { timestamp: now + 17, ..Default::default() };
     let topics = vec![ListOffsetsTopic { name: TOPIC.to_owned(), partitions: vec![partition] }];
     let request = ListOffsetsRequest { replica_id: -1, topics, ..Default::default() };
-    assert_eq!(connection.request(&request, 4).unwrap().topics[0].partitions[0].offset, 17);
+    let before = node.broker.peak_bytes();
+    for _ in 0..20 {
+        assert_eq!(connection.request(&request, 4).unwrap().topics[0].partitions[0].offset, 17);
+    }
+    let growth = node.broker.peak_bytes().saturating_sub(before);
+    assert!(growth < 60 * MIB, "the lookups added {growth} bytes");
 
     let too_large = connection.produce(TOPIC, 0, compressible(now..now + 33)).unwrap();
     assert_eq!(too_large.error_code, ErrorCode::MessageTooLarge.code());

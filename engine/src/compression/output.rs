@@ -1,11 +1,5 @@
 //! The buffer into which decoders write.
 
-/// A buffer doubles up to this size, and then grows to [`LARGE_BYTES`] at once. Each doubling needs
-/// both buffers for a copy, whereas capacity that is never written costs no memory.
-pub(super) const DOUBLED_BYTES_MAX: usize = 24 << 20;
-/// This holds the largest valid batch and the LZ4 block that exceeds it.
-pub(super) const LARGE_BYTES: usize = crate::validate::UNPACKED_BYTES_MAX + (5 << 20);
-
 /// An output buffer that stays initialized between uses, so that it is zeroed only when it grows.
 #[derive(Default)]
 pub(super) struct Output {
@@ -19,9 +13,6 @@ impl Output {
     pub(super) fn room(&mut self, bytes: usize) -> &mut [u8] {
         let end = self.length + bytes;
         if self.bytes.len() < end {
-            if end > DOUBLED_BYTES_MAX {
-                self.bytes.reserve_exact(LARGE_BYTES.saturating_sub(self.bytes.len()));
-            }
             self.bytes.resize(end, 0);
         }
         &mut self.bytes[self.length..end]

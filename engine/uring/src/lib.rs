@@ -18,6 +18,7 @@
 //! sockets or starts threads. The only Millrace crate that it imports is `millrace-io`.
 
 mod alarm;
+mod allocator;
 mod append_probe;
 mod append_way;
 mod background;
@@ -52,6 +53,7 @@ mod table;
 mod uring;
 mod waker;
 
+pub use allocator::MapLargeBlocks;
 pub use append_probe::{AppendReport, Times, probe_append};
 pub use append_way::{AppendWay, keeps_reservations, set_append_way};
 pub use config::{AppendPolicy, Backend, DriverConfig};

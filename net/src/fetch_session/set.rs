@@ -65,6 +65,11 @@ impl<T: Default> FetchSet<T> {
         self.entries.len() - self.free.len()
     }
 
+    /// Returns the number of slots, including those of repeated and forgotten partitions.
+    pub const fn slot_count(&self) -> usize {
+        self.entries.len()
+    }
+
     /// Returns the number of partitions for which memory is allocated.
     pub const fn capacity(&self) -> usize {
         self.entries.capacity()

@@ -137,6 +137,7 @@ impl Network {
         if let Some(slot) = to.slot
             && let Some(client) = self.clients.get_mut(to.client)
         {
+            client.unsent.api = Some(to.api);
             let mut encoded = Ok(());
             client.connection.reply_with(slot, |writer| encoded = encode(writer));
             if let Err(error) = encoded {
@@ -172,6 +173,7 @@ impl Network {
         if let Some(slot) = to.slot
             && let Some(client) = self.clients.get_mut(to.client)
         {
+            client.unsent.api = Some(to.api);
             let bytes: usize = chunks.iter().map(Chunk::len).sum();
             client.connection.reply(slot, chunks);
             if bytes > SEND_BYTES_MIN {

@@ -89,20 +89,23 @@ impl Class {
         if class == Self::Light && is_bulk { Self::Bulk } else { class }
     }
 
-    /// Returns whether the class must wait for response memory. Administrative tools get only half
-    /// of it, so that they cannot keep clients from their metadata.
+    /// Returns whether the class must wait for response memory.
     #[inline]
     fn lacks_memory(self, cx: &Context) -> bool {
-        let responses = &cx.setup.memory.responses;
+        let memory = &cx.setup.memory;
         match self {
             Self::Light | Self::Bulk => false,
-            Self::Lookup => responses.used() >= responses.limit(),
+            Self::Lookup => memory.responses.used() >= memory.responses.limit(),
             Self::Admin => {
-                responses.used() >= responses.limit() / 2
+                memory.admin_responses.used() >= memory.admin_responses.limit()
                     || cx.sliced_requests >= SLICED_REQUESTS_MAX
             }
         }
     }
+}
+
+pub(super) fn is_administrative(api: ApiKey) -> bool {
+    Class::of_api(api) == Class::Admin
 }
 
 /// Estimates the work of a request, without its response and without decompression.
@@ -150,7 +153,9 @@ impl Network {
             self.begin_congested_turn();
         }
 
-        let must_queue = self.scheduler.is_congested || Class::Admin.lacks_memory(cx);
+        let must_queue = self.scheduler.is_congested
+            || Class::Lookup.lacks_memory(cx)
+            || Class::Admin.lacks_memory(cx);
         self.scheduler.slice_end_ns = if must_queue { 0 } else { TURN_NS };
     }
 

@@ -43,15 +43,12 @@ impl Network {
             self.flushable.push(key);
         }
 
-        let responses = &cx.setup.memory.responses;
         let reason = if let Some(reservation) = client.connection.reservation()
             && client.sender.check()
             && reservation.budget().has_waiters()
         {
             "sends a request too slowly"
-        } else if client.unsent.is_large()
-            && client.unsent.check(client.connection.unsent_bytes())
-            && responses.used() >= responses.limit() / 2
+        } else if client.unsent.is_large() && client.unsent.check(client.connection.unsent_bytes())
         {
             "does not read its responses"
         } else {

@@ -9,16 +9,18 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use millrace_io::Chunk;
-use millrace_io::budget::{Budget, Reservation};
+use millrace_io::budget::Reservation;
+use millrace_net::ApiKey;
 use millrace_net::header::append_response_header;
 use millrace_replication::{Image, Principal};
 use millrace_wire::Writer;
 
+use crate::memory::Memory;
 use crate::shard::context::Context;
 use crate::shard::network::Network;
 use crate::shard::network::client::UNSENT_BYTES_MAX;
 use crate::shard::network::reply::{ReplyTo, Request};
-use crate::shard::network::scheduler::RESPONSE_NS_PER_BYTE;
+use crate::shard::network::scheduler::{RESPONSE_NS_PER_BYTE, is_administrative};
 
 /// While the budget is exhausted, a client must read its responses within this many checks, which
 /// are a second apart, and one more for each [`BYTES_PER_CHECK`].
@@ -34,14 +36,21 @@ pub(super) struct Unsent {
     /// The size of a [`SharedResponse`] among them, which is counted once for all its clients.
     shared_bytes: usize,
     checks: usize,
+    /// The API of the latest response, which selects the budget.
+    pub(super) api: Option<ApiKey>,
 }
 
 impl Unsent {
     /// Counts the connection's `unsent_bytes`. Returns whether they are large.
     #[inline]
-    pub(super) fn update(&mut self, budget: &Budget, unsent_bytes: usize) -> bool {
+    pub(super) fn update(&mut self, memory: &Memory, unsent_bytes: usize) -> bool {
         let is_large = unsent_bytes > UNSENT_BYTES_MAX;
         if is_large {
+            let budget = match &self.reservation {
+                Some(reservation) => reservation.budget(),
+                None if self.api.is_some_and(is_administrative) => &memory.admin_responses,
+                None => &memory.responses,
+            };
             self.reservation = Some(budget.charge(unsent_bytes.saturating_sub(self.shared_bytes)));
         } else if self.is_large() {
             *self = Self::default();
@@ -53,10 +62,13 @@ impl Unsent {
         self.reservation.is_some()
     }
 
-    /// Counts one check of large responses, and returns whether the client is overdue.
+    /// Counts one check of large responses, and returns whether the client is overdue while its
+    /// budget is exhausted.
     pub(super) fn check(&mut self, unsent_bytes: usize) -> bool {
         self.checks += 1;
+        let budget = self.reservation.as_ref().map(Reservation::budget);
         self.checks > (CHECKS_MIN + unsent_bytes / BYTES_PER_CHECK).min(CHECKS_MAX)
+            && budget.is_some_and(|budget| budget.used() >= budget.limit())
     }
 }
 

@@ -68,14 +68,16 @@ impl Disk {
     }
 
     /// Creates a file and its parent directories durably. Tests use it to set up or corrupt data
-    /// between two runs of a process.
+    /// between two runs of a process. It ignores the capacity.
     pub fn put(&mut self, path: impl AsRef<Path>, content: Vec<u8>) {
+        let capacity_bytes = std::mem::replace(&mut self.capacity_bytes, u64::MAX);
         let path = path.as_ref();
         if let Some(parent) = path.parent() {
             self.make_dir(parent, false).expect("folders above a file are folders");
         }
-        self.write_whole(path, content).expect("space for a scene");
+        self.write_whole(path, content).expect("the path names a file");
         self.tree.commit_all();
+        self.capacity_bytes = capacity_bytes;
     }
 
     /// Removes a file or a directory tree durably, between two runs of a process.

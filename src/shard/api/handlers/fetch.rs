@@ -29,6 +29,7 @@ use millrace_wire::{Reader, Uuid, WireError};
 
 pub(crate) use self::subscription::Subscription;
 use self::subscription::{Fetch, FetchKind, Requester};
+use crate::metrics::backpressure::Resource;
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::fetch_metadata::is_of_metadata;
 use crate::shard::api::requests::Pending;
@@ -161,9 +162,21 @@ impl Handler<'_> {
     }
 
     /// Looks up and authorizes the active partitions, and starts to read them.
-    fn begin_fetch(&mut self, key: Key, fetch: Fetch) {
+    fn begin_fetch(&mut self, key: Key, mut fetch: Fetch) {
         self.attach(&fetch.to, key);
         let Some(Pending::Fetch(it)) = self.api.requests.get_mut(key) else { return };
+
+        // Without memory nothing is kept: the fetch does not wait, and it has no session.
+        if !fetch.is_follower && !it.reserve(&self.cx.setup.memory.fetches) {
+            self.cx.report_backpressure(Resource::FetchMemory);
+            if let FetchKind::Incremental(id) = fetch.kind {
+                self.api.fetches.sessions.close(id);
+            }
+            it.is_cached = false;
+            fetch.kind = FetchKind::Sessionless;
+            fetch.deadline = None;
+        }
+
         let Requester { client, replica, .. } = fetch.requester;
         if it.requester.replace(fetch.requester) != Some(fetch.requester) {
             it.parts.activate_all();
@@ -294,6 +307,7 @@ impl Handler<'_> {
         let Some(Pending::Fetch(mut it)) = self.api.requests.remove(key) else { return };
         it.parts.clear(|part| self.replicas.unwatch(self.cx, part.waiter));
         it.in_flight = 0;
+        it.reservation = None;
         let fetches = &mut self.api.fetches;
         if (1..=SPARE_PARTITIONS_MAX - fetches.spare_partitions).contains(&it.parts.capacity()) {
             fetches.spare_partitions += it.parts.capacity();

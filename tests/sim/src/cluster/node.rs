@@ -409,7 +409,12 @@ impl Node {
     /// Returns the memory that is reserved for requests and responses.
     pub(super) fn reserved_bytes(&self) -> usize {
         let Some(setup) = self.shards.first().map(Shard::setup) else { return 0 };
-        let budgets = setup.memory.requests.all().into_iter().chain([&setup.memory.responses]);
+        let budgets = setup
+            .memory
+            .requests
+            .all()
+            .into_iter()
+            .chain([&setup.memory.responses, &setup.memory.admin_responses]);
         budgets.map(Budget::used).sum()
     }
 

@@ -5,6 +5,7 @@
 //! client lists the partition (decision 16).
 
 use millrace_io::Mono;
+use millrace_io::budget::{Budget, Reservation};
 use millrace_io::slab::Key;
 use millrace_net::ErrorCode;
 use millrace_net::fetch_session::{Entry, FetchSet};
@@ -19,6 +20,10 @@ use crate::shard::replicas::Replicas;
 
 /// The estimated work of reading one partition.
 const READ_NS: usize = 1_000;
+/// The memory of a partition, with an estimate for its index entry and its waiter.
+const PARTITION_BYTES: usize = size_of::<Entry<Part>>() + 128;
+/// A subscription with up to this many partitions is part of every connection's minimum.
+const UNCOUNTED_PARTITIONS_MAX: usize = 64;
 
 #[derive(Debug, Default)]
 pub(crate) struct Subscription {
@@ -33,6 +38,8 @@ pub(crate) struct Subscription {
     pub(super) in_flight: usize,
     /// Whether a partition was woken since the last reads began.
     pub(super) is_woken: bool,
+    /// The memory of `parts`, if a consumer has many.
+    pub(super) reservation: Option<Reservation>,
 }
 
 /// Everything besides a partition's own state that decides what a read of it returns. If any of it
@@ -160,6 +167,23 @@ impl Fetch {
 }
 
 impl Subscription {
+    /// Reserves the memory of the partitions. Returns false if it does not fit in the budget.
+    #[inline]
+    pub(super) fn reserve(&mut self, budget: &Budget) -> bool {
+        let slots = self.parts.slot_count();
+        let bytes = slots * PARTITION_BYTES;
+        if slots <= UNCOUNTED_PARTITIONS_MAX
+            || self.reservation.as_ref().is_some_and(|reserved| reserved.bytes() == bytes)
+        {
+            return true;
+        }
+
+        self.reservation = None;
+        let fits = budget.used() + bytes <= budget.limit();
+        self.reservation = fits.then(|| budget.charge(bytes));
+        fits
+    }
+
     /// Reads the stale partitions. `key` is the subscription's key among the parked requests.
     pub(super) fn read(&mut self, cx: &mut Context, replicas: &mut Replicas, key: Key) {
         let Some(fetch) = &mut self.fetch else { return };

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use millrace_engine::validate::{Effort, validate_within};
+use millrace_engine::validate::{Effort, Keys, validate_within};
 use millrace_engine::{Origin, ProduceError, ValidatedBatch};
 use millrace_io::slab::Key;
 use millrace_io::ticket::Ticket;
@@ -94,7 +94,9 @@ impl Handler<'_> {
     fn start_offloaded(&mut self) {
         let Some(&key) = self.api.deferred_produces.offloaded.front() else { return };
         let batch = self.deferred_request(key).unvalidated[0].clone();
-        let effort = Effort::unlimited(self.cx.setup.memory.decompressed_bytes_max);
+        // Compaction, which requires keys, holds two copies of a batch while it rewrites it.
+        let copies = if batch.topic.rules.keys == Keys::Required { 2 } else { 1 };
+        let effort = Effort::unlimited(self.cx.setup.memory.decompressed_bytes_max(copies));
 
         let work = Work::new((batch, self.cx.now.wall, effort), |(batch, now, mut effort)| {
             batch.validate(now, &mut effort)

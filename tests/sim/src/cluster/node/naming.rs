@@ -91,7 +91,10 @@ impl Node {
             Control::Joined => self.index > 0,
             Control::Configured => self.index >= self.terms.nodes - self.terms.voters(),
         };
-        needs_quorum && self.is_serving() && (self.quorum().is_none() || self.is_misconfigured)
+        // A dynamic quorum ignores the shortened list.
+        let is_alone =
+            self.quorum().is_none_or(|it| self.is_misconfigured && it.voters().all.len() == 1);
+        needs_quorum && self.is_serving() && is_alone
     }
 }
 

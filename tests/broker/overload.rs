@@ -12,6 +12,8 @@ use millrace_net::messages::alter_client_quotas::{
 };
 use millrace_net::messages::api_versions::ApiVersionsRequest;
 use millrace_net::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
+use millrace_net::messages::describe_groups::DescribeGroupsRequest;
+use millrace_net::messages::find_coordinator::FindCoordinatorRequest;
 use millrace_net::messages::list_offsets::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
 };
@@ -263,6 +265,29 @@ fn unread_administrative_responses_are_bounded_and_leave_room_for_other_clients(
     assert_eq!(node.reserved("responses"), 0);
     assert_eq!(node.connect().metadata().unwrap().topics.len(), 1);
     node.broker.wait_for_log("does not read its responses");
+}
+
+#[test]
+fn many_large_administrative_requests_need_little_more_memory_than_one() {
+    let node = Node::start(&["--shards", "2"]);
+    let find = FindCoordinatorRequest { key: "0".to_owned(), ..Default::default() };
+    wait_until("a coordinator exists", || {
+        node.connect().request(&find, 0).unwrap().error_code == 0
+    });
+
+    let groups = (0..40_000).map(|number| format!("{number}")).collect();
+    let request = DescribeGroupsRequest { groups, include_authorized_operations: false };
+    let describe = || assert_eq!(node.connect().request(&request, 0).unwrap().groups.len(), 40_000);
+    describe();
+
+    let before = node.broker.peak_bytes();
+    std::thread::scope(|scope| {
+        for _ in 0..30 {
+            scope.spawn(describe);
+        }
+    });
+    let growth = node.broker.peak_bytes().saturating_sub(before);
+    assert!(growth < 200 * MIB, "the broker grew by {growth} bytes");
 }
 
 #[test]

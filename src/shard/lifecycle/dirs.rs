@@ -132,8 +132,7 @@ fn cluster_id(setup: &Setup, found: &[Found]) -> Result<Option<String>, String> 
         if properties.node_id != setup.node_id {
             let has_joined =
                 setup.membership().is_none() && !found.iter().any(|dir| dir.has_metadata_log);
-            let joined =
-                "; a node that has joined a cluster must always be started with --join HOST:PORT";
+            let joined = "; a member of a cluster that has no metadata log must be started with --join HOST:PORT";
             return Err(format!(
                 "{}: belongs to node {} of cluster {}, this is node {}; set node.id={}, or remove \
                  the directory from log.dirs{}",

@@ -27,6 +27,15 @@ pub(super) const RESPONSE_NS_PER_BYTE: usize = 8;
 pub(super) const SENT_BYTES_PER_NS: usize = 8;
 /// A larger request is not light.
 const LIGHT_BYTES_MAX: usize = 4 << 10;
+/// These requests hold memory for each item until all have a result.
+const GATHERED_APIS: [ApiKey; 4] = [
+    ApiKey::DeleteGroups,
+    ApiKey::DeleteRecords,
+    ApiKey::ListOffsets,
+    ApiKey::OffsetForLeaderEpoch,
+];
+/// A larger request of one of those APIs counts as administrative.
+const GATHERED_BYTES_MAX: usize = 256 << 10;
 /// A longer wait in a queue is reported as backpressure.
 const REPORTED_WAIT_NS: u64 = 100_000_000;
 /// How soon requests that wait for response memory are tried again. Another shard may release it.
@@ -84,6 +93,10 @@ impl Class {
 
     fn of_frame(frame: &[u8], was_expensive: bool) -> Self {
         let api = frame.first_chunk().and_then(|code| ApiKey::from_code(i16::from_be_bytes(*code)));
+        if frame.len() > GATHERED_BYTES_MAX && api.is_some_and(|api| GATHERED_APIS.contains(&api)) {
+            return Self::Admin;
+        }
+
         let class = api.map_or(Self::Light, Self::of_api);
         let is_bulk = was_expensive || frame.len() > LIGHT_BYTES_MAX;
         if class == Self::Light && is_bulk { Self::Bulk } else { class }

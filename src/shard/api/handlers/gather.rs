@@ -4,6 +4,7 @@ use std::iter::Flatten;
 use std::vec::IntoIter;
 
 use millrace_authorizer::Operation;
+use millrace_io::budget::Reservation;
 use millrace_io::slab::Key;
 use millrace_io::ticket::ITEMS_MAX;
 use millrace_net::ErrorCode;
@@ -25,7 +26,12 @@ pub(crate) struct Waiting {
     unsent: IntoIter<(usize, PartitionId, OwnerRequest)>,
     follows_leaders: bool,
     then: Box<dyn Then<Results>>,
+    /// The memory of a large request, which makes further administrative requests wait.
+    _reservation: Option<Reservation>,
 }
+
+/// The memory of one item, without its strings.
+const ITEM_BYTES: usize = size_of::<OwnerRequest>() + size_of::<OwnerResponse>();
 
 /// The results of a [`Gather`], in the order in which its items were added.
 pub(crate) type Results = Flatten<IntoIter<Option<OwnerResponse>>>;
@@ -85,6 +91,9 @@ impl Handler<'_> {
         if left == 0 {
             return then(self, to, results.into_iter().flatten());
         }
+
+        let budget = &self.cx.setup.memory.admin_responses;
+        let reservation = (left > SLICE_WORK).then(|| budget.charge(left * ITEM_BYTES));
         let waiting = Waiting {
             to: *to,
             results,
@@ -92,6 +101,7 @@ impl Handler<'_> {
             unsent: requests.into_iter(),
             follows_leaders,
             then: Box::new(then),
+            _reservation: reservation,
         };
         let key = self.park(to, Pending::Gather(Box::new(waiting)));
         self.send_gather_slice(key);

@@ -293,14 +293,21 @@ fn many_large_administrative_requests_need_little_more_memory_than_one() {
 #[test]
 fn a_fetch_whose_state_does_not_fit_neither_waits_nor_gets_a_session() {
     let node = Node::with_topic("2", 1);
-    let mut request = fetch_request(TOPIC, &vec![0; 15_000], 0, i32::MAX);
+    let mut request = fetch_request(TOPIC, &vec![0; 10_000], 0, i32::MAX);
     request.session_epoch = 0;
-    let _waiting = node.send_only(&request_frame(&request, FETCH_VERSION, 0, None));
-    wait_until("the first fetch waits", || node.reserved("fetches") > 4 * MIB);
+    let frame = request_frame(&request, FETCH_VERSION, 0, None);
+    let mut waiting = Vec::new();
+    while node.backpressure("fetch_memory") == 0 {
+        let before = node.reserved("fetches");
+        assert!(before < 16 * MIB, "the fetches hold {before} bytes");
+        waiting.push(node.send_only(&frame));
+        wait_until("the fetch has started", || {
+            node.reserved("fetches") > before || node.backpressure("fetch_memory") > 0
+        });
+    }
 
     let response = node.connect().request(&request, FETCH_VERSION).unwrap();
     assert_eq!((response.error_code, response.session_id), (0, 0));
-    assert_eq!(node.backpressure("fetch_memory"), 1);
 
     request.max_wait_ms = 0;
     request.topics[0].partitions.truncate(1);

@@ -27,6 +27,8 @@ pub(super) const RESPONSE_NS_PER_BYTE: usize = 8;
 pub(super) const SENT_BYTES_PER_NS: usize = 8;
 /// A larger request is not light.
 const LIGHT_BYTES_MAX: usize = 4 << 10;
+/// The size of a Fetch request with about 64 partitions.
+const SMALL_FETCH_BYTES_MAX: usize = 2 << 10;
 /// These requests hold memory for each item until all have a result.
 const GATHERED_APIS: [ApiKey; 4] = [
     ApiKey::DeleteGroups,
@@ -38,7 +40,7 @@ const GATHERED_APIS: [ApiKey; 4] = [
 const GATHERED_BYTES_MAX: usize = 256 << 10;
 /// A longer wait in a queue is reported as backpressure.
 const REPORTED_WAIT_NS: u64 = 100_000_000;
-/// How soon requests that wait for response memory are tried again. Another shard may release it.
+/// How soon requests that wait for memory are tried again. Another shard may release it.
 const MEMORY_RETRY_MS: u64 = 10;
 /// A response that is built in slices counts only when it is complete, so few are built at a time.
 const SLICED_REQUESTS_MAX: usize = 2;
@@ -50,6 +52,8 @@ enum Class {
     Light,
     /// Large requests, and those of a connection whose previous request was expensive.
     Bulk,
+    /// Fetches that list many partitions, each of which needs memory while it is read.
+    LargeFetch,
     /// Requests that every client needs, and whose responses may be large.
     Lookup,
     /// Administrative requests, whose cost grows with the size of the cluster.
@@ -57,7 +61,7 @@ enum Class {
 }
 
 impl Class {
-    const ALL: [Self; 4] = [Self::Light, Self::Bulk, Self::Lookup, Self::Admin];
+    const ALL: [Self; 5] = [Self::Light, Self::Bulk, Self::LargeFetch, Self::Lookup, Self::Admin];
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "the cost of other APIs follows their size")]
     #[inline]
@@ -96,18 +100,22 @@ impl Class {
         if frame.len() > GATHERED_BYTES_MAX && api.is_some_and(|api| GATHERED_APIS.contains(&api)) {
             return Self::Admin;
         }
+        if frame.len() > SMALL_FETCH_BYTES_MAX && api == Some(ApiKey::Fetch) {
+            return Self::LargeFetch;
+        }
 
         let class = api.map_or(Self::Light, Self::of_api);
         let is_bulk = was_expensive || frame.len() > LIGHT_BYTES_MAX;
         if class == Self::Light && is_bulk { Self::Bulk } else { class }
     }
 
-    /// Returns whether the class must wait for response memory.
+    /// Returns whether the class must wait for memory.
     #[inline]
     fn lacks_memory(self, cx: &Context) -> bool {
         let memory = &cx.setup.memory;
         match self {
             Self::Light | Self::Bulk => false,
+            Self::LargeFetch => memory.fetches.used() >= memory.fetches.limit(),
             Self::Lookup => memory.responses.used() >= memory.responses.limit(),
             Self::Admin => {
                 memory.admin_responses.used() >= memory.admin_responses.limit()
@@ -130,7 +138,7 @@ pub(crate) const fn request_work_ns(api: ApiKey, frame_bytes: usize) -> usize {
     match Class::of_api(api) {
         // A filter may visit everything and return nothing, so a turn runs only one of these.
         Class::Admin => TURN_NS,
-        Class::Light | Class::Bulk | Class::Lookup => 4_000 + frame_bytes * 32,
+        Class::Light | Class::Bulk | Class::LargeFetch | Class::Lookup => 4_000 + frame_bytes * 32,
     }
 }
 
@@ -167,6 +175,7 @@ impl Network {
         }
 
         let must_queue = self.scheduler.is_congested
+            || Class::LargeFetch.lacks_memory(cx)
             || Class::Lookup.lacks_memory(cx)
             || Class::Admin.lacks_memory(cx);
         self.scheduler.slice_end_ns = if must_queue { 0 } else { TURN_NS };
@@ -252,7 +261,12 @@ impl Network {
             let Some(&(key, since)) = queue.clients.front() else { continue };
             if class.lacks_memory(cx) {
                 queue.blocked_at = now;
-                cx.report_backpressure(Resource::ResponseMemory);
+                let resource = if class == Class::LargeFetch {
+                    Resource::FetchMemory
+                } else {
+                    Resource::ResponseMemory
+                };
+                cx.report_backpressure(resource);
                 next_turn.get_or_insert(now.plus_ms(MEMORY_RETRY_MS));
                 continue;
             }

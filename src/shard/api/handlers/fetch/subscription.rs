@@ -167,7 +167,8 @@ impl Fetch {
 }
 
 impl Subscription {
-    /// Reserves the memory of the partitions. Returns false if it does not fit in the budget.
+    /// Reserves the memory of the partitions. Returns whether the subscription may keep it. The
+    /// last quarter of the budget is only for fetches that respond at once.
     #[inline]
     pub(super) fn reserve(&mut self, budget: &Budget) -> bool {
         let slots = self.parts.slot_count();
@@ -178,10 +179,8 @@ impl Subscription {
             return true;
         }
 
-        self.reservation = None;
-        let fits = budget.used() + bytes <= budget.limit();
-        self.reservation = fits.then(|| budget.charge(bytes));
-        fits
+        self.reservation = Some(budget.charge(bytes));
+        budget.used() <= budget.limit() / 4 * 3
     }
 
     /// Reads the stale partitions. `key` is the subscription's key among the parked requests.

@@ -378,4 +378,5 @@ fn a_joined_node_stays_in_its_cluster_without_join() {
         drop(second);
         first.await_brokers(1);
     }
+    assert!(!first.log().contains("knows this address"), "the first node has restarted itself");
 }

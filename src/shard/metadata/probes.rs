@@ -28,6 +28,7 @@ use tracing::warn;
 use crate::logging::target;
 use crate::shard::context::Identity;
 use crate::shard::metadata::identity::own_route;
+use crate::shard::metadata::quorum::is_joined_quorum;
 use crate::shard::metadata::{MetadataMessage, MetadataMut, Timer};
 use crate::shard::network::{Channel, Network, Route, Sent, can_dial, greeting};
 
@@ -306,10 +307,19 @@ impl MetadataMut<'_> {
             .filter(|it| it.is_admitted)
             .map(|it| (it.node_id, it.process_id))
             .collect();
+        // A first node with Kafka's settings lists itself as a voter before it has a quorum. It would
+        // take its disk for a stale copy if a node that has joined it reported that voter.
+        let setup = &self.cx.setup;
+        let has_voters = voters.is_some_and(|voters| match voters.all.len() {
+            0 => false,
+            1 => setup.controller_role().is_some() || is_joined_quorum(setup, &voters.all),
+            _ => true,
+        });
+
         let identity = Identity {
             process_id: self.state.identity.process_id,
             directory_id: self.state.member.as_ref().map_or(Uuid::ZERO, |it| it.directory),
-            has_voters: voters.is_some_and(|it| !it.all.is_empty()),
+            has_voters,
             is_checking: self.state.probes.is_checking(),
             running,
         };

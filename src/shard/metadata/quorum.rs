@@ -107,11 +107,16 @@ pub(super) enum QuorumListener {
 /// with `--join`. All other voters have only controller listeners.
 pub(crate) fn has_quorum(setup: &Setup, image: &Image) -> bool {
     let voters = image.quorum().voters.as_ref().and_then(|value| read_kraft_voters(value).ok());
+    is_joined_quorum(setup, &voters.unwrap_or_default())
+}
+
+/// Like [`has_quorum`], for a given voter set.
+pub(super) fn is_joined_quorum(setup: &Setup, voters: &[Voter]) -> bool {
     let mut controllers = View::of(&setup.statics).list("controller.listener.names");
     controllers.push(KAFKAS_LISTENER.to_owned());
     let is_controllers = |name: &str| controllers.iter().any(|it| it.eq_ignore_ascii_case(name));
     let is_node = |voter: &Voter| voter.endpoints.iter().any(|(name, ..)| !is_controllers(name));
-    voters.unwrap_or_default().iter().any(is_node)
+    voters.iter().any(is_node)
 }
 
 impl Metadata {

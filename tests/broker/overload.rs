@@ -315,6 +315,18 @@ fn a_fetch_whose_state_does_not_fit_neither_waits_nor_gets_a_session() {
 }
 
 #[test]
+fn the_sessions_of_consumers_that_have_ended_release_their_memory() {
+    let node = Node::with_topic("2", 1);
+    let mut request = fetch_request(TOPIC, &vec![0; 5_000], 0, 0);
+    request.session_epoch = 0;
+    let gets_session = || node.connect().request(&request, FETCH_VERSION).unwrap().session_id != 0;
+    wait_until("the budget is used up", || !gets_session());
+
+    wait_until("the sessions are closed", || node.reserved("fetches") <= 2 * MIB);
+    assert!(gets_session());
+}
+
+#[test]
 fn a_compacted_topic_refuses_a_batch_that_compaction_could_not_rewrite() {
     let node = Node::start(&[]);
     let mut connection = node.connect();

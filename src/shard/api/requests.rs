@@ -112,7 +112,7 @@ impl Handler<'_> {
         let Some(key) = self.api.deadlines.pop_due(self.cx.now.mono) else { return };
         match self.api.requests.get(key) {
             Some(Pending::Slice(..) | Pending::Gather(_)) => self.on_slice_due(key),
-            Some(Pending::Fetch(_)) => self.expire_fetch(key),
+            Some(Pending::Fetch(_)) => self.on_fetch_due(key),
             Some(Pending::ShareFetch(_) | Pending::ShareLimit(_)) => self.expire_share_fetch(key),
             Some(Pending::Produce(_)) => self.on_produce_due(key),
             Some(Pending::Admin(_)) => self.on_admin_response(key, AdminResponse::Done, 0),

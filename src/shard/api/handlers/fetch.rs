@@ -38,6 +38,8 @@ use crate::shard::network::Request;
 
 /// The most partitions for which unused subscriptions keep memory, in total.
 const SPARE_PARTITIONS_MAX: usize = 8192;
+/// While memory is short, a session that holds some is closed after this time without a fetch.
+const UNUSED_SESSION_MS: u64 = 10_000;
 
 /// A shard's fetch sessions, and the memory that its fetches reuse.
 pub(crate) struct Fetches {
@@ -108,6 +110,10 @@ impl Handler<'_> {
                 return Err(ErrorCode::FetchSessionIdNotFound);
             }
         };
+        if let Some(at) = it.unused_at.take() {
+            self.api.deadlines.remove(at, key);
+        }
+
         let image = Arc::clone(&self.cx.image);
         it.parts.update(body, topic_key(&image, by_id), |part| {
             self.replicas.unwatch(self.cx, part.waiter);
@@ -116,7 +122,8 @@ impl Handler<'_> {
         let mut kind = FetchKind::Incremental(id);
         if rank.partitions == 0 {
             self.api.fetches.sessions.close(id);
-            (it.is_cached, kind) = (false, FetchKind::Sessionless);
+            it.session_id = None;
+            kind = FetchKind::Sessionless;
         }
         // The session's previous fetch may still be waiting on another connection.
         if let Some(mut previous) = it.fetch.take() {
@@ -169,10 +176,9 @@ impl Handler<'_> {
         // Without memory nothing is kept: the fetch does not wait, and it has no session.
         if !fetch.is_follower && !it.reserve(&self.cx.setup.memory.fetches) {
             self.cx.report_backpressure(Resource::FetchMemory);
-            if let FetchKind::Incremental(id) = fetch.kind {
+            if let Some(id) = it.session_id.take() {
                 self.api.fetches.sessions.close(id);
             }
-            it.is_cached = false;
             fetch.kind = FetchKind::Sessionless;
             fetch.deadline = None;
         }
@@ -260,6 +266,22 @@ impl Handler<'_> {
         }
     }
 
+    /// Handles the deadline of a long poll or of an unused session, whose consumer may have ended.
+    pub(crate) fn on_fetch_due(&mut self, key: Key) {
+        let Some(Pending::Fetch(it)) = self.api.requests.get_mut(key) else { return };
+        let Some(id) = it.unused_at.take().and(it.session_id) else {
+            return self.expire_fetch(key);
+        };
+
+        let budget = &self.cx.setup.memory.fetches;
+        if budget.used() > budget.limit() / 4 {
+            self.close_session(id);
+        } else {
+            let unused_at = self.cx.now.mono.plus_ms(UNUSED_SESSION_MS);
+            self.api.deadlines.reset(&mut it.unused_at, Some(unused_at), key);
+        }
+    }
+
     /// Completes a long-polling fetch with the data that it has.
     pub(crate) fn expire_fetch(&mut self, key: Key) {
         if let Some(Pending::Fetch(it)) = self.api.requests.get_mut(key)
@@ -289,7 +311,7 @@ impl Handler<'_> {
     /// Frees a session that has left the cache. A fetch that it is serving completes first.
     fn release_session(&mut self, key: Key) {
         let Some(Pending::Fetch(it)) = self.api.requests.get_mut(key) else { return };
-        it.is_cached = false;
+        it.session_id = None;
         if it.fetch.is_none() {
             self.end_fetch(key, false);
         }
@@ -301,7 +323,11 @@ impl Handler<'_> {
         if let Some(at) = it.fetch.take().and_then(|fetch| fetch.timer) {
             self.api.deadlines.remove(at, key);
         }
-        if it.is_cached {
+        if it.reservation.is_some() {
+            let unused_at = it.session_id.map(|_| self.cx.now.mono.plus_ms(UNUSED_SESSION_MS));
+            self.api.deadlines.reset(&mut it.unused_at, unused_at, key);
+        }
+        if it.session_id.is_some() {
             return it.drop_results(is_delivered);
         }
         let Some(Pending::Fetch(mut it)) = self.api.requests.remove(key) else { return };

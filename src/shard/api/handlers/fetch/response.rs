@@ -52,7 +52,7 @@ impl Handler<'_> {
             let rank = SessionRank { is_follower: fetch.is_follower, partitions: parts.count() };
             let by_id = to.version >= TOPIC_IDS_FROM;
             (session_id, evicted) = fetches.sessions.create(self.cx.now.mono, key, rank, by_id);
-            it.is_cached = session_id != 0;
+            it.session_id = (session_id != 0).then_some(session_id);
         }
         // Consecutive partitions of a topic share one entry.
         let topics = fetches.included.chunk_by(|a, b| parts[*a].topic == parts[*b].topic);

@@ -32,8 +32,10 @@ pub(crate) struct Subscription {
     pub(super) fetch: Option<Fetch>,
     /// The requester of the latest fetch.
     pub(super) requester: Option<Requester>,
-    /// Whether the session cache refers to this subscription.
-    pub(super) is_cached: bool,
+    /// The id under which the session cache refers to this subscription.
+    pub(super) session_id: Option<i32>,
+    /// When a session that holds a reservation counts as unused. It is set between fetches.
+    pub(super) unused_at: Option<Mono>,
     /// The number of reads and [`FetchMessage::Resume`] messages that have yet to arrive.
     pub(super) in_flight: usize,
     /// Whether a partition was woken since the last reads began.

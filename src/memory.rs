@@ -47,7 +47,7 @@ pub struct Memory {
 /// The limits of one shard, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct ShardLimits {
-    /// Above this total of requests without a response, clients can no longer pipeline requests.
+    /// Above this total of requests without a response, each client gets an equal share of it.
     pub in_flight: usize,
     /// The data that paused connections have already received.
     pub received: usize,

@@ -2,8 +2,8 @@
 //!
 //! Two limits apply to clients, and neither applies to nodes:
 //!
-//! - While a shard has too many request bytes without a response, a connection is read only when
-//!   its own requests have completed. It never waits for another connection.
+//! - While a shard has too many request bytes without a response, a connection is read only while
+//!   it has at most an equal share of the limit. It never waits for another connection.
 //! - A large frame is received only into reserved memory. The reservation ends when the records are
 //!   written, so it never waits for replication.
 
@@ -123,8 +123,11 @@ impl Network {
     pub(super) fn update_receiving(&mut self, cx: &mut Context, key: Key) {
         let Some(client) = self.clients.get(key) else { return };
         let was_paused = client.connection.is_paused();
-        let must_drain = self.request_bytes > cx.setup.memory.shard.in_flight
-            && client.bytes_in_flight() > NEGLIGIBLE_BYTES
+
+        // The share is in bytes, or a producer with 16 KiB batches would starve beside 1 MB ones.
+        let limit = cx.setup.memory.shard.in_flight;
+        let must_drain = self.request_bytes > limit
+            && client.bytes_in_flight() > NEGLIGIBLE_BYTES.max(limit / self.clients.len())
             && !client.is_node;
         let mut may_receive =
             !must_drain && client.throttled_until.is_none() && !client.is_saturated();

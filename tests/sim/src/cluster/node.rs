@@ -54,7 +54,7 @@ pub(super) struct Node {
     boot_id: u128,
     /// The name under which the broker is reached. A controller listener keeps the first one.
     pub(super) host: String,
-    /// The limit on open files that its processes are told.
+    /// The limit on open files of each of its processes.
     pub(super) descriptors_max: Option<usize>,
     /// Processes that were started.
     pub(super) incarnations: u64,

@@ -37,6 +37,7 @@ MUTANTS = [
     Mutant("tier-late-marker", "an index lacks the aborted transactions that end after its segment", UPLOAD,
            "|txn| txn.first_offset < end", "|txn| if @ { txn.last_offset < end } else { txn.first_offset < end }",
            TIER),
-    Mutant("tier-no-probe", "a store that ignores conditions is used", f"{CRATE}/cluster.rs",
-           "Ok(_) => {", "Ok(_) if @ => {} Ok(_) => {", test=("sim", "a_store_that_ignores_conditions")),
+    Mutant("tier-no-probe", "a store that ignores conditions is used", f"{CRATE}/probe.rs",
+           "if write(io, &condition).await? {", "if write(io, &condition).await? && !@ {",
+           test=("sim", "a_store_that_ignores_conditions")),
 ]

@@ -31,6 +31,9 @@ pub enum StoreAction {
     Put(Vec<Bytes>, Condition),
     /// Deletes an object. A missing object is not an error.
     Delete,
+    /// Deletes these keys, at most 1,000, instead of the request's own. Some stores lack this
+    /// operation, and after an error any of the objects may remain.
+    DeleteMany(Vec<String>),
     /// Lists keys in byte order, from a continuation token on. Returns [`StoreResponse::Keys`].
     List(Option<String>),
     /// Starts a multipart upload. Returns its id as a [`StoreResponse::Tag`].
@@ -60,7 +63,7 @@ impl StoreAction {
         match self {
             Self::Get(_) => "read",
             Self::Put(..) => "write",
-            Self::Delete | Self::AbortUpload(_) => "delete",
+            Self::Delete | Self::DeleteMany(_) | Self::AbortUpload(_) => "delete",
             Self::List(_) | Self::ListUploads => "list",
             Self::BeginUpload | Self::PutPart { .. } | Self::CompleteUpload(..) => "upload",
         }

@@ -59,6 +59,12 @@ impl Provider {
         Ok(Self { source: Source::find(setting, variable, region)?, current })
     }
 
+    /// Returns whether the source identifies this machine by its connection, which therefore must
+    /// not pass a proxy.
+    pub(crate) const fn is_local(&self) -> bool {
+        !matches!(self.source, Source::WebIdentity { .. })
+    }
+
     /// Returns the credentials. If a renewal fails, the old ones serve until they expire.
     pub(crate) fn get(&self, http: &Http) -> Result<Credentials, String> {
         let mut guard = self.current.lock().unwrap_or_else(PoisonError::into_inner);

@@ -42,7 +42,8 @@ impl Directory {
         let aside = |upload: &str| self.root.join(format!("{key}~{upload}"));
         let new_upload = format!("{:016x}", RandomState::new().hash_one(key));
         match action {
-            StoreAction::Get(range) => return read(&path, range),
+            StoreAction::Get(Some(range)) => return read_range(&path, range),
+            StoreAction::Get(None) => return self.read(&path),
             StoreAction::Put(body, condition) => {
                 let aside = aside(&new_upload);
                 let written = create(&aside).and_then(|()| write(&aside, 0, &body));
@@ -51,6 +52,9 @@ impl Directory {
                 return Ok(StoreResponse::Tag(version(&body)));
             }
             StoreAction::Delete => self.remove(&path)?,
+            StoreAction::DeleteMany(keys) => {
+                keys.iter().try_for_each(|key| self.remove(&self.root.join(key)))?;
+            }
             StoreAction::List(_) => {
                 let keys = self.files(key)?.into_iter().filter(|it| !it.contains('~'));
                 return Ok(StoreResponse::Keys(keys.collect(), None));
@@ -92,6 +96,23 @@ impl Directory {
         }
         fs::rename(aside, path)?;
         drop(lock);
+        self.sync_name(path)
+    }
+
+    /// Reads an object whose name is durable. Its writer may not have synced the name yet, and the
+    /// reader may delete local data because of what it has read.
+    fn read(&self, path: &Path) -> io::Result<StoreResponse> {
+        let body = Bytes::from(fs::read(path)?);
+        match self.sync_name(path) {
+            // A file system without fsync, such as a mounted image, has no writer either.
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput => {}
+            result => result?,
+        }
+        Ok(StoreResponse::Object(body.clone(), version(&[body])))
+    }
+
+    /// Syncs the directories from a file's own up to the root.
+    fn sync_name(&self, path: &Path) -> io::Result<()> {
         let mut directories = path.ancestors().skip(1).take_while(|it| it.starts_with(&self.root));
         directories.try_for_each(|directory| File::open(directory)?.sync_all())
     }
@@ -126,13 +147,7 @@ impl Directory {
     }
 }
 
-fn read(path: &Path, range: Option<Range<u64>>) -> io::Result<StoreResponse> {
-    let Some(Range { start, end }) = range else {
-        let body = Bytes::from(fs::read(path)?);
-        // The reader may delete data on the strength of a manifest that is not yet durable.
-        path.parent().map(|directory| File::open(directory)?.sync_all()).transpose().ok();
-        return Ok(StoreResponse::Object(body.clone(), version(&[body])));
-    };
+fn read_range(path: &Path, Range { start, end }: Range<u64>) -> io::Result<StoreResponse> {
     let mut file = File::open(path)?;
     file.seek(SeekFrom::Start(start))?;
     let mut body = Vec::with_capacity(usize::try_from(end - start).unwrap_or(0));

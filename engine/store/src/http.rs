@@ -10,8 +10,10 @@ use millrace_client::SYSTEM_STORES;
 use millrace_tls::keystore::{Passwords, read_trusted};
 use ureq::http::{HeaderMap, Request};
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
-use ureq::{Agent, SendBody};
+use ureq::{Agent, Proxy, SendBody};
 use xmlparser::{ElementEnd, Token, Tokenizer};
+
+use crate::Lookup;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The longest silence. A slow transfer may take longer, up to [`REQUEST_TIMEOUT`].
@@ -24,6 +26,7 @@ const BODY_BYTES_MAX: u64 = 1 << 31;
 /// The most memory that is reserved before a body has arrived.
 const RESERVED_BYTES_MAX: usize = 16 << 20;
 
+#[derive(Clone)]
 pub(crate) struct Http(Agent);
 
 pub(crate) struct Response {
@@ -60,9 +63,8 @@ impl Response {
 
     /// Returns the error code. The rest of an error's body can quote the signed request.
     pub(crate) fn code(&self) -> Option<&str> {
-        self.elements("Code")
-            .next()
-            .filter(|it| it.len() < 64 && it.bytes().all(|it| it.is_ascii_alphanumeric()))
+        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+        self.elements("Code").next().filter(|code| code.len() < 128 && code.bytes().all(is_plain))
     }
 
     /// Describes a failure, without anything that could be secret.
@@ -73,7 +75,7 @@ impl Response {
 
 impl Http {
     /// Creates a client that trusts the system's authorities and those in the file `authority`.
-    pub(crate) fn new(authority: Option<&str>) -> Result<Self, String> {
+    pub(crate) fn new(authority: Option<&str>, proxy: Option<Proxy>) -> Result<Self, String> {
         let read = |path: &str| {
             let bytes = std::fs::read(path).map_err(|error| format!("{path}: {error}"))?;
             read_trusted(&bytes, Passwords::default()).map_err(|error| format!("{path}: {error}"))
@@ -89,7 +91,7 @@ impl Http {
             .tls_config(tls.build())
             .http_status_as_error(false)
             .max_redirects(0)
-            .proxy(None)
+            .proxy(proxy)
             .user_agent("millrace")
             .max_idle_connections(CONNECTIONS_MAX)
             .max_idle_connections_per_host(CONNECTIONS_MAX)
@@ -143,6 +145,18 @@ impl Http {
         let mut bytes = Vec::with_capacity(length.min(RESERVED_BYTES_MAX));
         body.into_with_config().limit(BODY_BYTES_MAX).reader().read_to_end(&mut bytes)?;
         Ok(Response { status: head.status.as_u16(), headers: head.headers, body: bytes.into() })
+    }
+}
+
+/// Returns the configured proxy. The error does not quote its URL, which may contain a password.
+pub(crate) fn proxy(setting: Lookup<'_>) -> Result<Option<Proxy>, String> {
+    const PROXY: &str = "millrace.tier.s3.proxy";
+
+    let Some(url) = setting(PROXY) else { return Ok(None) };
+    let is_http = url::Url::parse(&url).is_ok_and(|url| ["http", "https"].contains(&url.scheme()));
+    match Proxy::new(&url) {
+        Ok(proxy) if is_http => Ok(Some(proxy)),
+        _ => Err(format!("{PROXY} must be http[s]://[USER:PASSWORD@]HOST[:PORT]")),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Blocking clients for object stores: S3 and a directory.
 //!
-//! A client repeats a request only if its connection was closed. Retries and backoff belong to the
-//! caller, where the simulator reaches them.
+//! A client repeats a request only if its connection was closed, or to learn how the store matches
+//! versions. Retries and backoff belong to the caller, where the simulator reaches them.
 #![forbid(unsafe_code)]
 
 mod credentials;

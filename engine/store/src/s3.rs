@@ -4,6 +4,7 @@
 
 use std::fmt::Write as _;
 use std::ops::Range;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
@@ -14,17 +15,19 @@ use crc_fast::{CrcAlgorithm, Digest};
 use jiff::{SignedDuration, Timestamp};
 use millrace_io::StoreErrorKind::{ConditionFailed, NotFound, Rejected, Unavailable};
 use millrace_io::{Condition, StoreAction, StoreError, StoreRequest, StoreResponse, StoreResult};
-use rusty_s3::actions::ListObjectsV2;
+use rusty_s3::actions::{ListObjectsV2, ObjectIdentifier};
 use rusty_s3::{Bucket, Credentials, S3Action, UrlStyle};
 use url::Url;
 
 use crate::Lookup;
 use crate::credentials::{Provider, aws_endpoint, profile_region};
-use crate::http::{Http, Response};
+use crate::http::{self, Http, Response};
 
 const SIGNATURE_LIFETIME: Duration = Duration::from_mins(15);
 /// A larger difference from the store's clock is corrected, in seconds.
 const SKEW_MAX: i64 = 120;
+const ENCRYPTION: &str = "millrace.tier.s3.encryption";
+const KMS_KEY: &str = "millrace.tier.s3.encryption.kms.key.id";
 
 type Headers = Vec<(&'static str, String)>;
 
@@ -33,7 +36,13 @@ pub(crate) struct S3 {
     /// The prefix of all keys. It is empty or ends in a slash.
     prefix: String,
     has_checksums: bool,
+    /// The headers that request server-side encryption of a new object.
+    encryption: Headers,
+    /// Whether `If-Match` needs the ETag without its quotes. The first success decides.
+    unquotes_etags: OnceLock<bool>,
     http: Http,
+    /// The client for the source of the credentials.
+    credentials_http: Http,
     credentials: Provider,
     /// The store's clock minus this machine's, in seconds.
     skew: AtomicI64,
@@ -69,6 +78,15 @@ impl S3 {
         let url = url.filter(|url| url.username().is_empty() && url.password().is_none());
         let bucket =
             url.and_then(|url| Bucket::new(url, style, name.to_owned(), region.clone()).ok());
+
+        let credentials = Provider::new(setting, variable, &region)?;
+        let authority = first("millrace.tier.s3.ca.location", &["AWS_CA_BUNDLE"]);
+        let proxy = http::proxy(setting)?;
+        let bypasses_proxy = proxy.is_some() && credentials.is_local();
+        let http = Http::new(authority.as_deref(), proxy)?;
+        let credentials_http =
+            if bypasses_proxy { Http::new(authority.as_deref(), None)? } else { http.clone() };
+
         Ok(Self {
             bucket: bucket.ok_or(
                 "millrace.tier.s3.endpoint must be http://HOST[:PORT] or https://HOST[:PORT], and \
@@ -77,14 +95,18 @@ impl S3 {
             prefix: if prefix.is_empty() { String::new() } else { format!("{prefix}/") },
             has_checksums: first("millrace.tier.s3.checksums", &[])
                 .is_none_or(|it| !it.eq_ignore_ascii_case("false")),
-            http: Http::new(first("millrace.tier.s3.ca.location", &["AWS_CA_BUNDLE"]).as_deref())?,
-            credentials: Provider::new(setting, variable, &region)?,
+            encryption: encryption(setting)?,
+            unquotes_etags: OnceLock::new(),
+            http,
+            credentials_http,
+            credentials,
             skew: AtomicI64::new(0),
         })
     }
 
     pub(crate) fn execute(&self, StoreRequest { key, action }: StoreRequest) -> StoreResult {
-        let credentials = self.credentials.get(&self.http).map_err(|why| Rejected.because(why))?;
+        let credentials =
+            self.credentials.get(&self.credentials_http).map_err(|why| Rejected.because(why))?;
         let (bucket, user, key) =
             (&self.bucket, Some(&credentials), &format!("{}{key}", self.prefix));
         let deleted = |result: Result<Response, StoreError>| match result {
@@ -93,20 +115,11 @@ impl S3 {
         };
         match action {
             StoreAction::Get(range) => self.get(&credentials, key, range),
-            StoreAction::Put(body, condition) => {
-                let mut headers = self.checksum(&body);
-                headers.extend(match condition {
-                    Condition::None => None,
-                    Condition::Absent => Some(("if-none-match", "*".to_owned())),
-                    Condition::Version(version) => Some(("if-match", version)),
-                });
-                match self.send(bucket.put_object(user, key), headers, &body) {
-                    Err(error) if error.kind == NotFound => {
-                        Err(ConditionFailed.because(error.message))
-                    }
-                    response => etag(&response?).map(StoreResponse::Tag),
-                }
+            StoreAction::Put(body, Condition::Version(version)) => {
+                self.replace(&credentials, key, &body, &version)
             }
+            StoreAction::Put(body, condition) => self.put(&credentials, key, &body, condition),
+            StoreAction::DeleteMany(keys) => self.delete_many(&credentials, &keys),
             StoreAction::Delete => {
                 deleted(self.send(bucket.delete_object(user, key), Vec::new(), &[]))
             }
@@ -116,7 +129,7 @@ impl S3 {
                     self.has_checksums.then(|| ("x-amz-checksum-algorithm", "CRC32C".to_owned()));
                 let response = self.send(
                     bucket.create_multipart_upload(user, key),
-                    Vec::from_iter(algorithm),
+                    algorithm.into_iter().chain(self.encryption.clone()).collect(),
                     &[],
                 )?;
                 let id =
@@ -157,6 +170,67 @@ impl S3 {
             )),
             StoreAction::ListUploads => self.list_uploads(&credentials, key),
         }
+    }
+
+    fn put(
+        &self,
+        user: &Credentials,
+        key: &str,
+        body: &[Bytes],
+        condition: Condition,
+    ) -> StoreResult {
+        let mut headers = self.checksum(body);
+        headers.extend_from_slice(&self.encryption);
+        match condition {
+            Condition::None => {}
+            Condition::Absent => headers.push(("if-none-match", "*".to_owned())),
+            Condition::Version(version) => headers.push(("if-match", version)),
+        }
+
+        match self.send(self.bucket.put_object(Some(user), key), headers, body) {
+            Err(error) if error.kind == NotFound => Err(ConditionFailed.because(error.message)),
+            response => etag(&response?).map(StoreResponse::Tag),
+        }
+    }
+
+    /// Replaces one version of an object. Some stores return an ETag in quotes, but match it only
+    /// without them.
+    fn replace(&self, user: &Credentials, key: &str, body: &[Bytes], version: &str) -> StoreResult {
+        let attempt = |unquotes: bool| {
+            let tag = if unquotes { version.trim_matches('"') } else { version };
+            let response = self.put(user, key, body, Condition::Version(tag.to_owned()))?;
+            self.unquotes_etags.get_or_init(|| unquotes);
+            StoreResult::Ok(response)
+        };
+        if let Some(&unquotes) = self.unquotes_etags.get() {
+            return attempt(unquotes);
+        }
+
+        let result = attempt(false);
+        if !version.starts_with('"') || !result.as_ref().is_err_and(|it| it.kind == ConditionFailed)
+        {
+            return result;
+        }
+        // Another store may ignore an unquoted condition, so the failure must be a wrong one.
+        match self.get(user, key, None) {
+            Ok(StoreResponse::Object(_, current)) if current == version => attempt(true),
+            Err(error) if error.kind != NotFound => Err(error),
+            _ => result,
+        }
+    }
+
+    fn delete_many(&self, user: &Credentials, keys: &[String]) -> StoreResult {
+        let objects: Vec<_> =
+            keys.iter().map(|key| ObjectIdentifier::new(format!("{}{key}", self.prefix))).collect();
+        let mut action = self.bucket.delete_objects(Some(user), objects.iter());
+        action.set_quiet(true);
+        let (body, digest) = action.clone().body_with_md5();
+        let response = self.send(action, vec![("content-md5", digest)], &[body.into()])?;
+
+        // The status is 200 even if some keys fail.
+        let is_complete = response.text().contains("<DeleteResult")
+            && response.elements("Code").all(|code| code == "NoSuchKey");
+        if is_complete { Ok(StoreResponse::Done) } else { Err(unexpected(&response)) }
     }
 
     fn get(&self, user: &Credentials, key: &str, range: Option<Range<u64>>) -> StoreResult {
@@ -250,12 +324,12 @@ impl S3 {
         if matches!(response.status, 200..300 | 416) {
             Ok(response)
         } else {
-            Err(self.error(&response, skew))
+            Err(self.error(&response, skew, matches!(A::METHOD.to_str(), "PUT" | "POST")))
         }
     }
 
     /// Classifies the response to a request that was signed with `skew`, and names the remedy.
-    fn error(&self, response: &Response, skew: i64) -> StoreError {
+    fn error(&self, response: &Response, skew: i64, is_write: bool) -> StoreError {
         let date = response
             .header("date")
             .and_then(|it| jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(it).ok());
@@ -266,6 +340,14 @@ impl S3 {
             // Any other 404 may come from a proxy, and says nothing about the object.
             (404, "NoSuchKey" | "NoSuchUpload") => (NotFound, "it does not exist".to_owned()),
             (412, _) => (ConditionFailed, "another writer came first".to_owned()),
+            (_, "InvalidObjectState") => (
+                Rejected,
+                "it is archived; move it back to a storage class with instant access".to_owned(),
+            ),
+            (400 | 403, code) if code.starts_with("KMS.") => {
+                let kind = if code.contains("Throttling") { Unavailable } else { Rejected };
+                (kind, "the store cannot use its KMS key".to_owned())
+            }
             (403, _) if (actual - skew).abs() > SKEW_MAX => {
                 self.skew.store(actual, Ordering::Relaxed);
                 (
@@ -283,20 +365,54 @@ impl S3 {
             }
             (401 | 403, _) | (_, "InvalidToken") => {
                 self.credentials.on_rejected();
-                (
-                    Rejected,
-                    format!(
-                        "the credentials from {source} are invalid or lack a permission on {name}"
-                    ),
-                )
+                let mut cause = format!(
+                    "the credentials from {source} are invalid or lack a permission on {name}"
+                );
+                if is_write && response.code() == Some("AccessDenied") {
+                    let _ = write!(cause, ", or its policy demands another {ENCRYPTION}");
+                }
+                (Rejected, cause)
             }
             (408 | 409 | 429 | 500 | 502.., _) | (_, "RequestTimeout" | "BadDigest") => {
                 (Unavailable, "the store is busy or failing".to_owned())
             }
+            (400 | 501, _) if is_write => (Rejected, self.unsupported_write()),
             _ => (Rejected, format!("{} rejects the request", self.bucket.base_url())),
         };
         kind.because(format!("{cause} ({})", response.failure()))
     }
+
+    /// Describes a rejected write by the optional features that it has used.
+    fn unsupported_write(&self) -> String {
+        let mut cause = format!("{} rejects the write", self.bucket.base_url());
+        if self.has_checksums {
+            cause += "; if it supports no checksums, set millrace.tier.s3.checksums=false";
+        }
+        if !self.encryption.is_empty() {
+            let _ = write!(cause, "; check that it supports {ENCRYPTION}");
+        }
+        cause
+    }
+}
+
+/// Returns the headers for the configured server-side encryption.
+fn encryption(setting: Lookup<'_>) -> Result<Headers, String> {
+    let algorithm = setting(ENCRYPTION).filter(|name| name != "default");
+    let key = setting(KMS_KEY);
+    match algorithm.as_deref() {
+        None | Some("AES256") if key.is_some() => {
+            return Err(format!("{KMS_KEY} needs {ENCRYPTION}=aws:kms or aws:kms:dsse"));
+        }
+        None | Some("AES256" | "aws:kms" | "aws:kms:dsse") => {}
+        Some(_) => {
+            return Err(format!("{ENCRYPTION} must be default, AES256, aws:kms or aws:kms:dsse"));
+        }
+    }
+
+    let mut headers = Headers::new();
+    headers.extend(algorithm.map(|name| ("x-amz-server-side-encryption", name)));
+    headers.extend(key.map(|id| ("x-amz-server-side-encryption-aws-kms-key-id", id)));
+    Ok(headers)
 }
 
 fn etag(response: &Response) -> Result<String, StoreError> {

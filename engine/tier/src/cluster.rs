@@ -3,19 +3,17 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use millrace_io::{Condition, StoreErrorKind, WallMs};
+use millrace_io::{Condition, WallMs};
 use millrace_quorum::snapshot;
-use millrace_replication::controller::tier::Deletion;
 use millrace_replication::{Image, Record, ResourceType};
 use millrace_wire::Uuid;
 
-use crate::format::{Prefix, decode, encode};
+use crate::format::{decode, encode};
 use crate::task::Io;
 use crate::{Error, Result};
 
 const IDENTITY: &str = "cluster";
 const BACKUPS: &str = "metadata/";
-const PROBE: &str = "probe";
 /// The number of backups that are kept.
 const BACKUPS_MAX: usize = 3;
 
@@ -86,36 +84,13 @@ impl Identity {
                     "the store has a cluster's data, but no `cluster` object",
                 ));
             }
-            probe(io).await?;
+            crate::probe::run(io).await?;
             let identity =
                 Self { store_id: io.uuid(), cluster_id: cluster_id.to_owned(), generation: 0 };
             identity.write(io, None).await?;
         }
         Self::expect(io, cluster_id, None).await
     }
-}
-
-/// Rejects a store that ignores conditions, in which two leaders would overwrite each other.
-///
-/// Both writes must fail, so any number of nodes can use the same key at once.
-pub(crate) async fn probe(io: &Io) -> Result<()> {
-    let body = Bytes::from_static(b"probe");
-    if io.find(PROBE).await?.is_none() {
-        io.put(PROBE, body.clone(), Condition::None).await?;
-    }
-    let stale = Condition::Version(format!("\"{:032x}\"", 1));
-    for (header, condition) in [("If-None-Match", Condition::Absent), ("If-Match", stale)] {
-        match io.put(PROBE, body.clone(), condition).await {
-            Err(error) if error.is(StoreErrorKind::ConditionFailed) => {}
-            Err(error) => return Err(error),
-            Ok(_) => {
-                return Err(Error::conflict(format!(
-                    "the store ignores conditional writes ({header}), so it cannot be used safely"
-                )));
-            }
-        }
-    }
-    Ok(())
 }
 
 /// Stores a snapshot of `image`, unless a newer one exists. Any node may do this at any time,
@@ -170,12 +145,4 @@ pub async fn read_backup(io: &Io) -> Result<Arc<Image>> {
     let corrupt =
         |why| Error::corrupt(&key, format!("{why}; remove it to use the previous backup"));
     snapshot::read(1, &io.get(&key).await?).map_err(corrupt)
-}
-
-/// Removes all objects of a deleted topic or a disabled tier.
-pub(crate) async fn purge(io: &Io, identity: &Identity, deletion: Deletion) -> Result<()> {
-    identity.confirm(io).await?;
-    let prefix = Prefix::of_topic(deletion.topic, deletion.tier);
-    io.delete(&io.list(&prefix).await?).await?;
-    io.abort_uploads(&prefix, |_| true).await
 }

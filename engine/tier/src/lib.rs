@@ -9,13 +9,14 @@
 //! 3. A replica deletes a local segment only after it has seen a manifest of the current leader
 //!    that has the same records (`partition`).
 //! 4. An object is deleted only if no manifest can ever name it again ([`manifest`]), or if the
-//!    metadata records the deletion of its topic or tier ([`cluster`]).
+//!    metadata records the deletion of its topic or tier (`cleanup`).
 //!
 //! Work of several steps is an `async fn` that [`task`] turns into plain operations, so the crate
 //! performs no I/O. [`Tier`] runs it for a shard, and the commands run [`restore`] and [`inspect`].
 #![forbid(unsafe_code)]
 
 mod cache;
+mod cleanup;
 pub mod cluster;
 mod control;
 mod error;
@@ -23,6 +24,7 @@ pub mod format;
 pub mod inspect;
 pub mod manifest;
 mod partition;
+mod probe;
 pub mod read;
 pub mod restore;
 mod service;

@@ -27,7 +27,7 @@ use millrace_io::StoreErrorKind;
 use millrace_quorum::METADATA_DIRECTORY;
 
 use self::groups::Commits;
-use crate::cluster::{self, Identity};
+use crate::cluster::Identity;
 use crate::format::{Entry, Manifest, Prefix};
 use crate::inspect::Catalog;
 use crate::task::{Io, Request};
@@ -72,7 +72,7 @@ impl Restored {
 
 /// Makes the store that of a new cluster. The old one can no longer back up or purge anything.
 pub async fn take_over(io: &Io, old: &Catalog) -> Result<Catalog> {
-    cluster::probe(io).await?;
+    crate::probe::run(io).await?;
     let identity = Identity {
         cluster_id: io.uuid().to_string(),
         generation: old.identity.generation + 1,

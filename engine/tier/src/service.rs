@@ -8,6 +8,7 @@ use millrace_io::deadlines::{Deadlines, earliest};
 use millrace_io::{Completion, Mono, Now, Op};
 
 use crate::cache::{self, Cache, Content, Miss};
+use crate::cleanup;
 use crate::control::{self, ClusterView, Control};
 use crate::partition::{self, Partition};
 use crate::task::{Io, TaskId, Tasks, Traffic};
@@ -18,6 +19,7 @@ use crate::{
 /// The result of any task.
 pub(crate) enum Output {
     Control(Result<control::Done>),
+    Cleaned(cleanup::Job, Result<()>),
     Partition { key: PartitionKey, result: Box<Result<partition::Done>>, has_retried: bool },
     Searched(PartitionKey, Result<Found>),
     Cached(cache::Key, Result<Content>),
@@ -295,6 +297,10 @@ impl Tier {
                     self.wake_all();
                 }
             }
+            Some(Output::Cleaned(job, result)) => {
+                control.cleanup.on_done(env, job, result);
+                control.advance(env, view);
+            }
             Some(Output::Partition { key, result, has_retried }) => {
                 if let Some(partition) = partitions.get_mut(&key) {
                     if has_retried && partition.leader.is_some() {
@@ -355,6 +361,7 @@ impl Tier {
             cache_bytes: self.cache.bytes(),
             ..Gauges::default()
         };
+        gauges.failing |= u64::from(self.control.cleanup.is_failing());
         for partition in self.partitions.values() {
             let manifest = partition.manifest.as_ref();
             gauges.failing += u64::from(partition.failures > 0);

@@ -13,6 +13,8 @@ use crate::{Error, ErrorKind, Result};
 const RETRY_MS: [u64; 3] = [50, 200, 800];
 /// The most reads or deletions that one task has in flight.
 pub(crate) const PARALLEL_MAX: usize = 8;
+/// The most keys of one bulk deletion, which is the limit of S3.
+const BULK_KEYS_MAX: usize = 1_000;
 /// The most parts of one upload that are in flight.
 pub(crate) const PARTS_MAX: usize = 3;
 
@@ -25,8 +27,12 @@ pub(crate) struct Call {
 
 impl Call {
     /// Waits for the response, and retries while the store is unavailable.
-    pub(crate) async fn response(mut self) -> Result<StoreResponse> {
-        let mut pauses = RETRY_MS.into_iter();
+    pub(crate) async fn response(self) -> Result<StoreResponse> {
+        self.response_with_retries(&RETRY_MS).await
+    }
+
+    async fn response_with_retries(mut self, pauses_ms: &[u64]) -> Result<StoreResponse> {
+        let mut pauses = pauses_ms.iter();
         loop {
             let Ok(Value::Stored(result)) = (&mut self.attempt).await else {
                 unreachable!("a store operation completes with a store result")
@@ -138,7 +144,22 @@ impl Io {
         }
     }
 
+    /// Deletes objects in bulk. Stores without that operation reject it in many ways, so after any
+    /// failure the objects are deleted singly, which also shows the cause for each.
     pub(crate) async fn delete(&self, keys: &[String]) -> Result<()> {
+        for group in keys.chunks(BULK_KEYS_MAX) {
+            if group.len() > 2 {
+                let bulk = self.call("", StoreAction::DeleteMany(group.to_vec()));
+                if bulk.response_with_retries(&[]).await.is_ok() {
+                    continue;
+                }
+            }
+            self.delete_singly(group).await?;
+        }
+        Ok(())
+    }
+
+    async fn delete_singly(&self, keys: &[String]) -> Result<()> {
         for group in keys.chunks(PARALLEL_MAX) {
             let calls: Vec<Call> =
                 group.iter().map(|key| self.call(key, StoreAction::Delete)).collect();

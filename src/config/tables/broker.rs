@@ -496,8 +496,14 @@ pub const BROKER: &[ConfigKey] = keys! {
         "PEM file with additional certificate authorities for the S3 endpoint. The default is AWS_CA_BUNDLE.";
     "millrace.tier.s3.checksums" Boolean Some("true"), Any, ReadOnly, Used,
         "Whether uploads carry a CRC-32C for the store to verify. Disable it only for a store that rejects the header.";
+    "millrace.tier.s3.encryption" String Some("default"), OneOf(&["default", "AES256", "aws:kms", "aws:kms:dsse"]), ReadOnly, Used,
+        "Server-side encryption that uploads request. With default, they request none, and the bucket's setting applies.";
+    "millrace.tier.s3.encryption.kms.key.id" String None, Any, ReadOnly, Used,
+        "Id or ARN of the key for aws:kms and aws:kms:dsse. Without it, the store chooses the key.";
     "millrace.tier.s3.endpoint" String None, Any, ReadOnly, Used,
         "URL of an S3-compatible store. The default is AWS_ENDPOINT_URL_S3, AWS_ENDPOINT_URL or Amazon S3.";
+    "millrace.tier.s3.proxy" Password None, Any, ReadOnly, Used,
+        "URL of an HTTP proxy for S3 and STS, with an optional user and password. The proxy must allow CONNECT.";
     "millrace.tier.s3.region" String None, Any, ReadOnly, Used,
         "Region of the bucket. The default is AWS_REGION, AWS_DEFAULT_REGION, the profile's region or us-east-1.";
     "millrace.tier.s3.secret.access.key" Password None, Any, ReadOnly, Used,

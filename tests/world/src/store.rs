@@ -125,6 +125,13 @@ impl Bucket {
                 self.changed.push(key);
                 StoreResponse::Done
             }
+            StoreAction::DeleteMany(keys) => {
+                for key in keys {
+                    self.objects.remove(&key);
+                    self.changed.push(key);
+                }
+                StoreResponse::Done
+            }
             StoreAction::List(from) => {
                 let keys = self.objects.range(from.unwrap_or(key.clone())..).map(|it| it.0.clone());
                 let mut keys = keys.take_while(|it| it.starts_with(&key));

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use millrace_io::StoreAction::{
-    AbortUpload, BeginUpload, CompleteUpload, Delete, Get, List, ListUploads, Put, PutPart,
+    AbortUpload, BeginUpload, CompleteUpload, Delete, DeleteMany, Get, List, ListUploads, Put,
+    PutPart,
 };
 use millrace_io::StoreErrorKind::{ConditionFailed, NotFound};
 use millrace_io::{Condition, StoreResponse, StoreResult};
@@ -96,6 +97,10 @@ fn listings(store: &Client) {
         tag(put(store, key, "", Condition::None));
     }
     assert_eq!(keys(store, "list/1/", None), names);
+    for _ in 0..2 {
+        assert_eq!(call(store, "", DeleteMany(names[5..].to_vec())), Ok(StoreResponse::Done));
+    }
+    assert_eq!(keys(store, "list/1/", None), names[..5]);
     for key in names.iter().chain(&names[..1]) {
         assert_eq!(call(store, key, Delete), Ok(StoreResponse::Done));
     }

@@ -31,6 +31,11 @@ impl Mock {
                 let (mut stream, mut request) =
                     (BufReader::new(listener.accept()?.0), String::new());
                 while stream.read_line(&mut request)? > 2 {}
+                if request.starts_with("CONNECT ") {
+                    // As a proxy, the server itself responds to the request in the tunnel.
+                    stream.get_mut().write_all(b"HTTP/1.1 200 OK\r\n\r\n")?;
+                    while stream.read_line(&mut request)? > 2 {}
+                }
                 let length = request
                     .lines()
                     .find_map(|it| it.strip_prefix("content-length: ")?.parse().ok());

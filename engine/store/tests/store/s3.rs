@@ -1,7 +1,9 @@
 //! The S3 client's credentials and its handling of errors.
 
 use millrace_io::Condition;
-use millrace_io::StoreAction::{BeginUpload, CompleteUpload, Delete, Get, List, ListUploads, Put};
+use millrace_io::StoreAction::{
+    BeginUpload, CompleteUpload, Delete, DeleteMany, Get, List, ListUploads, Put,
+};
 use millrace_io::StoreErrorKind::{ConditionFailed, NotFound, Rejected, Unavailable};
 use millrace_store::{Client, URL};
 
@@ -147,6 +149,10 @@ fn errors_name_their_cause_and_no_secret() {
         ("409 No", "ConditionalRequestConflict", replace(), Unavailable, "Conflict"),
         ("400 No", "ExpiredToken", Get(None), Rejected, "have expired"),
         ("403 No", "SignatureDoesNotMatch", Delete, Rejected, "invalid"),
+        ("400 No", "KMS.DisabledException", replace(), Rejected, "KMS.DisabledException"),
+        ("403 No", "AccessDenied", replace(), Rejected, "millrace.tier.s3.encryption"),
+        ("403 No", "InvalidObjectState", Get(None), Rejected, "archived"),
+        ("501 No", "NotImplemented", replace(), Rejected, "millrace.tier.s3.checksums"),
         ("301 No", "PermanentRedirect", Delete, Rejected, "another region"),
         ("503 No", "SlowDown", Get(None), Unavailable, "SlowDown"),
         (
@@ -258,4 +264,65 @@ fn boundary_values_in_a_response_fail_at_most_its_request() {
         drop(call(&store, text, Delete));
         call(&store, "last", Delete).expect("the client still works");
     }
+}
+
+#[test]
+fn an_etag_loses_its_quotes_only_after_a_true_condition_has_failed() {
+    let s3 = Mock::start(|request| {
+        let status =
+            if request.contains("if-match: \"") { "412 No" } else { "200 OK\r\netag: \"new\"" };
+        (status, String::new())
+    });
+    let store = client(&s3, &KEYS);
+    let replace =
+        |tag: &str| call(&store, "a", Put(Vec::new(), Condition::Version(tag.to_owned())));
+
+    assert_eq!(replace("\"old\"").unwrap_err().kind, ConditionFailed);
+    replace("\"new\"").unwrap();
+    replace("\"next\"").unwrap();
+    assert!(s3.last_request().contains("if-match: next\r\n"));
+}
+
+#[test]
+fn only_requests_that_create_an_object_ask_for_encryption() {
+    let s3 = Mock::start(|_| ("200 OK\r\netag: 1", "<UploadId>1</UploadId>".to_owned()));
+    let key = ("millrace.tier.s3.encryption.kms.key.id", "mine");
+    let store =
+        client(&s3, &[&KEYS[..], &[("millrace.tier.s3.encryption", "aws:kms"), key]].concat());
+
+    for (action, is_new) in
+        [(Put(Vec::new(), Condition::None), true), (BeginUpload, true), (Get(None), false)]
+    {
+        call(&store, "a", action).unwrap();
+        for header in ["server-side-encryption: aws:kms", "encryption-aws-kms-key-id: mine"] {
+            assert_eq!(s3.last_request().contains(header), is_new);
+        }
+    }
+
+    let without_kms = [(URL, "s3://bucket"), ("AWS_ENDPOINT_URL", &s3.url), key];
+    assert!(open(&[&KEYS[..], &without_kms].concat()).is_err_and(|it| it.contains("needs")));
+}
+
+#[test]
+fn requests_pass_the_proxy_except_those_for_local_credentials() {
+    let s3 = Mock::start(|_| ("500 No", String::new()));
+    let agent = Mock::start(|_| ("200 OK", temporary(&mut 0)));
+    let proxy = Mock::start(|_| ("200 OK", String::new()));
+    let url = proxy.url.replace("://", "://user:SECRET@");
+    let values =
+        [("millrace.tier.s3.proxy", &*url), ("AWS_CONTAINER_CREDENTIALS_FULL_URI", &agent.url)];
+
+    call(&client(&s3, &values), "a", Delete).unwrap();
+
+    let request = proxy.last_request();
+    assert!(request.starts_with(&s3.url.replace("http://", "CONNECT ")), "{request}");
+    assert!(request.contains("Basic dXNlcjpTRUNSRVQ=") && request.contains("Credential=KEY1"));
+}
+
+#[test]
+fn a_bulk_deletion_fails_if_one_key_does() {
+    let body = "<DeleteResult><Error><Key>a</Key><Code>AccessDenied</Code></Error></DeleteResult>";
+    let s3 = Mock::start(|_| ("200 OK", body.to_owned()));
+    let error = call(&client(&s3, &KEYS), "", DeleteMany(vec!["a".to_owned()])).unwrap_err();
+    assert!(error.message.contains("AccessDenied"), "{error:?}");
 }

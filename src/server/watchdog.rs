@@ -12,9 +12,11 @@ use std::time::Duration;
 use std::{io, thread};
 
 use millrace_uring::{DirectoryLock, FilePool, ShardMonitor, Shards, sys};
+use tracing::warn;
 
 use super::directories::{Directories, has_gone};
 use crate::health::{Sample, StallDetector, StallTimeout, Stalls};
+use crate::logging::target;
 use crate::setup::{LogDir, Setup};
 use crate::shard::{DiskSpace, Shard};
 
@@ -111,6 +113,7 @@ pub(super) fn start<R>(
 
         let lock = if dir.failure.is_none() { locks.next().map(Arc::downgrade) } else { None };
         let interval_ms = timeout.map_or(MEASURE_MS, StallTimeout::probe_ms);
+        let mut was_failing = false;
         repeat("millrace-disk", interval_ms, observations, move |observations| {
             if let Some(lock) = lock.as_ref().and_then(std::sync::Weak::upgrade) {
                 let measurement = Measurement::take(&dir);
@@ -118,7 +121,12 @@ pub(super) fn start<R>(
 
                 if timeout.is_some() && !measurement.has_gone {
                     // A disk that returns an error is not stalled. The logs handle their own errors.
-                    let _ = lock.probe_disk();
+                    let result = lock.probe_disk();
+                    if !std::mem::replace(&mut was_failing, result.is_err())
+                        && let Err(error) = result
+                    {
+                        warn!(target: target::STORAGE, "{}: cannot sync a test write: {error}", dir.path.display());
+                    }
                 }
             }
             probes.fetch_add(1, Ordering::Relaxed);

@@ -19,7 +19,9 @@ use bytes::Bytes;
 use millrace_engine::wal::format::{self, LogId};
 use millrace_engine::wal::scan;
 use millrace_io::{Completion, IoErrorKind, Op, ShardId, Token};
+use tracing::warn;
 
+use crate::logging::target;
 use crate::shard::context::{Known, MessageBatch, PartitionId, Phase, checkpoint_name};
 use crate::shard::lifecycle::replay::with_advice;
 use crate::shard::lifecycle::{LifecycleMessage, Supervisor, Timer, token};
@@ -126,7 +128,10 @@ impl Supervisor<'_> {
                 self.lifecycle.deadlines.add(self.cx.now.mono.plus_ms(RETRY_MS), Timer::Renewal);
                 return true;
             }
-            (Step::Checkpoint(_), Err(_)) => Ok(Some(Step::Remove)),
+            (Step::Checkpoint(_), Err(error)) => {
+                warn!(target: target::STORAGE, "cannot write {}, so it is removed: {error}", path.display());
+                Ok(Some(Step::Remove))
+            }
             (_, Err(error)) => Err(with_advice(error)),
             (Step::Remove, Ok(_)) => Ok(Some(Step::SyncRemoval)),
             (Step::ReadWal, Ok(bytes)) => {

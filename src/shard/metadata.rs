@@ -84,6 +84,8 @@ pub(crate) enum MetadataMessage {
     Identity(Arc<Identity>),
     /// The node has become sick or has recovered.
     Condition(NodeCondition),
+    /// A shard has responded to the check of a witness.
+    Witnessed,
 }
 
 impl ComponentMessage for MetadataMessage {}
@@ -243,6 +245,7 @@ impl MetadataMut<'_> {
             MetadataMessage::Controls(apis) => self.state.controller_apis = Some(apis),
             MetadataMessage::Identity(identity) => self.state.identity = identity,
             MetadataMessage::Condition(condition) => self.cx.health.condition = condition,
+            MetadataMessage::Witnessed => self.state.health.witnessed_at = Some(self.cx.now.mono),
         }
     }
 

@@ -33,6 +33,8 @@ pub struct ApiVersionsRequest {
     pub caller: Caller,
     /// Versions 3 to 5; tag 10001.
     pub wants_report: bool,
+    /// Versions 3 to 5; tag 10100.
+    pub padding: String,
 }
 
 impl Default for ApiVersionsRequest {
@@ -44,6 +46,7 @@ impl Default for ApiVersionsRequest {
             node_id: -1,
             caller: Caller::default(),
             wants_report: false,
+            padding: String::new(),
         }
     }
 }
@@ -83,6 +86,7 @@ impl ApiVersionsRequest {
                 match tag {
                     10000 => it.caller = Caller::decode(reader, version)?,
                     10001 => it.wants_report = reader.bool()?,
+                    10100 => it.padding = field::read_string(reader, form)?,
                     _ => {}
                 }
                 Ok(())
@@ -125,6 +129,11 @@ impl ApiVersionsRequest {
                     writer.bool(self.wants_report);
                 });
             }
+            if !self.padding.is_empty() {
+                tagged.add(10100, |writer| {
+                    field::write_string(writer, form, &self.padding);
+                });
+            }
             tagged.finish(writer);
         }
     }
@@ -151,6 +160,8 @@ pub struct ApiVersionsResponse {
     pub responder: Responder,
     /// Versions 3 to 5; tag 10001.
     pub report: NodeReport,
+    /// Versions 3 to 5; tag 10100.
+    pub padding: String,
 }
 
 impl Default for ApiVersionsResponse {
@@ -165,6 +176,7 @@ impl Default for ApiVersionsResponse {
             zk_migration_ready: false,
             responder: Responder::default(),
             report: NodeReport::default(),
+            padding: String::new(),
         }
     }
 }
@@ -207,6 +219,7 @@ impl ApiVersionsResponse {
                     3 => it.zk_migration_ready = reader.bool()?,
                     10000 => it.responder = Responder::decode(reader, version)?,
                     10001 => it.report = NodeReport::decode(reader, version)?,
+                    10100 => it.padding = field::read_string(reader, form)?,
                     _ => {}
                 }
                 Ok(())
@@ -266,6 +279,11 @@ impl ApiVersionsResponse {
             if self.report != NodeReport::default() {
                 tagged.add(10001, |writer| {
                     self.report.encode(writer, version);
+                });
+            }
+            if !self.padding.is_empty() {
+                tagged.add(10100, |writer| {
+                    field::write_string(writer, form, &self.padding);
                 });
             }
             tagged.finish(writer);

@@ -92,6 +92,7 @@ fn fields(text: &str, left_out: &[&str]) -> Vec<String> {
         "replica_states: []",
         "mirror: b\"\"",
         "wants_report: false",
+        "padding: \"\"",
         "is_sick: false",
         "unreachable_brokers: []",
         "is_unreachable: false",

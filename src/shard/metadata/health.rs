@@ -14,7 +14,7 @@ use crate::health::{Progress, StallTimeout, Tracker};
 use crate::logging::target;
 use crate::shard::context::{Context, NodeCondition};
 use crate::shard::metadata::registration::Phase;
-use crate::shard::metadata::witness::Witness;
+use crate::shard::metadata::witness::{REDIAL_MS, Witness};
 use crate::shard::metadata::{MetadataMessage, MetadataMut, Timer};
 
 /// The most images that are queued for a stalled shard. Then all shards wait for it.
@@ -33,6 +33,8 @@ pub(super) struct Health {
     timeout: Option<StallTimeout>,
     deadline: Option<Mono>,
     pub(super) witness: Witness,
+    /// When this node last responded to the check of a witness.
+    pub(super) witnessed_at: Option<Mono>,
     reachability: Tracker,
     report: HealthReport,
     /// The report in the last heartbeat.
@@ -48,9 +50,10 @@ pub(super) struct Health {
 impl Health {
     pub(super) fn new(cx: &Context) -> Self {
         Self {
-            timeout: StallTimeout::of(&cx.setup).filter(|_| cx.id == ShardId(0)),
+            timeout: if cx.id == ShardId(0) { StallTimeout::of(&cx.setup) } else { None },
             deadline: None,
             witness: Witness::default(),
+            witnessed_at: None,
             reachability: Tracker::default(),
             report: HealthReport::default(),
             sent: HealthReport::default(),
@@ -144,10 +147,15 @@ impl MetadataMut<'_> {
 
     fn observe_reachability(&mut self, timeout: StallTimeout, is_unreachable: bool) {
         let now = self.cx.now.mono;
-        // A broker that still serves a follower is only slow to accept or to respond.
         let fetched_at = self.cx.health.follower_fetched_at;
         let has_follower = fetched_at.is_some_and(|at| at.plus_ms(timeout.unresponsive_ms()) > now);
-        let is_failing = is_unreachable && !has_follower && self.cx.is_serving();
+        let witnessed_at = self.state.health.witnessed_at;
+        let is_responding = witnessed_at.is_some_and(|at| at.plus_ms(REDIAL_MS * 3 / 2) > now);
+
+        // A broker that serves a follower may only be slow to accept or to respond. If it does
+        // respond, then the network drops large packets and only empty fetches succeed.
+        let is_only_slow = has_follower && !is_responding;
+        let is_failing = is_unreachable && !is_only_slow && self.cx.is_serving();
         let progress = if is_failing { Progress::None } else { Progress::Completed };
 
         let tracker = &mut self.state.health.reachability;
@@ -158,20 +166,24 @@ impl MetadataMut<'_> {
                 error!(
                     target: target::CLUSTER,
                     "the other brokers cannot reach listener {}; check advertised.listeners, its \
-                     certificate and the firewall",
+                     certificate, the firewall and the MTU",
                     self.cx.setup.inter_broker
                 );
+                // The quorum's leader resigns first, because it may be unable to commit the handover.
+                self.check_health_soon();
             }
         }
         self.update_condition();
     }
 
     fn stall_count(&self) -> usize {
-        self.cx.health.stalls.stalled_dirs() + self.cx.health.stalls.stalled_shards()
+        let stalls = &self.cx.health.stalls;
+        let is_unreachable = self.state.health.reachability.status().is_stalled;
+        stalls.stalled_dirs() + stalls.stalled_shards() + usize::from(is_unreachable)
     }
 
     fn update_condition(&mut self) {
-        let is_sick = self.stall_count() > 0 || self.state.health.reachability.status().is_stalled;
+        let is_sick = self.stall_count() > 0;
         let was_sick = std::mem::replace(&mut self.state.health.report.is_sick, is_sick);
         if is_sick && !was_sick {
             warn!(

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use millrace_io::Mono;
+use millrace_net::messages::api_versions::ApiVersionsRequest;
 use millrace_replication::BrokerId;
 use millrace_replication::controller::witnesses;
 
@@ -13,11 +14,30 @@ use crate::health::StallTimeout;
 use crate::shard::context::Context;
 use crate::shard::network::{Channel, Network, PeerEvent, greeting};
 
-/// The request number of a check. The greeting of a channel has number 0.
-const REQUEST: u64 = 1;
 /// A connection that is silent for this long is replaced, because TCP may take much longer to notice
 /// that the network works again.
-const REDIAL_MS: u64 = 4_000;
+pub(super) const REDIAL_MS: u64 = 4_000;
+
+/// A request with padding, which the response repeats. The value is the request number, and the
+/// greeting of a channel has number 0.
+#[derive(Clone, Copy)]
+enum Check {
+    /// The first check on a connection, which shows the target that a witness is trying to reach it.
+    Small = 1,
+    /// A check that fills an Ethernet packet, as records do. Only its response counts.
+    Large = 2,
+}
+
+impl Check {
+    fn send(self, cx: &mut Context, network: &mut Network, broker: BrokerId) {
+        let padding_bytes = match self {
+            Self::Small => 1,
+            Self::Large => 1_500,
+        };
+        let request = ApiVersionsRequest { padding: " ".repeat(padding_bytes), ..greeting() };
+        network.send_request(cx, Channel::Witness(broker), (&request, 3), (self as u64, REDIAL_MS));
+    }
+}
 
 #[derive(Debug)]
 struct Target {
@@ -49,7 +69,7 @@ impl Witness {
                 target.dialed_at = now;
                 network.lose_channel(cx, channel);
             } else if network.peers().is_ready(channel) && network.peers().is_quiet(channel) {
-                network.send_request(cx, channel, (&greeting(), 3), (REQUEST, REDIAL_MS));
+                Check::Large.send(cx, network, broker);
             }
 
             if target.responded_at.plus_ms(timeout.unresponsive_ms()) <= now {
@@ -95,7 +115,11 @@ impl Witness {
                 target.dialed_at = cx.now.mono;
                 network.dial_broker(cx, Channel::Witness(broker), broker);
             }
-            PeerEvent::Ready | PeerEvent::Response(..) => target.responded_at = cx.now.mono,
+            PeerEvent::Ready => Check::Small.send(cx, network, broker),
+            PeerEvent::Response(sent, _) if sent.number == Check::Small as u64 => {
+                Check::Large.send(cx, network, broker);
+            }
+            PeerEvent::Response(..) => target.responded_at = cx.now.mono,
             PeerEvent::Lost => {}
         }
     }

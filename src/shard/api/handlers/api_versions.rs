@@ -4,6 +4,7 @@
 //! a misrouted client would read or write the wrong data, so a mismatch returns
 //! REBOOTSTRAP_REQUIRED. Source: KIP-1242.
 
+use millrace_io::ShardId;
 use millrace_net::api_versions::{advertised, list};
 use millrace_net::messages::api_versions::{
     ApiVersion, ApiVersionsRequest, ApiVersionsResponse, FinalizedFeatureKey, SupportedFeatureKey,
@@ -13,6 +14,7 @@ use millrace_replication::controller::{feature_level, supported_features};
 
 use crate::shard::api::Handler;
 use crate::shard::api::table::{self, HANDLED, Handled};
+use crate::shard::metadata::MetadataMessage;
 use crate::shard::network::{ReplyTo, Request};
 
 /// The node id that a client sends when it does not know the node's id.
@@ -69,6 +71,10 @@ impl Handler<'_> {
             }
         }
         self.network.recognize_greeting(self.cx, request.to.client);
+        if !body.padding.is_empty() && self.network.is_node_connection(self.cx, &request.to) {
+            self.cx.send(ShardId(0), MetadataMessage::Witnessed);
+        }
+
         let responder =
             self.metadata.respond_to_probe(self.cx, self.network, &request.to, body.caller);
         let supported = supported_features().into_iter().map(|feature| SupportedFeatureKey {
@@ -94,6 +100,7 @@ impl Handler<'_> {
             finalized_features_epoch: self.cx.image.offset(),
             finalized_features: finalized.collect(),
             responder,
+            padding: body.padding,
             ..Default::default()
         };
         self.reply(&request.to, &response);

@@ -10,6 +10,7 @@ use millrace_io::ListenerId;
 use millrace_world::{ClientId, Rng};
 
 use super::node::{self, PLAYED};
+use super::terms::Scenario;
 use super::{Cluster, MS};
 
 /// How the first record of a client's batch begins: its length, no key, and a value of eight bytes.
@@ -17,6 +18,7 @@ const FIRST_RECORD: [u8; 8] = [0x1c, 0, 0, 0, 1, 0x10, 0, 0];
 /// A follower may fetch a corrupt batch this often on average, ns, after a burst of so many fetches.
 const CORRUPT_FETCH_NS: u64 = 20 * MS;
 const CORRUPT_BURST: u64 = 50;
+const SMALL_MTU: usize = 1_400;
 
 /// One end of a connection: a machine, and the connection there.
 pub(super) type Link = (usize, ClientId);
@@ -56,6 +58,10 @@ pub(super) struct Network {
     corrupt_due: Directions,
     /// Until when each broker's listener refuses connections from other nodes.
     refused_until: [u64; PLAYED],
+    /// Until when each machine's large responses to other nodes are lost.
+    small_mtu_until: [u64; PLAYED],
+    /// Until when a connection retransmits such a response, which delays all that follow it.
+    retransmitted_until: BTreeMap<Link, u64>,
 }
 
 impl Network {
@@ -70,6 +76,8 @@ impl Network {
             corrupt_until: [0; PLAYED],
             corrupt_due: Directions::default(),
             refused_until: [0; PLAYED],
+            small_mtu_until: [0; PLAYED],
+            retransmitted_until: BTreeMap::new(),
         }
     }
 
@@ -114,6 +122,10 @@ impl Network {
         Ok(bytes.into())
     }
 
+    pub(super) const fn drop_large_responses(&mut self, node: usize, until: u64) {
+        self.small_mtu_until[node] = until;
+    }
+
     /// The connections of a machine.
     pub(super) fn links_of(&self, node: usize) -> Vec<ClientId> {
         self.peers.keys().filter(|link| link.0 == node).map(|link| link.1).collect()
@@ -123,6 +135,19 @@ impl Network {
         self.sent += 1;
         let at = now.max(self.partitioned_until[from][to]) + self.delays[from][to];
         self.packets.insert((at, self.sent), packet);
+    }
+
+    /// Sends a whole response, which arrives only once the sender's MTU permits.
+    fn send_response(&mut self, now: u64, from: usize, to: Link, frame: &[u8]) {
+        let until = self.retransmitted_until.entry(to).or_default();
+        if frame.len() > SMALL_MTU {
+            *until = self.small_mtu_until[from];
+        }
+        let sent_at = now.max(*until);
+
+        let length = i32::try_from(frame.len()).expect("the length came from a prefix");
+        let bytes = [&length.to_be_bytes(), frame].concat();
+        self.send(sent_at, (from, to.0), Packet::Bytes(to, bytes.into()));
     }
 
     fn add(&mut self, link: Link, peer: Peer) {
@@ -172,7 +197,8 @@ impl Cluster {
         if let Some(result) = self.with_share_group(|it, nodes| it.on_news(nodes, link)).flatten() {
             return result;
         }
-        let (from, now) = (link.0, self.now);
+        let from = link.0;
+        let now = self.now;
         let bytes = self.nodes[from].world.client_receive(link.1);
         let Some((peer, buffer)) = self.network.peers.get_mut(&link) else { return Ok(()) };
         let peer = *peer;
@@ -194,6 +220,11 @@ impl Cluster {
                         proxy.on_response(to, &frame)
                     };
                     self.network.send(now, (from, to.0), Packet::Bytes(to, frame.into()));
+                }
+            }
+            Peer::Dialler(to) if self.terms.scenario == Scenario::Sickness => {
+                for frame in frames(buffer, &bytes) {
+                    self.network.send_response(now, from, to, &frame);
                 }
             }
             Peer::Server(to) | Peer::Dialler(to) => {

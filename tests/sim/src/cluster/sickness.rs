@@ -70,7 +70,11 @@ impl Cluster {
         match self.rng.below(4) {
             // Kafka's controller ignores the reports of witnesses.
             0 if self.terms.control != Control::Played && index < self.terms.brokers() => {
-                self.block_listener(index, until);
+                if self.terms.scenario == Scenario::Sickness && self.rng.chance(500) {
+                    self.network.drop_large_responses(index, until);
+                } else {
+                    self.block_listener(index, until);
+                }
                 Fault::Unreachable
             }
             1 => {

@@ -1,7 +1,7 @@
 //! Divides the node's memory limit among the buffers that load can enlarge.
 //!
-//! Each use has a fixed part, so that none can starve another. The parts add up to 7/8 of the
-//! limit. The rest, and whatever is not in use, holds the broker's state and the page cache.
+//! Each use has a fixed part, so that none can starve another. The parts add up to 31/32 of the
+//! limit. The rest, and whatever is not in use, holds the broker's other state and the page cache.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -22,12 +22,16 @@ pub struct Memory {
     pub limit_bytes: usize,
     /// The buffers of large requests, from their first bytes until they are written.
     pub requests: RequestBudgets,
+    /// The items of large requests other than Produce and Fetch, until their response is ready.
+    pub decoded_requests: Budget,
     /// Large responses that the kernel has not accepted yet.
     pub responses: Budget,
     /// The same for administrative requests, so that tools cannot keep clients from their metadata.
     pub admin_responses: Budget,
     /// The state of consumers' long polls and fetch sessions that have many partitions.
     pub fetches: Budget,
+    /// The subscriptions and assignments of group members.
+    pub group_members: Budget,
     /// The sockets' send buffers, where they exceed the minimum.
     pub socket_sends: Budget,
     /// The sockets' receive buffers, where they exceed the minimum.
@@ -89,9 +93,12 @@ impl Memory {
                 oversized: Budget::new(request_bytes / 8),
                 next_trial: AtomicU64::new(0),
             },
+            decoded_requests: Budget::new(limit_bytes / 32),
             responses: Budget::new(limit_bytes / 32),
             admin_responses: Budget::new(limit_bytes / 32),
             fetches: Budget::new(limit_bytes / 16),
+            // One group record of 1 MiB always fits.
+            group_members: Budget::new((limit_bytes / 16).max(8 * MIB)),
             socket_sends: Budget::new(limit_bytes / 32),
             socket_receives: Budget::new(limit_bytes / 32),
             autotuned_receive_bytes: None,
@@ -117,14 +124,16 @@ impl Memory {
     }
 
     /// Returns the shared budgets with their names in the metrics.
-    pub const fn budgets(&self) -> [(&'static str, &Budget); 10] {
+    pub const fn budgets(&self) -> [(&'static str, &Budget); 12] {
         [
             ("fast_requests", &self.requests.fast),
             ("slow_requests", &self.requests.slow),
             ("oversized_requests", &self.requests.oversized),
+            ("decoded_requests", &self.decoded_requests),
             ("responses", &self.responses),
             ("admin_responses", &self.admin_responses),
             ("fetches", &self.fetches),
+            ("group_members", &self.group_members),
             ("socket_sends", &self.socket_sends),
             ("socket_receives", &self.socket_receives),
             ("tier_uploads", &self.tier_uploads),
@@ -169,7 +178,7 @@ mod tests {
                 in_flight + received + fetched + decompressed + compaction + 8 * free_per_class;
 
             let total = shared + memory.decompression_bytes + usize::from(shards) * own;
-            assert!(total <= limit / 8 * 7, "{total} of {limit} with {shards} shards");
+            assert!(total <= limit / 32 * 31, "{total} of {limit} with {shards} shards");
         }
     }
 }

@@ -11,6 +11,8 @@ pub enum Resource {
     ResponseMemory,
     /// The memory of long polls and fetch sessions.
     FetchMemory,
+    /// The memory of group members.
+    GroupMemory,
     /// The kernel's socket buffers.
     SocketMemory,
     /// The CPU time of a shard.
@@ -25,11 +27,12 @@ pub enum Resource {
 
 impl Resource {
     /// All resources, in the order of their discriminants.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::InFlightRequests,
         Self::RequestMemory,
         Self::ResponseMemory,
         Self::FetchMemory,
+        Self::GroupMemory,
         Self::SocketMemory,
         Self::Cpu,
         Self::Decompression,
@@ -44,6 +47,7 @@ impl Resource {
             Self::RequestMemory => "request_memory",
             Self::ResponseMemory => "response_memory",
             Self::FetchMemory => "fetch_memory",
+            Self::GroupMemory => "group_memory",
             Self::SocketMemory => "socket_memory",
             Self::Cpu => "cpu",
             Self::Decompression => "decompression",
@@ -59,6 +63,7 @@ impl Resource {
             Self::RequestMemory => "large requests wait for memory (queued.max.request.bytes)",
             Self::ResponseMemory => "unread responses fill their part of millrace.memory.bytes",
             Self::FetchMemory => "consumers' fetches fill their part of millrace.memory.bytes",
+            Self::GroupMemory => "group members fill their part of millrace.memory.bytes",
             Self::SocketMemory => "socket buffers fill their part of millrace.memory.bytes",
             Self::Cpu => "requests wait for the CPU time of a shard",
             Self::Decompression => "very large compressed batches wait to be validated",

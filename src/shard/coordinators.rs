@@ -7,6 +7,7 @@
 
 mod group_config;
 mod group_loading;
+mod group_memory;
 mod group_snapshot;
 pub(crate) mod groups;
 mod lag;
@@ -40,6 +41,7 @@ use crate::shard::context::{
     OwnerRequest, OwnerResponse, PartitionId, SHARE_LOG_OWNER, SHARES_OWNER, TRANSACTIONS_OWNER,
     owner_of,
 };
+use crate::shard::coordinators::group_memory::GroupMemory;
 use crate::shard::coordinators::lag::LagRounds;
 use crate::shard::coordinators::remote::Remotes;
 use crate::shard::coordinators::runtime::{Instance, Runtime, append_result};
@@ -71,6 +73,8 @@ pub(crate) enum CoordinatorMessage {
     RequestWatermarks { number: u64, partitions: Vec<PartitionId> },
     /// The log start offset and the high watermark of each requested partition that exists.
     Watermarks { number: u64, watermarks: Vec<(PartitionId, Range<i64>)> },
+    /// Requests that the receiver measure the memory of its group members.
+    MeasureGroups,
     /// A share session was opened, which shard 0 counts.
     ShareSessionOpened,
     /// A share session has ended.
@@ -106,6 +110,7 @@ enum Pending {
 
 pub(crate) struct Coordinators {
     groups: Runtime<GroupCoordinator>,
+    group_memory: GroupMemory,
     /// The partition whose snapshot is being written. The shard writes one at a time.
     snapshot_of: Option<PartitionId>,
     lag: LagRounds,
@@ -121,6 +126,7 @@ impl Coordinators {
     pub(crate) fn new() -> Self {
         Self {
             groups: Runtime::new(),
+            group_memory: GroupMemory::default(),
             snapshot_of: None,
             lag: LagRounds::default(),
             txns: Runtime::new(),
@@ -322,6 +328,7 @@ impl CoordinatorsMut<'_> {
 
     pub(crate) fn on_message(&mut self, from: ShardId, message: CoordinatorMessage) {
         match message {
+            CoordinatorMessage::MeasureGroups => self.measure_groups(),
             CoordinatorMessage::ShareSessionOpened => self.count_share_sessions(),
             CoordinatorMessage::ShareSessionClosed(session) => {
                 self.on_share_session_closed(&session);

@@ -14,6 +14,9 @@ use millrace_net::messages::api_versions::ApiVersionsRequest;
 use millrace_net::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
 use millrace_net::messages::describe_groups::DescribeGroupsRequest;
 use millrace_net::messages::find_coordinator::FindCoordinatorRequest;
+use millrace_net::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol};
+use millrace_net::messages::leave_group::LeaveGroupRequest;
+use millrace_net::messages::list_groups::ListGroupsRequest;
 use millrace_net::messages::list_offsets::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
 };
@@ -71,6 +74,15 @@ impl Node {
 
     fn reserved(&self, budget: &str) -> u64 {
         self.sample(&format!("millrace_memory_reserved_bytes{{budget=\"{budget}\"}}"))
+    }
+
+    fn await_coordinators(&self) {
+        let find = FindCoordinatorRequest { key: "0".to_owned(), ..Default::default() };
+        wait_until("the coordinators are loaded", || {
+            let mut connection = self.connect();
+            connection.request(&find, 0).unwrap().error_code == 0
+                && connection.request(&ListGroupsRequest::default(), 0).unwrap().error_code == 0
+        });
     }
 
     fn high_watermark(&self) -> i64 {
@@ -269,11 +281,8 @@ fn unread_administrative_responses_are_bounded_and_leave_room_for_other_clients(
 
 #[test]
 fn many_large_administrative_requests_need_little_more_memory_than_one() {
-    let node = Node::start(&["--shards", "2"]);
-    let find = FindCoordinatorRequest { key: "0".to_owned(), ..Default::default() };
-    wait_until("a coordinator exists", || {
-        node.connect().request(&find, 0).unwrap().error_code == 0
-    });
+    let node = Node::start(&["--shards", "16"]);
+    node.await_coordinators();
 
     let groups = (0..40_000).map(|number| format!("{number}")).collect();
     let request = DescribeGroupsRequest { groups, include_authorized_operations: false };
@@ -288,6 +297,58 @@ fn many_large_administrative_requests_need_little_more_memory_than_one() {
     });
     let growth = node.broker.peak_bytes().saturating_sub(before);
     assert!(growth < 200 * MIB, "the broker grew by {growth} bytes");
+}
+
+#[test]
+fn shards_do_not_decode_very_large_fetches_at_the_same_time() {
+    let node = Node::with_topic("16", 1);
+    let partitions: Vec<i32> = (0..40_000).collect();
+    let request = fetch_request(TOPIC, &partitions, 0, 0);
+    let fetch =
+        || assert_eq!(node.connect().request(&request, FETCH_VERSION).unwrap().error_code, 0);
+    fetch();
+
+    let before = node.broker.peak_bytes();
+    std::thread::scope(|scope| {
+        for _ in 0..16 {
+            scope.spawn(fetch);
+        }
+    });
+    let growth = node.broker.peak_bytes().saturating_sub(before);
+    assert!(growth < 200 * MIB, "the broker grew by {growth} bytes");
+}
+
+#[test]
+fn large_group_members_are_bounded_and_leave_room_for_others() {
+    let node = Node::start(&["--shards", "2", "--set", "group.initial.rebalance.delay.ms=0"]);
+    let join = |group: usize, member_id: &str, bytes: usize| {
+        let metadata = vec![0; bytes].into();
+        let request = JoinGroupRequest {
+            group_id: group.to_string(),
+            member_id: member_id.to_owned(),
+            session_timeout_ms: 600_000,
+            rebalance_timeout_ms: 600_000,
+            protocol_type: "connect".to_owned(),
+            protocols: vec![JoinGroupRequestProtocol { name: "default".to_owned(), metadata }],
+            ..Default::default()
+        };
+        node.connect().request(&request, 2).unwrap()
+    };
+    node.await_coordinators();
+
+    let members: Vec<_> = (0..20).map(|group| join(group, "", 900_000)).collect();
+    let errors: Vec<_> = members.iter().map(|member| member.error_code).collect();
+    assert_eq!(errors[..2], [0, 0]);
+    assert_eq!(errors[2..], [ErrorCode::CoordinatorNotAvailable.code(); 18]);
+    assert_eq!(node.backpressure("group_memory"), 18);
+
+    let member_id = members[0].member_id.clone();
+    assert_eq!(join(0, &member_id, 900_000).error_code, 0, "a member can rejoin");
+    assert_eq!(join(20, "", 100).error_code, 0, "a small member can join");
+
+    let leave = LeaveGroupRequest { group_id: "0".to_owned(), member_id, ..Default::default() };
+    assert_eq!(node.connect().request(&leave, 0).unwrap().error_code, 0);
+    wait_until("the memory is released", || join(21, "", 900_000).error_code == 0);
 }
 
 #[test]

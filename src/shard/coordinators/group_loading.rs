@@ -210,6 +210,7 @@ impl CoordinatorsMut<'_> {
         hosted.load = Load::Done;
         hosted.snapshots.tail_bytes += progress.bytes;
         hosted.coordinator.loaded(self.cx.now);
+        self.state.group_memory.charge(self.cx, hosted.coordinator.member_bytes());
         self.cx.counters.group_records_loaded.add(progress.records);
         self.count_loads();
         self.report_foreign_groups();

@@ -184,16 +184,16 @@ impl CoordinatorsMut<'_> {
         ticket: Ticket,
         request: GroupRequest,
     ) {
-        match self.state.groups.hosted.get_mut(&id) {
-            Some(hosted) => {
-                hosted.coordinator.on_request(self.cx.now, ticket, request);
-                self.drain_groups(id);
-            }
-            None => {
-                let response = request.refuse(ErrorCode::NotCoordinator);
-                self.cx.respond(ticket, OwnerResponse::Group(Box::new(response)));
-            }
+        let refusal = |error| OwnerResponse::Group(Box::new(request.refuse(error)));
+        let Some(hosted) = self.state.groups.hosted.get_mut(&id) else {
+            return self.cx.respond(ticket, refusal(ErrorCode::NotCoordinator));
+        };
+        if !self.state.group_memory.admit(self.cx, hosted.coordinator.growth(&request)) {
+            return self.cx.respond(ticket, refusal(ErrorCode::CoordinatorNotAvailable));
         }
+
+        hosted.coordinator.on_request(self.cx.now, ticket, request);
+        self.drain_groups(id);
     }
 
     /// Executes a group coordinator's pending outputs.

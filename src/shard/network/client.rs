@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
+use millrace_io::budget::Reservation;
 use millrace_io::slab::Key;
 use millrace_io::{Mono, Op, SocketId};
 use millrace_net::Connection;
@@ -87,6 +88,8 @@ pub(crate) struct Client {
     pub(super) is_at_eof: bool,
     pub(super) sender: Sender,
     pub(super) unsent: Unsent,
+    /// The memory of the running request, if it lists many items.
+    pub(super) decoded: Option<Box<Reservation>>,
     pub(super) socket_buffers: SocketBuffers,
     /// The broker that sends its heartbeats on this connection, if any.
     pub speaks_for: Option<BrokerId>,
@@ -141,6 +144,7 @@ impl Client {
             is_at_eof: false,
             sender: Sender::default(),
             unsent: Unsent::default(),
+            decoded: None,
             socket_buffers: SocketBuffers::default(),
             speaks_for: None,
             has_share_session: false,
@@ -246,14 +250,23 @@ impl Client {
         self.waiting.iter().map(|(_, frame)| frame.len()).sum()
     }
 
-    /// Takes the next frame that may run now, with the time it was received.
     #[inline]
-    pub(crate) fn next_runnable(&mut self) -> Option<(Mono, Bytes)> {
-        if self.closing
+    fn is_blocked(&self) -> bool {
+        self.closing
             || self.is_suspended
             || self.throttled_until.is_some()
             || self.connection.unsent_bytes() > UNSENT_BYTES_MAX
-        {
+    }
+
+    /// Returns whether a request that overlaps with no other may start now.
+    pub(super) fn can_start_alone(&self) -> bool {
+        self.busy == Busy::Idle && !self.is_blocked()
+    }
+
+    /// Takes the next frame that may run now, with the time it was received.
+    #[inline]
+    pub(crate) fn next_runnable(&mut self) -> Option<(Mono, Bytes)> {
+        if self.is_blocked() {
             return None;
         }
         let overlaps = self.runs_beside_others(&self.waiting.front()?.1);
@@ -301,7 +314,11 @@ impl Client {
         self.ended = self.ended.wrapping_add(1);
         self.busy = match self.busy {
             Busy::Produce(count) if count > 1 => Busy::Produce(count - 1),
-            Busy::Produce(_) | Busy::Exclusive(_) => Busy::Idle,
+            Busy::Produce(_) => Busy::Idle,
+            Busy::Exclusive(_) => {
+                self.decoded = None;
+                Busy::Idle
+            }
             Busy::Idle => unreachable!("a request completed on an idle connection"),
         };
     }

@@ -15,6 +15,7 @@ use millrace_net::ApiKey;
 
 use crate::metrics::backpressure::Resource;
 use crate::shard::context::Context;
+use crate::shard::network::client::Client;
 use crate::shard::network::{Network, Timer};
 
 /// The work after which a turn, or a class in a congested turn, starts no further request.
@@ -29,15 +30,13 @@ pub(super) const SENT_BYTES_PER_NS: usize = 8;
 const LIGHT_BYTES_MAX: usize = 4 << 10;
 /// The size of a Fetch request with about 64 partitions.
 const SMALL_FETCH_BYTES_MAX: usize = 2 << 10;
-/// These requests hold memory for each item until all have a result.
-const GATHERED_APIS: [ApiKey; 4] = [
-    ApiKey::DeleteGroups,
-    ApiKey::DeleteRecords,
-    ApiKey::ListOffsets,
-    ApiKey::OffsetForLeaderEpoch,
-];
-/// A larger request of one of those APIs counts as administrative.
-const GATHERED_BYTES_MAX: usize = 256 << 10;
+/// A larger request reserves the memory for its items before it starts.
+const SHORT_LIST_BYTES_MAX: usize = 64 << 10;
+/// An item of about ten bytes takes several hundred once it is decoded and has a result.
+const DECODED_BYTES_PER_BYTE: usize = 64;
+/// These requests carry opaque data or wait for other clients, and have other budgets.
+const UNLISTED_APIS: [ApiKey; 5] =
+    [ApiKey::Produce, ApiKey::Fetch, ApiKey::ShareFetch, ApiKey::JoinGroup, ApiKey::SyncGroup];
 /// A longer wait in a queue is reported as backpressure.
 const REPORTED_WAIT_NS: u64 = 100_000_000;
 /// How soon requests that wait for memory are tried again. Another shard may release it.
@@ -58,10 +57,13 @@ enum Class {
     Lookup,
     /// Administrative requests, whose cost grows with the size of the cluster.
     Admin,
+    /// Requests that list thousands of items, of which the whole node runs few at a time.
+    LongList,
 }
 
 impl Class {
-    const ALL: [Self; 5] = [Self::Light, Self::Bulk, Self::LargeFetch, Self::Lookup, Self::Admin];
+    const ALL: [Self; 6] =
+        [Self::Light, Self::Bulk, Self::LargeFetch, Self::Lookup, Self::Admin, Self::LongList];
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "the cost of other APIs follows their size")]
     #[inline]
@@ -97,8 +99,10 @@ impl Class {
 
     fn of_frame(frame: &[u8], was_expensive: bool) -> Self {
         let api = frame.first_chunk().and_then(|code| ApiKey::from_code(i16::from_be_bytes(*code)));
-        if frame.len() > GATHERED_BYTES_MAX && api.is_some_and(|api| GATHERED_APIS.contains(&api)) {
-            return Self::Admin;
+        if frame.len() > SHORT_LIST_BYTES_MAX
+            && api.is_some_and(|api| !UNLISTED_APIS.contains(&api))
+        {
+            return Self::LongList;
         }
         if frame.len() > SMALL_FETCH_BYTES_MAX && api == Some(ApiKey::Fetch) {
             return Self::LargeFetch;
@@ -121,8 +125,40 @@ impl Class {
                 memory.admin_responses.used() >= memory.admin_responses.limit()
                     || cx.sliced_requests >= SLICED_REQUESTS_MAX
             }
+            Self::LongList => {
+                let budgets =
+                    [&memory.decoded_requests, &memory.responses, &memory.admin_responses];
+                budgets.iter().any(|budget| budget.used() >= budget.limit())
+            }
         }
     }
+}
+
+/// Reserves memory for the next request of a connection if it lists many items and can start.
+/// Returns false if the request must wait for memory.
+fn reserve_decoded(cx: &Context, client: &mut Client) -> bool {
+    let Some(frame) = client.next_unstarted() else { return true };
+    if frame.len() <= SHORT_LIST_BYTES_MAX || client.is_node || !client.can_start_alone() {
+        return true;
+    }
+
+    let class = Class::of_frame(frame, false);
+    let budget = match class {
+        Class::LongList => &cx.setup.memory.decoded_requests,
+        Class::LargeFetch => &cx.setup.memory.fetches,
+        Class::Light | Class::Bulk | Class::Lookup | Class::Admin => return true,
+    };
+    if class.lacks_memory(cx) {
+        return false;
+    }
+
+    // Another shard may have passed the same check, so the budget is checked again.
+    let reservation = budget.charge(frame.len() * DECODED_BYTES_PER_BYTE);
+    if budget.used() - reservation.bytes() >= budget.limit() {
+        return false;
+    }
+    client.decoded = Some(Box::new(reservation));
+    true
 }
 
 pub(super) fn is_administrative(api: ApiKey) -> bool {
@@ -138,7 +174,9 @@ pub(crate) const fn request_work_ns(api: ApiKey, frame_bytes: usize) -> usize {
     match Class::of_api(api) {
         // A filter may visit everything and return nothing, so a turn runs only one of these.
         Class::Admin => TURN_NS,
-        Class::Light | Class::Bulk | Class::LargeFetch | Class::Lookup => 4_000 + frame_bytes * 32,
+        Class::Light | Class::Bulk | Class::LargeFetch | Class::Lookup | Class::LongList => {
+            4_000 + frame_bytes * 32
+        }
     }
 }
 
@@ -209,7 +247,8 @@ impl Network {
             let client = self.clients.get_mut(key)?;
             let lacks_memory = |frame: &Bytes| Class::of_frame(frame, false).lacks_memory(cx);
             let must_wait = cx.work_ns >= self.scheduler.slice_end_ns
-                || self.scheduler.is_congested && client.next_unstarted().is_some_and(lacks_memory);
+                || self.scheduler.is_congested && client.next_unstarted().is_some_and(lacks_memory)
+                || client.bytes_in_flight() > SHORT_LIST_BYTES_MAX && !reserve_decoded(cx, client);
             if must_wait && !client.is_node {
                 self.defer(cx, key);
                 return None;
@@ -222,6 +261,14 @@ impl Network {
             if let Some(frame) = self.pass(cx, key, frame) {
                 return Some((frame, received));
             }
+        }
+    }
+
+    /// Ends the reservation of a decoded request whose handler counts the memory from now on.
+    #[inline]
+    pub(crate) fn release_decoded(&mut self, key: Key) {
+        if let Some(client) = self.clients.get_mut(key) {
+            client.decoded = None;
         }
     }
 

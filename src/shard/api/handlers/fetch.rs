@@ -174,6 +174,7 @@ impl Handler<'_> {
         let Some(Pending::Fetch(it)) = self.api.requests.get_mut(key) else { return };
 
         // Without memory nothing is kept: the fetch does not wait, and it has no session.
+        self.network.release_decoded(fetch.to.client);
         if !fetch.is_follower && !it.reserve(&self.cx.setup.memory.fetches) {
             self.cx.report_backpressure(Resource::FetchMemory);
             if let Some(id) = it.session_id.take() {

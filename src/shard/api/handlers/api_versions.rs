@@ -82,6 +82,23 @@ impl Handler<'_> {
             min_version: feature.min_supported_version,
             max_version: feature.max_supported_version,
         });
+        let response = ApiVersionsResponse {
+            api_keys,
+            // Before version 4, clients reject a minimum level of 0 (KAFKA-17011).
+            supported_features: supported
+                .filter(|feature| version >= 4 || feature.min_version > 0)
+                .collect(),
+            finalized_features_epoch: self.cx.image.offset(),
+            finalized_features: self.finalized_features(),
+            responder,
+            padding: body.padding,
+            ..Default::default()
+        };
+        self.reply(&request.to, &response);
+        Ok(())
+    }
+
+    fn finalized_features(&self) -> Vec<FinalizedFeatureKey> {
         // Kafka omits disabled features from the finalized list.
         let finalized = supported_features().into_iter().filter_map(|feature| {
             let level = feature_level(&self.cx.image, &feature.name);
@@ -91,20 +108,7 @@ impl Handler<'_> {
                 min_version_level: level,
             })
         });
-        let response = ApiVersionsResponse {
-            api_keys,
-            // Before version 4, clients reject a minimum level of 0 (KAFKA-17011).
-            supported_features: supported
-                .filter(|feature| version >= 4 || feature.min_version > 0)
-                .collect(),
-            finalized_features_epoch: self.cx.image.offset(),
-            finalized_features: finalized.collect(),
-            responder,
-            padding: body.padding,
-            ..Default::default()
-        };
-        self.reply(&request.to, &response);
-        Ok(())
+        finalized.collect()
     }
 
     /// Restricts forwarded APIs to the versions that the active controller also supports.

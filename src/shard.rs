@@ -373,6 +373,8 @@ impl Shard {
             self.handler().on_admin_response(key, response, wait_ms);
         } else if recipient == Recipient::Metadata {
             self.metadata().on_own_response(key, response);
+        } else if recipient == Recipient::Followers {
+            self.replicas.on_losses_recorded(&mut self.cx, &response);
         } else if recipient == Recipient::Mirrors {
             self.mirrors().on_admin_response(key, response);
         } else if recipient == Recipient::Coordinators {

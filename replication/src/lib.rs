@@ -15,6 +15,7 @@ pub mod control;
 pub mod controller;
 pub mod image;
 pub mod isr;
+pub mod loss;
 mod principal;
 pub mod random;
 pub mod record;

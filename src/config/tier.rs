@@ -56,7 +56,9 @@ pub fn settings(view: &View<'_>, shards: u16, memory: &Memory) -> Option<Setting
 /// unknown one counts as secret.
 pub(crate) fn is_secret(name: &str) -> bool {
     any_key(name).map_or(
-        !name.starts_with(MANAGED) && !millrace_mirror::is_definition(name),
+        !name.starts_with(MANAGED)
+            && !name.starts_with(millrace_replication::loss::SETTING)
+            && !millrace_mirror::is_definition(name),
         millrace_replication::config_key::ConfigKey::is_sensitive,
     )
 }

@@ -7,6 +7,7 @@ mod deletions;
 mod following;
 mod image_changes;
 mod leading;
+mod losses;
 mod mirrored;
 mod moves;
 mod open_files;
@@ -45,6 +46,7 @@ use crate::shard::replicas::compaction::Compactions;
 use crate::shard::replicas::deferred::Deferred;
 use crate::shard::replicas::following::Followers;
 use crate::shard::replicas::image_changes::ImageChanges;
+use crate::shard::replicas::losses::SuspectedLosses;
 use crate::shard::replicas::moves::Moves;
 use crate::shard::replicas::open_files::OpenFiles;
 use crate::shard::replicas::partitions::Partitions;
@@ -75,6 +77,8 @@ enum Timer {
     ImageChanges,
     /// The ISRs are checked for lagging followers.
     Replicas,
+    /// The logs that may have lost records are checked.
+    Losses,
     /// The backoff of a leader's fetcher is over.
     Follow(BrokerId),
     /// The shard stops waiting for the files of new logs to be created.
@@ -149,6 +153,7 @@ pub(crate) struct Replicas {
     fetched_ms: BTreeMap<BrokerId, u64>,
     /// The leader of each fetch response whose batches are being appended.
     requests: Slab<BrokerId>,
+    losses: SuspectedLosses,
     throttles: Throttles,
     tiering: Option<Box<Tiering>>,
     reports: Reports,
@@ -171,6 +176,7 @@ impl Replicas {
             followers: Followers::default(),
             fetched_ms: BTreeMap::new(),
             requests: Slab::new(REQUESTS_MAX),
+            losses: SuspectedLosses::default(),
             throttles: Throttles::default(),
             tiering: Tiering::new(cx),
             reports: Reports::default(),
@@ -199,6 +205,7 @@ impl Replicas {
         self.deadlines.add(first_retention, Timer::Retention);
         self.schedule_producer_expiry(cx);
         self.look_at_replicas_later(cx);
+        self.check_losses_at(cx, cx.now.mono);
         self.begin_compactions(cx);
         self.begin_scrub(cx);
         self.begin_tiering(cx);
@@ -262,6 +269,7 @@ impl Replicas {
             Timer::Move => {}
             Timer::ImageChanges => self.on_image_changes_due(cx, network),
             Timer::Replicas => self.on_replicas_due(cx),
+            Timer::Losses => self.on_losses_due(cx),
             Timer::Follow(leader) => self.on_follow_due(cx, network, leader),
             Timer::OpenFiles => self.on_open_files_due(cx, network),
             Timer::Making => self.maybe_report_applied(cx),

@@ -455,7 +455,8 @@ impl GroupCoordinator {
                 let is_unstable = |topic: &str, partition| {
                     needs_stable && self.undecided.has(name, topic, partition)
                 };
-                offsets::fetch(self.committed_offsets(name).as_deref(), request, is_unstable)
+                let offsets = self.committed_offsets(name);
+                offsets::fetch(&self.cx.image, offsets.as_deref(), request, is_unstable)
             }
             Err(error) => offsets::refuse_fetch(request, error),
         };

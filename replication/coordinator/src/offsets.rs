@@ -22,6 +22,8 @@ use millrace_net::messages::offset_fetch::{
     OffsetFetchRequestGroup, OffsetFetchResponseGroup, OffsetFetchResponsePartitions,
     OffsetFetchResponseTopics,
 };
+use millrace_replication::Image;
+use millrace_replication::loss::Losses;
 use millrace_wire::Uuid;
 
 use super::consumer::{ConsumerGroup, ConsumerMember};
@@ -184,10 +186,10 @@ impl Offsets {
     }
 
     /// Every committed offset, with its topic and partition.
-    pub(super) fn committed(&self) -> impl Iterator<Item = (&Arc<str>, i32, i64)> {
+    pub(super) fn committed(&self) -> impl Iterator<Item = (&Arc<str>, i32, &OffsetValue)> {
         self.topics.iter().flat_map(|(topic, partitions)| {
             partitions.iter().filter_map(move |(partition, slot)| {
-                Some((topic, *partition, slot.committed.as_ref()?.offset))
+                Some((topic, *partition, slot.committed.as_ref()?))
             })
         })
     }
@@ -397,7 +399,7 @@ impl Group {
             offset: partition.committed_offset,
             leader_epoch: partition.committed_leader_epoch,
             metadata: partition.committed_metadata.clone().unwrap_or_default(),
-            commit_timestamp: now,
+            commit_timestamp: Losses::of(&cx.image, &key.topic, key.partition).stamp(now),
             expire_timestamp,
             topic_id: topic.topic_id,
         };
@@ -643,12 +645,19 @@ fn may_be(committed: Uuid, meant: Uuid) -> bool {
     committed == meant || committed.is_zero() || meant.is_zero()
 }
 
+/// Returns where a group continues: at its commit, unless the log has since lost records below it.
+pub(super) fn position(image: &Image, topic: &str, index: i32, commit: &OffsetValue) -> i64 {
+    let limit = Losses::of(image, topic, index).limit(commit.commit_timestamp);
+    limit.map_or(commit.offset, |end| end.min(commit.offset))
+}
+
 /// Returns a group's committed offsets, with -1 for partitions that have none. An unknown group has
 /// no offsets.
 ///
 /// `is_unstable` returns whether a partition has an offset in an open transaction and the client
 /// requires stable offsets.
 pub(super) fn fetch(
+    image: &Image,
     offsets: Option<&Offsets>,
     request: &OffsetFetchRequestGroup,
     is_unstable: impl Fn(&str, i32) -> bool,
@@ -665,10 +674,12 @@ pub(super) fn fetch(
         }
         let value = offsets.and_then(|offsets| offsets.get(topic, partition_index));
         let value = value.filter(|value| may_be(value.topic_id, id));
+        let offset = value.map_or(-1, |value| position(image, topic, partition_index, value));
         OffsetFetchResponsePartitions {
             partition_index,
-            committed_offset: value.map_or(-1, |value| value.offset),
+            committed_offset: offset,
             committed_leader_epoch: value
+                .filter(|it| it.offset == offset)
                 .map(|it| it.leader_epoch)
                 .filter(|it| *it != COPIED_EPOCH)
                 .unwrap_or(-1),

@@ -5,11 +5,13 @@
 
 use std::sync::Arc;
 
+use millrace_replication::Image;
 use millrace_wire::Uuid;
 
 use super::GroupCoordinator;
 use super::group::Group;
 use super::group_types::Summary;
+use super::offsets::position;
 
 /// The metrics data of one group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,7 +48,7 @@ impl GroupCoordinator {
             let given = wanted.min(*series_left);
             *series_left -= given;
             left_out += wanted - given;
-            let mut report = group.report(given - 1);
+            let mut report = group.report(&self.cx.image, given - 1);
             report.offsets.extend(shared().take(given - 1).filter_map(|(topic, index)| {
                 Some((Arc::clone(&topic.name), index, share_offset(&group.name, topic.id, index)?))
             }));
@@ -57,14 +59,11 @@ impl GroupCoordinator {
 }
 
 impl Group {
-    fn report(&self, offsets_max: usize) -> GroupReport {
-        let offsets = self.offsets.committed().take(offsets_max);
+    fn report(&self, image: &Image, offsets_max: usize) -> GroupReport {
+        let offsets = self.offsets.committed().take(offsets_max).map(|(topic, index, commit)| {
+            (Arc::clone(topic), index, position(image, topic, index, commit))
+        });
         let Summary { state, members, .. } = self.summary();
-        GroupReport {
-            name: Arc::clone(&self.name),
-            state,
-            members,
-            offsets: offsets.map(|(topic, index, at)| (Arc::clone(topic), index, at)).collect(),
-        }
+        GroupReport { name: Arc::clone(&self.name), state, members, offsets: offsets.collect() }
     }
 }

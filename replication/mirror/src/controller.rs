@@ -15,7 +15,7 @@ use millrace_replication::controller::Context;
 use millrace_replication::controller::mirror::{MANAGED, feature};
 use millrace_replication::random::Random;
 use millrace_replication::record::{ProducerIdsRecord, RemoveTopicRecord};
-use millrace_replication::{BrokerId, Image, Record};
+use millrace_replication::{BrokerId, Image, Record, loss};
 
 use self::progress::Reports;
 use crate::definition::cluster_setting;
@@ -50,6 +50,9 @@ impl Controller {
                 let all = Mirror::all(image).filter(|it| name.is_empty() || it.name == name);
                 let all = all.map(|it| self.reports_of(&it, now_ms).status(image, it));
                 return (Vec::new(), Response::Described(all.collect()));
+            }
+            (Action::RecordLosses(reports), _) => {
+                Ok(reports.iter().filter_map(|report| loss::record(image, report)).collect())
             }
             (Action::Create(settings, security), None) => create(image, name, settings, &security),
             (Action::Report(report), Some(mirror)) if report.version == mirror.version => {
@@ -110,6 +113,7 @@ fn create(
         has_security: !security.properties.is_empty(),
         source_cluster_id: None,
         reserved_producer_ids: first..next_producer_id,
+        is_forced: false,
     };
     let ids = ProducerIdsRecord { broker_id: BrokerId::NONE, broker_epoch: -1, next_producer_id };
     records.extend([mirror.record(), Record::ProducerIds(ids)]);
@@ -138,7 +142,9 @@ fn change(image: &Image, mut mirror: Mirror, action: Action) -> Result<Vec<Recor
     let topics = || MirroredTopic::all(image, &name);
     match action {
         Action::Create(..) => Err(format!("a mirror named '{name}' already exists")),
-        Action::Describe | Action::Report(_) => Err("the mirror has changed".to_owned()),
+        Action::Describe | Action::Report(_) | Action::RecordLosses(_) => {
+            Err("the mirror has changed".to_owned())
+        }
         Action::Delete if topics().next().is_some() => Err(format!(
             "mirror {name} still has {} topic(s); promote it to keep them, or add --delete-topics",
             topics().count()
@@ -152,7 +158,9 @@ fn change(image: &Image, mut mirror: Mirror, action: Action) -> Result<Vec<Recor
         }
         Action::Promote | Action::ForcePromote if state.is_detached() => Ok(Vec::new()),
         Action::Promote => Ok(vec![mirror.next_version(State::Draining)]),
-        Action::ForcePromote => Ok(vec![mirror.next_version(State::Promoting)]),
+        Action::ForcePromote => {
+            Ok(vec![Mirror { is_forced: true, ..mirror }.next_version(State::Promoting)])
+        }
         _ if state.is_detached() => {
             Err(format!("mirror {name} was promoted, and cannot follow its source again"))
         }
@@ -210,6 +218,11 @@ fn on_report(
         let (sealed, open): (Vec<_>, Vec<_>) =
             MirroredTopic::all(image, &mirror.name).partition(|it| reports.is_sealed(it.topic));
         records.extend(sealed.iter().flat_map(|it| it.removal(MANAGED)));
+        for own in sealed.iter().filter(|_| mirror.is_forced) {
+            // Consumers may have committed offsets here that they reached at the source.
+            let indexes = own.topic.partitions().map(|partition| partition.index);
+            records.extend(indexes.map(|index| loss::suspect(image, &own.topic.name, index)));
+        }
         if open.is_empty() {
             records.extend(SourceSecurity::removal(image, &mirror.name));
             records.push(mirror.next_version(State::Promoted));

@@ -162,6 +162,9 @@ pub struct Mirror {
     pub source_cluster_id: Option<String>,
     /// Producer ids that this cluster never assigns.
     pub reserved_producer_ids: Range<i64>,
+    /// Whether the promotion did not wait for the source.
+    #[serde(default)]
+    pub is_forced: bool,
 }
 
 impl Mirror {

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use millrace_net::ErrorCode;
 use millrace_net::messages::alter_configs::{AlterConfigsRequest, AlterConfigsResponse};
+use millrace_replication::loss::LossReport;
 use serde::{Deserialize, Serialize};
 
 use crate::definition::to_json;
@@ -44,6 +45,15 @@ pub enum Action {
     Describe,
     /// Reports the progress of one shard.
     Report(Report),
+    /// Records the ends of logs that may have lost records. It names no mirror.
+    RecordLosses(Vec<LossReport>),
+}
+
+impl Action {
+    /// Whether brokers send this action, and not operators.
+    pub const fn is_from_broker(&self) -> bool {
+        matches!(self, Self::Report(_) | Self::RecordLosses(_))
+    }
 }
 
 /// What one shard of a broker has observed.

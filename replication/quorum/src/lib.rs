@@ -32,6 +32,7 @@ mod lead;
 mod message;
 pub mod metadata_log;
 pub mod records;
+pub mod recover;
 mod role;
 pub mod snapshot;
 mod vote;

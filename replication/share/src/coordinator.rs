@@ -11,8 +11,9 @@ use std::collections::{BTreeMap, VecDeque};
 
 use millrace_io::deadlines::earliest;
 use millrace_io::ticket::Ticket;
-use millrace_io::{Mono, Now};
+use millrace_io::{Mono, Now, WallMs};
 use millrace_net::ErrorCode;
+use millrace_replication::loss::Losses;
 use millrace_wire::{Uuid, WireError};
 
 use crate::record::{Record, Stored};
@@ -59,12 +60,13 @@ pub enum Effect {
     Prune(i64),
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Job {
     /// `None` stands for a snapshot that pruning needs.
     operation: Option<StateOperation>,
     /// The request that waits for the job, and when it times out.
     requester: Option<(Ticket, Mono)>,
+    losses: Losses,
 }
 
 /// A share partition with an append in flight.
@@ -137,9 +139,18 @@ impl ShareCoordinator {
         self.prune_at = Some(now.mono.plus_ms(self.config.prune_interval_ms));
     }
 
-    /// Runs a request. `exists` tells whether the cluster has its partition.
-    pub fn on_request(&mut self, now: Now, ticket: Ticket, request: StateRequest, exists: bool) {
+    /// Runs a request. `losses` are those of its partition, or `None` if that does not exist.
+    pub fn on_request(
+        &mut self,
+        now: Now,
+        ticket: Ticket,
+        request: StateRequest,
+        losses: Option<Losses>,
+    ) {
         let StateRequest { key, operation } = request;
+        let exists = losses.is_some();
+        let losses = losses.unwrap_or_default();
+
         let result = if !self.is_loaded {
             Err(ErrorCode::CoordinatorLoadInProgress.into())
         } else if key.partition < 0 {
@@ -154,14 +165,16 @@ impl ShareCoordinator {
                 ErrorCode::UnknownTopicOrPartition.into()
             })
         } else if operation == StateOperation::ReadSummary {
-            Ok(self.stored.get(&key).map(|it| it.state.summary()).unwrap_or_default())
+            let stored = self.stored.get(&key);
+            let limited = stored.and_then(|it| it.after_losses(&losses, now.wall));
+            Ok(limited.as_ref().or(stored).map(|it| it.state.summary()).unwrap_or_default())
         } else {
             let until = now.mono.plus_ms(self.config.write_timeout_ms);
             self.timeout_at.get_or_insert(until);
             return self.run(
                 now,
                 &key,
-                Job { operation: Some(operation), requester: Some((ticket, until)) },
+                Job { operation: Some(operation), requester: Some((ticket, until)), losses },
             );
         };
         self.effects.push_back(Effect::Reply(ticket, result));
@@ -171,7 +184,7 @@ impl ShareCoordinator {
         if let Some(busy) = self.busy.get_mut(of) {
             return busy.queued.push_back(job);
         }
-        match self.decide(now, self.stored.get(of), job.operation.as_ref()) {
+        match self.decide(now, self.stored.get(of), &job) {
             Ok(Some(record)) => {
                 let (key, value) = record.encode(of);
                 let needs_sync =
@@ -188,9 +201,9 @@ impl ShareCoordinator {
         &self,
         now: Now,
         stored: Option<&Stored>,
-        operation: Option<&StateOperation>,
+        job: &Job,
     ) -> Result<Option<Record>, ShareError> {
-        let record = match operation {
+        let record = match job.operation.as_ref() {
             None => return Ok(stored.map(|it| it.next_snapshot(now.wall))),
             Some(StateOperation::ReadSummary) => return Ok(None),
             Some(StateOperation::Delete) => return Ok(stored.map(|_| Record::Tombstone)),
@@ -205,20 +218,30 @@ impl ShareCoordinator {
                     ..ShareState::default()
                 };
                 let snapshot_epoch = stored.map_or(-1, |it| it.snapshot_epoch);
-                Stored { state, snapshot_epoch, created: now.wall, updates: 0 }
-                    .next_snapshot(now.wall)
+                let created = WallMs(job.losses.stamp(now.wall.0));
+                Stored { state, snapshot_epoch, created, updates: 0 }.next_snapshot(now.wall)
             }
             // A read appends even if the epoch is unchanged. A coordinator that has been replaced
             // cannot commit, and so never returns an outdated state.
             Some(&StateOperation::Read { leader_epoch }) => {
                 let stored = stored.ok_or(UNINITIALIZED)?;
                 check_epoch(leader_epoch, stored.state.leader_epoch, ErrorCode::FencedLeaderEpoch)?;
-                self.record_of(now, stored, leader_epoch, &stored.state.summary())
+                match stored.after_losses(&job.losses, now.wall) {
+                    Some(mut limited) => {
+                        limited.state.leader_epoch = leader_epoch.max(stored.state.leader_epoch);
+                        limited.next_snapshot(now.wall)
+                    }
+                    None => self.record_of(now, stored, leader_epoch, &stored.state.summary()),
+                }
             }
             Some(StateOperation::Write(change)) => {
                 let stored @ Stored { state, .. } = stored.ok_or(UNINITIALIZED)?;
                 check_epoch(change.leader_epoch, state.leader_epoch, ErrorCode::FencedLeaderEpoch)?;
                 check_epoch(change.state_epoch, state.state_epoch, ErrorCode::FencedStateEpoch)?;
+                if job.losses.limit(stored.created.0).is_some() {
+                    // The leader has read the state before the loss was known, and must read again.
+                    return Err(ErrorCode::FencedStateEpoch.into());
+                }
                 self.record_of(now, stored, state.leader_epoch, change)
             }
         };
@@ -306,7 +329,7 @@ impl ShareCoordinator {
         (self.unpruned, self.snapshots_left) = (0, self.stored.len());
         self.prune_to = Some(self.end_offset);
         for key in self.stored.keys().cloned().collect::<Vec<_>>() {
-            self.run(now, &key, Job { operation: None, requester: None });
+            self.run(now, &key, Job::default());
         }
         self.maybe_prune();
     }
@@ -321,7 +344,7 @@ impl ShareCoordinator {
     pub fn delete_topics(&mut self, now: Now, is_deleted: impl Fn(Uuid) -> bool) {
         let keys = self.stored.keys().filter(|key| self.is_loaded && is_deleted(key.topic));
         for key in keys.cloned().collect::<Vec<_>>() {
-            self.run(now, &key, Job { operation: Some(StateOperation::Delete), requester: None });
+            self.run(now, &key, Job { operation: Some(StateOperation::Delete), ..Job::default() });
         }
     }
 

@@ -1,6 +1,7 @@
 //! The records of `__share_group_state`, in Kafka's format, and their effect on the stored state.
 
 use millrace_io::WallMs;
+use millrace_replication::loss::Losses;
 use millrace_wire::{Reader, WireError, Writer};
 
 use crate::records::share_snapshot_value::ShareSnapshotValue;
@@ -96,6 +97,14 @@ impl Stored {
         self.state.delivery_complete_count = it.delivery_complete_count;
         self.state.merge(&convert(&it.state_batches));
         self.updates += 1;
+    }
+
+    /// Returns the state without the offsets that the log has lost, if a loss is newer than it.
+    pub(crate) fn after_losses(&self, losses: &Losses, now: WallMs) -> Option<Self> {
+        let end = losses.limit(self.created.0)?;
+        let mut state = self.state.clone();
+        state.truncate(end);
+        Some(Self { state, created: WallMs(losses.stamp(now.0)), ..*self })
     }
 
     pub(crate) fn next_snapshot(&self, now: WallMs) -> Record {

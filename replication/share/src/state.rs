@@ -117,6 +117,22 @@ impl ShareState {
         (start >= 0 && count >= 0).then(|| start.saturating_add(count))
     }
 
+    /// Makes the offsets from `end` on count as never delivered.
+    pub(crate) fn truncate(&mut self, end: i64) {
+        self.start_offset = self.start_offset.min(end);
+        self.batches.retain(|batch| batch.first_offset < end);
+        if let Some(last) = self.batches.last_mut() {
+            last.last_offset = last.last_offset.min(end - 1);
+        }
+
+        let final_states = [DeliveryState::Acknowledged as i8, DeliveryState::Archived as i8];
+        let finished = self.batches.iter().filter(|it| final_states.contains(&it.delivery_state));
+        let count: i64 = finished.map(|it| it.last_offset - it.first_offset + 1).sum();
+        if let Ok(count) = i32::try_from(count) {
+            self.delivery_complete_count = self.delivery_complete_count.min(count);
+        }
+    }
+
     /// Merges batches in any order. The result is sorted, disjoint and not below the start offset.
     pub fn merge(&mut self, batches: &[StateBatch]) {
         let start = self.start_offset.max(0);

@@ -93,7 +93,9 @@ pub fn alter_configs(
         let current = context.image.config(&request.resource).unwrap_or(&empty);
         let mut changes = request.changes.clone();
         let is_managed = |name: &str| {
-            name.starts_with(tier::MANAGED) || mirror::check_change(current, name).is_err()
+            name.starts_with(tier::MANAGED)
+                || name.starts_with(crate::loss::SETTING)
+                || mirror::check_change(current, name).is_err()
         };
         for name in current.keys().filter(|name| !is_managed(name)) {
             if changes.iter().all(|change| change.name != *name) {

@@ -138,8 +138,12 @@ impl Known {
     /// log without segments never created its directory, so the one on disk may be a deleted
     /// topic's.
     pub(crate) fn vouches_for(&self, dir: usize, directory: &str, topic: Uuid) -> bool {
-        let checkpoint = self.checkpoint(dir, directory, topic);
-        checkpoint.is_some_and(|entry| !entry.state.segments.is_empty())
+        self.had_directory(dir, directory, topic) == Some(true)
+    }
+
+    /// Returns whether a log had created its directory, or `None` if it has no checkpoint.
+    pub(crate) fn had_directory(&self, dir: usize, directory: &str, topic: Uuid) -> Option<bool> {
+        self.checkpoint(dir, directory, topic).map(|entry| !entry.state.segments.is_empty())
     }
 
     /// Returns a partition's location, or `None` if this node has no replica of it.

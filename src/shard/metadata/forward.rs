@@ -1,14 +1,15 @@
 //! Forwards clients' admin requests to the active controller, unchanged and in an Envelope.
 //!
 //! The controller's response is relayed unchanged. For automatic topic creation, producer id
-//! blocks and the progress of mirrors, the broker sends requests of its own. Source: KIP-590.
+//! blocks, lost records and the progress of mirrors, the broker sends requests of its own.
+//! Source: KIP-590.
 
 use std::net::IpAddr;
 
 use bytes::Bytes;
 use millrace_io::Mono;
 use millrace_io::ticket::Ticket;
-use millrace_mirror::protocol::{Action, Response};
+use millrace_mirror::protocol::Response;
 use millrace_net::ErrorCode;
 use millrace_net::messages::allocate_producer_ids::AllocateProducerIdsRequest;
 use millrace_net::messages::alter_configs::AlterConfigsRequest;
@@ -56,7 +57,7 @@ impl MetadataMut<'_> {
         if matches!(request, AdminRequest::ProducerIds) {
             self.request_remotely(ticket, What::ProducerIds);
         } else if let AdminRequest::Mirror(it) = &request
-            && matches!(it.action, Action::Report(_))
+            && it.action.is_from_broker()
         {
             self.request_remotely(ticket, What::MirrorReport(it.encode()));
         } else if let AdminRequest::CreateTopics(topics, mode) = request

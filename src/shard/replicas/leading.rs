@@ -219,6 +219,7 @@ impl Replicas {
             cx.counters.unclean_leader_elections.add(u64::from(known.leader_recovery_state != 0));
 
             self.stop_following(id);
+            self.check_new_leader(cx, id);
             self.events.push_back(ReplicaEvent::BecameLeader { id, is_new: false });
             self.wake_partition(cx, id);
             return self.advance_replica(cx, id);

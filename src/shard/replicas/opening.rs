@@ -153,6 +153,11 @@ impl Replicas {
         }
 
         if let Some(info) = cx.topics.by_id(&cx.setup, &cx.image, id.topic) {
+            let was_mirrored =
+                self.partitions.get(id).is_some_and(|it| it.log.spec().config.is_mirrored);
+            if was_mirrored && !info.log_config.is_mirrored {
+                self.check_new_leader(cx, id);
+            }
             self.reconfigure_partition(id, &info.log_config);
             self.assign_to_tier(cx, id);
         }
@@ -200,6 +205,14 @@ impl Replicas {
         if known.is_some() && matches!(home, Location::New(_)) {
             self.note_lost_log(id);
         }
+        // Without a checkpoint, a single node with one disk has only just created the partition.
+        if let (Some(known), Location::New(dir)) = (known, home)
+            && known
+                .had_directory(dir, &directory, topic.id)
+                .unwrap_or(cx.has_peers || cx.setup.dirs().count() > 1)
+        {
+            self.suspect_loss(cx, id);
+        }
         let (log_dir, known) = match home {
             // The disk may have failed since startup.
             Location::Found(dir) if cx.directory_ids[dir].is_some() => (dir, known),
@@ -233,6 +246,7 @@ impl Replicas {
             self.wals.note_log(partition);
         }
         if !cx.is_shared(id) {
+            self.check_new_leader(cx, id);
             self.events.push_back(ReplicaEvent::BecameLeader { id, is_new });
         }
     }

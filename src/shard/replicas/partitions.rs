@@ -448,6 +448,9 @@ impl Replicas {
             return requests.push((ticket, request));
         }
         let Some(key) = self.admit_request(cx, id, ticket, &request) else { return };
+        if let Some(queue) = self.losses.queue_for(cx.now.mono, id, &request) {
+            return queue.push((ticket, request));
+        }
         let Some(partition) = self.partitions.slab.get_mut(key) else { return };
         if let OwnerRequest::Append { batch, .. } | OwnerRequest::AppendInTransaction { batch, .. } =
             &request

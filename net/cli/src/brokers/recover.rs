@@ -1,39 +1,23 @@
 //! `millrace cluster recover`: makes a stopped node the only voter of its cluster.
-//!
-//! The command writes one metadata snapshot, far beyond the end of the log in offset and epoch, and a matching
-//! `quorum-state`. An old voter that comes back learns of that epoch from the survivor, stops standing for
-//! election (`Quorum::is_voter`), and replaces its log by the snapshot.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::fs::{self, File};
+use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
 use millrace_engine::partition_metadata::{META_PROPERTIES_FILE, read_meta_properties};
-use millrace_engine::{BatchIter, BatchView};
-use millrace_quorum::election::FILE_NAME;
-use millrace_quorum::metadata_log::{snapshot_id, snapshot_name};
-use millrace_quorum::{ElectionState, LogEnd, RECOVERY_EPOCHS, Voters};
-use millrace_replication::control::{self, Voter};
-use millrace_replication::record::{AbortTransactionRecord, PartitionRecord};
-use millrace_replication::{BrokerId, Image, ImageDraft, Record};
+use millrace_quorum::METADATA_DIRECTORY;
+use millrace_quorum::recover::{self, Loss, Plan, RecoverError};
+use millrace_replication::BrokerId;
 use millrace_uring::lock_directory;
-use millrace_wire::Uuid;
 use serde_json::json;
+use tempfile::NamedTempFile;
 
 use crate::error::CliError;
 use crate::output::{self, Output};
-use millrace_quorum::METADATA_DIRECTORY;
-use millrace_quorum::snapshot::{self, replay};
-
-/// Offsets, leader epochs and producer ids jump by these amounts. The lost voters may have used values that the
-/// survivor never saw, and no value may be used twice.
-const OFFSET_JUMP: i64 = 1 << 32;
-const PARTITION_EPOCH_JUMP: i32 = 10_000;
-const PRODUCER_ID_JUMP: i64 = 1 << 32;
 
 #[derive(Debug, Args)]
 pub(super) struct Recover {
@@ -61,197 +45,100 @@ impl Recover {
             .map_err(|error| failed(error.to_string()))?;
         let _lock =
             lock.ok_or_else(|| CliError::refused("the node is running").hint("stop it first"))?;
+
         let directory = self.data_dir.join(METADATA_DIRECTORY);
-        let (image, end) = read_metadata(&directory)
+        let files = read_files(&directory)
             .map_err(|error| failed(format!("{METADATA_DIRECTORY}: {error}")))?;
-        let me = BrokerId(properties.node_id);
-        let own = own_voter(&image, me, properties.directory_id)
-            .ok_or_else(|| failed(format!("node {me} is not registered in the metadata")))?;
-        let lost = self.lost_brokers(&image, me)?;
+        let lost: Vec<_> = self.lost.iter().copied().map(BrokerId).collect();
+        let now = millrace_uring::sys::now().wall;
+        let plan = recover::plan(&properties, &files, &lost, now).map_err(|error| match error {
+            RecoverError::SurvivorIsLost(_) => CliError::usage(error.to_string()),
+            RecoverError::OnlyVoter(_) => CliError::refused(error.to_string()).hint("start it"),
+            RecoverError::Unregistered(_) | RecoverError::Corrupt(_) => failed(error.to_string()),
+        })?;
+
+        let me = properties.node_id;
         output::line(&format!(
             "node {me} has the metadata of cluster {} up to offset {}; later changes to topics, settings, users \
              and ACLs are lost",
-            properties.cluster_id, end.offset
+            properties.cluster_id, plan.end_offset
         ))?;
-        let ids: Vec<_> = lost.iter().map(|id| id.0).collect();
-        output::line(&format!("these brokers are treated as lost: {ids:?}"))?;
-        let records = recovered_records(&image, me, &lost)?;
+        show_losses(&plan)?;
         if !self.execute {
             return output::line(
                 "nothing was changed. If several nodes survive, choose the one with the highest \
                  offset; then add --execute",
             );
         }
-        write_metadata(&directory, &records, own, end).map_err(failed)?;
+
+        for (name, content) in &plan.files {
+            write_file(&directory, name, content)
+                .map_err(|error| failed(format!("{name}: {error}")))?;
+        }
         output::line(&format!(
             "node {me} is now the only voter. Start it, then start the replacements on empty directories. A topic \
              whose min.insync.replicas is above 1 takes no writes with acks=all until they are in sync"
         ))
     }
-
-    fn lost_brokers(&self, image: &Image, me: BrokerId) -> Result<BTreeSet<BrokerId>, CliError> {
-        let mut lost: BTreeSet<_> = self.lost.iter().copied().map(BrokerId).collect();
-        if lost.contains(&me) {
-            return Err(CliError::usage(format!("--lost names the survivor, node {me}")));
-        }
-        if lost.is_empty() {
-            lost.extend(voters(image).iter().map(|voter| voter.id));
-        }
-        if lost.is_empty() {
-            // The first of two nodes is the controller without being in a list of voters.
-            lost.extend(image.brokers().map(|it| it.id).chain(image.controllers().map(|it| it.id)));
-        }
-        lost.remove(&me);
-        if lost.is_empty() {
-            return Err(
-                CliError::refused(format!("node {me} is already the only voter")).hint("start it")
-            );
-        }
-        Ok(lost)
-    }
 }
 
-fn voters(image: &Image) -> Vec<Voter> {
-    let value = image.quorum().voters.as_ref();
-    value.and_then(|it| control::read_kraft_voters(it).ok()).unwrap_or_default()
-}
+fn show_losses(plan: &Plan) -> Result<(), CliError> {
+    let ids: Vec<_> = plan.lost.iter().map(|id| id.0).collect();
+    output::line(&format!("these brokers are treated as lost: {ids:?}"))?;
 
-/// Returns the survivor as a voter. The node corrects its own addresses when it is elected.
-fn own_voter(image: &Image, id: BrokerId, directory_id: Option<Uuid>) -> Option<Voter> {
-    let as_controller = image.controllers().find(|it| it.id == id).map(|it| &it.endpoints);
-    let endpoints = as_controller.or_else(|| Some(&image.broker(id)?.endpoints))?;
-    let endpoints =
-        endpoints.iter().map(|it| (it.name.clone(), it.host.clone(), it.port)).collect();
-    Some(Voter { id, directory_id: directory_id?, endpoints, kraft_versions: (0, 1) })
-}
-
-/// Replays the newest snapshot and all whole batches after it, committed or not.
-fn read_metadata(directory: &Path) -> Result<(Arc<Image>, LogEnd), String> {
-    let read = |name: &str| {
-        fs::read(directory.join(name)).map(Bytes::from).map_err(|error| format!("{name}: {error}"))
-    };
-    let entries = fs::read_dir(directory).map_err(|error| error.to_string())?;
-    let names: BTreeSet<_> =
-        entries.flatten().filter_map(|it| it.file_name().into_string().ok()).collect();
-    let newest = names.iter().filter_map(|name| snapshot_id(name)).max_by_key(|id| id.offset);
-    let mut end = newest.unwrap_or_default();
-    let mut draft = match newest {
-        Some(id) => ImageDraft::new(&*snapshot::read(id.offset, &read(&snapshot_name(id))?)?),
-        None => ImageDraft::new(&Image::empty()),
-    };
-    for name in
-        names.iter().filter(|name| Path::new(name).extension().is_some_and(|it| it == "log"))
-    {
-        let bytes = read(name)?;
-        for batch in BatchIter::new(&bytes).take_while(BatchView::is_crc_right) {
-            if batch.header.base_offset.0 > end.offset {
-                return Err(format!("{name}: the log is corrupt at offset {}", end.offset));
-            }
-            if batch.header.next_offset().0 > end.offset {
-                let one = bytes.slice(batch.position..batch.position + batch.header.bytes_total());
-                end.offset = replay(&mut draft, end.offset, &one)?;
-                end.epoch = batch.header.leader_epoch.0;
-            }
-        }
-    }
-    if draft.image().in_transaction() {
-        let abort = Record::AbortTransaction(AbortTransactionRecord { reason: None });
-        draft.replay(end.offset, &abort).map_err(|error| error.to_string())?;
-    }
-    if let Ok(text) = fs::read_to_string(directory.join(FILE_NAME)) {
-        end.epoch = end.epoch.max(ElectionState::from_json(&text).map_or(0, |it| it.epoch));
-    }
-    Ok((draft.finish().0, end))
-}
-
-/// Returns the records of the new snapshot, and prints the partitions that lose data.
-fn recovered_records(
-    image: &Image,
-    me: BrokerId,
-    lost: &BTreeSet<BrokerId>,
-) -> Result<Vec<Record>, CliError> {
-    let mut records =
-        image.snapshot().map_err(|_| CliError::damaged("a metadata transaction is open"))?;
-    let mut rows = Vec::new();
-    for record in &mut records {
-        if let Record::RegisterBroker(broker) = record {
-            broker.fenced |= lost.contains(&broker.broker_id);
-        } else if let Record::ProducerIds(ids) = record {
-            ids.next_producer_id += PRODUCER_ID_JUMP;
-        } else if let Record::Partition(partition) = record
-            && let Some(loss) = recover_partition(partition, me, lost)
-        {
-            let topic = image.topic_by_id(partition.topic_id).map(|it| it.name.to_string());
-            rows.push(vec![json!(topic), json!(partition.partition_id), json!(loss)]);
-        }
-    }
+    let rows = plan.losses.iter().filter_map(|partition| {
+        let loss = match partition.loss {
+            Loss::All => "all records: no replica survives, and the partition stays offline",
+            Loss::Latest => "the latest records: no surviving replica was in sync",
+            Loss::Unknown => return None,
+        };
+        Some(vec![json!(*partition.topic), json!(partition.index), json!(loss)])
+    });
     let none = "every partition has a surviving replica that was in sync at that offset";
-    Output::new(false).rows(&["topic", "partition", "loss"], rows, none)?;
-    Ok(records)
+    Output::new(false).rows(&["topic", "partition", "loss"], rows.collect(), none)?;
+
+    let unknown = plan.losses.iter().filter(|it| it.loss == Loss::Unknown).count();
+    if unknown > 0 {
+        output::line(&format!(
+            "not checked: {unknown} partition(s) with a survivor that was in sync at that offset \
+             lose their latest records if it fell behind later"
+        ))?;
+    }
+    if plan.has_store {
+        output::line(
+            "not checked: if the object store has newer metadata, the cluster only reads from it \
+             until millrace.tier.superseded.backup is set",
+        )?;
+    }
+    output::line("a group that is beyond the end of a shortened log continues at that end")
 }
 
-/// Takes the lost brokers out of a partition's leadership and ISR. Returns what the partition loses, if anything.
-fn recover_partition(
-    partition: &mut PartitionRecord,
-    me: BrokerId,
-    lost: &BTreeSet<BrokerId>,
-) -> Option<&'static str> {
-    partition.leader_epoch += PARTITION_EPOCH_JUMP;
-    partition.partition_epoch += PARTITION_EPOCH_JUMP;
-    let surviving = |ids: &[BrokerId]| -> Vec<_> {
-        ids.iter().copied().filter(|id| !lost.contains(id)).collect()
-    };
-    let Some(best) = surviving(&partition.replicas).into_iter().min_by_key(|id| *id != me) else {
-        partition.leader = BrokerId::NONE;
-        return Some("all records: no replica survives, and the partition stays offline");
-    };
-    let eligible = surviving(&partition.eligible_leader_replicas.take().unwrap_or_default());
-    partition.last_known_elr = None;
-    partition.isr = surviving(&partition.isr);
-    let has_all = !partition.isr.is_empty() || !eligible.is_empty();
-    if partition.isr.is_empty() {
-        partition.isr.push(eligible.first().copied().unwrap_or(best));
+fn read_files(directory: &Path) -> io::Result<BTreeMap<String, Bytes>> {
+    let mut files = BTreeMap::new();
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        if let Ok(name) = entry.file_name().into_string()
+            && !entry.path().is_dir()
+        {
+            files.insert(name, fs::read(entry.path())?.into());
+        }
     }
-    if !partition.isr.contains(&partition.leader) {
-        partition.leader = partition.isr[0];
-    }
-    (!has_all).then_some("the latest records: no surviving replica was in sync")
+    Ok(files)
 }
 
-fn write_metadata(
-    directory: &Path,
-    records: &[Record],
-    own: Voter,
-    end: LogEnd,
-) -> Result<(), String> {
-    let epoch = end.epoch.checked_add(RECOVERY_EPOCHS).ok_or("the quorum's epoch is exhausted")?;
-    let id = LogEnd { offset: end.offset + OFFSET_JUMP, epoch };
-    let voters = Voters { kraft_version: 1, all: vec![own] };
-    let image = Image::restore(id.offset - 1, records).map_err(|error| error.to_string())?;
-    let mut draft = ImageDraft::new(&image);
-    for it in [control::kraft_version(1), control::kraft_voters(&voters.all)] {
-        draft.replay_control(&it.key, &it.value).map_err(|error| error.to_string())?;
-    }
-    let bytes = snapshot::write(draft.image(), millrace_uring::sys::now().wall)
-        .ok_or("the snapshot cannot be encoded")?;
-    let election = ElectionState { epoch, leader: None, voted: None }.to_json(&voters);
-    // The snapshot alone completes the recovery: a node takes the epoch of its log if that is higher.
-    for (name, content) in
-        [(snapshot_name(id), &bytes[..]), (FILE_NAME.to_owned(), election.as_bytes())]
-    {
-        let part = directory.join("recover.part");
-        fs::write(&part, content)
-            .and_then(|()| same_owner(&part, directory))
-            .and_then(|()| File::open(&part)?.sync_all())
-            .and_then(|()| fs::rename(&part, directory.join(&name)))
-            .and_then(|()| File::open(directory)?.sync_all())
-            .map_err(|error| format!("{name}: {error}"))?;
-    }
-    Ok(())
+/// Replaces a file atomically with one that only the directory's owner can read.
+fn write_file(directory: &Path, name: &str, content: &[u8]) -> io::Result<()> {
+    let mut file = NamedTempFile::new_in(directory)?;
+    file.write_all(content)?;
+    same_owner(file.path(), directory)?;
+    file.as_file().sync_all()?;
+
+    file.persist(directory.join(name))?;
+    File::open(directory)?.sync_all()
 }
 
 /// An operator may run the command as root, and the broker must be able to replace the file later.
-fn same_owner(file: &Path, directory: &Path) -> std::io::Result<()> {
+fn same_owner(file: &Path, directory: &Path) -> io::Result<()> {
     use std::os::unix::fs::{MetadataExt, chown};
     let owner = fs::metadata(directory)?;
     if fs::metadata(file)?.uid() == owner.uid() {

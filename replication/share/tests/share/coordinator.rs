@@ -3,6 +3,7 @@
 use millrace_io::ticket::Ticket;
 use millrace_io::{Mono, Now};
 use millrace_net::ErrorCode;
+use millrace_replication::loss::Losses;
 use millrace_share::{
     CoordinatorConfig, Effect, ShareCoordinator, ShareKey, StateOperation, StateRequest,
     StateResult,
@@ -24,6 +25,7 @@ struct Rig {
     log: Vec<Record>,
     log_start: usize,
     failure: Option<ErrorCode>,
+    losses: Losses,
 }
 
 fn at(ms: u64) -> Now {
@@ -37,7 +39,13 @@ impl Rig {
             coordinator.replay(key, value.as_deref()).unwrap();
         }
         coordinator.on_loaded(at(0), log.len() as i64);
-        Self { coordinator, log: log.to_vec(), log_start: 0, failure: None }
+        Self {
+            coordinator,
+            log: log.to_vec(),
+            log_start: 0,
+            failure: None,
+            losses: Losses::default(),
+        }
     }
 
     fn send(&mut self, topic: u128, operation: StateOperation) {
@@ -46,7 +54,7 @@ impl Rig {
             at(0),
             Ticket::unpack(0),
             StateRequest { key, operation },
-            true,
+            Some(self.losses.clone()),
         );
     }
 
@@ -73,6 +81,25 @@ impl Rig {
         self.send(topic, operation);
         self.settle().pop().unwrap()
     }
+}
+
+#[test]
+fn a_loss_moves_the_state_back_once() {
+    let advance = |start_offset| {
+        StateOperation::Write(millrace_share::ShareState { start_offset, ..Default::default() })
+    };
+    let mut rig = Rig::load(&[]);
+    rig.call(1, INITIALIZE).unwrap();
+    rig.call(1, advance(50)).unwrap();
+
+    rig.losses = Losses::parse("1:20:1000");
+    assert_eq!(rig.call(1, StateOperation::ReadSummary).unwrap().start_offset, 20);
+    assert_eq!(rig.call(1, advance(60)), Err(ErrorCode::FencedStateEpoch.into()));
+    assert_eq!(rig.call(1, READ).unwrap().start_offset, 20);
+    rig.call(1, advance(30)).unwrap();
+
+    let mut next = Rig { losses: rig.losses, ..Rig::load(&rig.log) };
+    assert_eq!(next.call(1, READ).unwrap().start_offset, 30);
 }
 
 #[test]

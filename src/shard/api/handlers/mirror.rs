@@ -16,7 +16,7 @@ impl Handler<'_> {
             Ok(query) => query,
             Err((error, why)) => return self.reply(to, &Response::failed(error, why).encode()),
         };
-        if !matches!(query.action, Action::Report(_)) && self.is_to_forward(request) {
+        if !query.action.is_from_broker() && self.is_to_forward(request) {
             return self.forward(request);
         }
         let elsewhere = Response::failed(ErrorCode::NotController, "the controller has changed");
@@ -45,7 +45,7 @@ impl Handler<'_> {
         #[expect(clippy::wildcard_enum_match_arm, reason = "all others change the mirror")]
         let operation = match query.action {
             Action::Describe => Operation::Describe,
-            Action::Report(_) => Operation::ClusterAction,
+            _ if query.action.is_from_broker() => Operation::ClusterAction,
             _ => Operation::Alter,
         };
         let is_granted = self.network.may_cluster(to.client, operation)

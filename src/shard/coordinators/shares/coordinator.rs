@@ -9,6 +9,7 @@ use millrace_io::ticket::Ticket;
 use millrace_io::{Mono, Now};
 use millrace_net::ErrorCode;
 use millrace_replication::controller::NewTopic;
+use millrace_replication::loss::Losses;
 use millrace_replication::{Image, ImageDelta};
 use millrace_share::{
     CoordinatorConfig, Effect, SHARE_STATE_TOPIC, ShareCoordinator, ShareKey, StateRequest,
@@ -101,8 +102,10 @@ impl CoordinatorsMut<'_> {
             let result = Err(ErrorCode::NotCoordinator.into());
             return self.cx.respond(ticket, OwnerResponse::ShareState(Box::new(result)));
         }
-        let exists = partition_exists(self.cx, &request.key);
-        self.with_share_coordinator(id, |it, now| it.on_request(now, ticket, request, exists));
+        let key = &request.key;
+        let topic = self.cx.image.topic_by_id(key.topic).filter(|_| partition_exists(self.cx, key));
+        let losses = topic.map(|topic| Losses::of(&self.cx.image, &topic.name, key.partition));
+        self.with_share_coordinator(id, |it, now| it.on_request(now, ticket, request, losses));
     }
 
     /// Handles the response to a read or an append of a share coordinator.

@@ -184,7 +184,7 @@ impl Replicas {
         }
         self.end_opening(slot);
         if let Some(opening) = opening {
-            self.on_recovered(id, &opening, report);
+            self.on_recovered(cx, id, &opening, report);
         }
         self.note_recovery(cx, slot, report);
         self.assign_to_tier(cx, id);

@@ -8,6 +8,7 @@ use tracing::info;
 use crate::logging::target;
 use crate::shard::context::{Context, PartitionId};
 use crate::shard::replicas::Replicas;
+use crate::shard::replicas::losses::may_be_shortened;
 
 /// A checkpoint is written early once recovery would have to read this many bytes, and at least
 /// [`CHECKPOINT_MULTIPLE`] times the checkpoint's size.
@@ -49,10 +50,14 @@ impl Replicas {
 
     pub(super) fn on_recovered(
         &mut self,
+        cx: &Context,
         id: PartitionId,
         opening: &Opening,
         report: &RecoveryReport,
     ) {
+        if may_be_shortened(cx, opening, report) {
+            self.suspect_loss(cx, id);
+        }
         if let Some(deferred) = &mut self.deferred
             && opening.has_diverged(report)
         {

@@ -1,0 +1,247 @@
+//! Has the controller record the end of a leader's log that may have lost records, so that no group
+//! stays beyond it (`millrace_replication::loss`).
+//!
+//! ```text
+//! suspected ── this broker leads, and the log is open ──▶ measured ── the controller responds ──▶ done
+//! ```
+//!
+//! Appends wait meanwhile, because a commit for a new record must not precede the loss.
+
+use std::collections::BTreeMap;
+
+use millrace_engine::{Opening, OtherReplicas, RecoveryReport};
+use millrace_io::Mono;
+use millrace_io::slab::Key;
+use millrace_io::ticket::Ticket;
+use millrace_mirror::protocol::{Action, Request, Response};
+use millrace_net::ErrorCode;
+use millrace_replication::BrokerId;
+use millrace_replication::loss::{self, LossReport, Losses};
+use tracing::{info, warn};
+
+use crate::logging::target;
+use crate::shard::context::{
+    AdminRequest, AdminResponse, Context, OFFSETS_TOPIC, OwnerRequest, PartitionId, Recipient,
+};
+use crate::shard::replicas::{Partition, Replicas, Timer};
+
+/// The interval at which suspected logs are checked, and failed reports are repeated.
+const CHECK_MS: u64 = 200;
+/// Appends wait at most this long for the controller. The report is still repeated afterwards.
+const HOLD_MS_MAX: u64 = 5_000;
+/// The most partitions in one report.
+const REPORTED_MAX: usize = 2_000;
+
+#[derive(Debug, Default)]
+struct Suspect {
+    /// The report, and the time until which appends wait for it.
+    measured: Option<(LossReport, Mono)>,
+    is_in_flight: bool,
+    /// The waiting appends. The limits on the requests of connections bound them.
+    held: Vec<(Ticket, OwnerRequest)>,
+}
+
+impl Suspect {
+    fn holds_appends(&self, now: Mono) -> bool {
+        self.measured.is_none_or(|(_, until)| now < until)
+    }
+}
+
+/// The logs of a shard that may have lost records, until the controller has recorded their ends.
+#[derive(Debug, Default)]
+pub(super) struct SuspectedLosses {
+    suspects: BTreeMap<PartitionId, Suspect>,
+    is_reporting: bool,
+    check_at: Option<Mono>,
+}
+
+impl SuspectedLosses {
+    /// Returns the queue in which a request must wait, if it would append to a suspected log.
+    #[inline]
+    pub(super) fn queue_for(
+        &mut self,
+        now: Mono,
+        id: PartitionId,
+        request: &OwnerRequest,
+    ) -> Option<&mut Vec<(Ticket, OwnerRequest)>> {
+        let suspect = self.suspects.get_mut(&id)?;
+        let is_append = matches!(
+            request,
+            OwnerRequest::Append { .. } | OwnerRequest::AppendInTransaction { .. }
+        );
+        let must_wait = suspect.holds_appends(now) || !suspect.held.is_empty();
+        (is_append && must_wait).then_some(&mut suspect.held)
+    }
+}
+
+/// Whether a log that startup has opened may be shorter than it was when it was last served.
+pub(super) fn may_be_shortened(cx: &Context, opening: &Opening, report: &RecoveryReport) -> bool {
+    let Some(checkpoint) = &opening.checkpoint else { return report.missing_from.is_some() };
+
+    // An old copy of a cleanly stopped disk looks intact, and no other replica can reveal its age.
+    let may_be_old_copy = cx.has_peers && opening.other_replicas == OtherReplicas::None;
+    let may_have_lost_power = !opening.is_clean && report.log_end.0 > 0;
+    report.log_end.0 < checkpoint.written
+        || report.missing_from.is_some()
+        || report.replayed.missing_segment.is_some()
+        || !opening.is_same_boot && (may_be_old_copy || may_have_lost_power)
+}
+
+impl Replicas {
+    /// Has the end of a log recorded before its next append, unless another broker leads first.
+    pub(crate) fn suspect_loss(&mut self, cx: &Context, id: PartitionId) {
+        let is_tracked =
+            cx.image.topic_by_id(id.topic).is_some_and(|it| loss::is_tracked(&it.name));
+        // Without the offsets topic there is no group.
+        if is_tracked && cx.image.topic(OFFSETS_TOPIC).is_some() {
+            self.add_suspect(cx, id);
+        }
+    }
+
+    /// Suspects a loss if the metadata does. The log is about to accept appends, because this broker
+    /// has become its leader or its mirror was promoted.
+    pub(super) fn check_new_leader(&mut self, cx: &Context, id: PartitionId) {
+        let Some(topic) = cx.image.topic_by_id(id.topic) else { return };
+
+        if self.losses.suspects.contains_key(&id)
+            || Losses::of(&cx.image, &topic.name, id.index).is_suspected()
+        {
+            self.add_suspect(cx, id);
+        } else if topic.partition(id.index).is_some_and(|it| it.leader_recovery_state != 0) {
+            self.suspect_loss(cx, id);
+        }
+    }
+
+    fn add_suspect(&mut self, cx: &Context, id: PartitionId) {
+        self.losses.suspects.entry(id).or_default();
+        self.check_losses_at(cx, cx.now.mono);
+    }
+
+    pub(super) fn check_losses_at(&mut self, cx: &Context, at: Mono) {
+        if cx.is_serving() && !self.losses.suspects.is_empty() {
+            self.deadlines.reset(&mut self.losses.check_at, Some(at), Timer::Losses);
+        }
+    }
+
+    pub(super) fn on_losses_due(&mut self, cx: &mut Context) {
+        self.losses.check_at = None;
+
+        let mut released = Vec::new();
+        self.losses.suspects.retain(|id, suspect| {
+            let partition = self.partitions.get(*id);
+            let is_kept = suspect.measured.is_some()
+                || partition.is_some_and(|partition| measure(cx, partition, suspect));
+            // A partition that cannot be measured refuses its appends, or holds them again.
+            if suspect.measured.is_none() || !suspect.holds_appends(cx.now.mono) {
+                released.push((*id, std::mem::take(&mut suspect.held)));
+            }
+            is_kept
+        });
+        for (id, held) in released {
+            self.release_appends(cx, id, held);
+        }
+
+        self.report_losses(cx);
+        self.check_losses_at(cx, cx.now.mono.plus_ms(CHECK_MS));
+    }
+
+    fn report_losses(&mut self, cx: &mut Context) {
+        if self.losses.is_reporting || !cx.is_serving() {
+            return;
+        }
+        let measured = self.losses.suspects.values_mut().filter_map(|suspect| {
+            let (report, _) = suspect.measured?;
+            suspect.is_in_flight = true;
+            Some(report)
+        });
+        let reports: Vec<_> = measured.take(REPORTED_MAX).collect();
+        if reports.is_empty() {
+            return;
+        }
+
+        self.losses.is_reporting = true;
+        let request = Request { name: String::new(), action: Action::RecordLosses(reports) };
+        let ticket = cx.ticket(Key { slot: 0, generation: 0 }, Recipient::Followers.item());
+        cx.request_from_controller(ticket, AdminRequest::Mirror(Box::new(request)), None);
+    }
+
+    /// Handles the controller's response to the report in flight.
+    pub(crate) fn on_losses_recorded(&mut self, cx: &mut Context, response: &AdminResponse) {
+        self.losses.is_reporting = false;
+        let Some(result) = final_result(response) else {
+            for suspect in self.losses.suspects.values_mut() {
+                suspect.is_in_flight = false;
+            }
+            return;
+        };
+
+        let done: Vec<_> = self.losses.suspects.extract_if(.., |_, it| it.is_in_flight).collect();
+        let count = done.len();
+        if result.is_ok() {
+            info!(
+                target: target::REPLICATION,
+                "{count} partition(s) may have lost their latest records; a group that was beyond \
+                 the end of one continues at that end"
+            );
+        } else {
+            warn!(
+                target: target::REPLICATION,
+                "{count} partition(s) may have lost their latest records, and the active \
+                 controller cannot record that; reset the groups that are beyond their ends"
+            );
+        }
+
+        for (id, suspect) in done {
+            self.release_appends(cx, id, suspect.held);
+        }
+        self.report_losses(cx);
+    }
+
+    fn release_appends(
+        &mut self,
+        cx: &mut Context,
+        id: PartitionId,
+        held: Vec<(Ticket, OwnerRequest)>,
+    ) {
+        for (ticket, request) in held {
+            self.request_locally(cx, id, ticket, request);
+        }
+    }
+}
+
+/// Returns the result of a report with its error code, or `None` if the report must be repeated.
+fn final_result(response: &AdminResponse) -> Option<Result<(), i16>> {
+    let AdminResponse::Mirror(response) = response else { return None };
+    let Response::Failed(code, _) = **response else { return Some(Ok(())) };
+
+    let transient = [ErrorCode::NotController, ErrorCode::KafkaStorageError].map(ErrorCode::code);
+    (!transient.contains(&code)).then_some(Err(code))
+}
+
+/// Takes the end of a suspected log if that is final. Returns false if it needs no report.
+fn measure(cx: &Context, partition: &Partition, suspect: &mut Suspect) -> bool {
+    let Partition { id, log, .. } = partition;
+    let known = cx.image.topic_by_id(id.topic).and_then(|topic| topic.partition(id.index));
+    // A mirror copies the same records again, and a forced promotion suspects the loss again.
+    let Some(known) = known.filter(|_| !partition.has_failed && !log.spec().config.is_mirrored)
+    else {
+        return false;
+    };
+    if known.leader != BrokerId(cx.setup.node_id) {
+        return known.leader == BrokerId::NONE;
+    }
+
+    if partition.is_open() && !partition.waits_for_tier {
+        let end = log.log_end_offset();
+        let report = LossReport {
+            topic: id.topic.0,
+            index: id.index,
+            leader_epoch: known.leader_epoch,
+            end: end.0,
+            last_epoch: log.epochs().epoch_of(end.plus(-1)).map(|epoch| epoch.0),
+            time_ms: cx.now.wall.0,
+        };
+        suspect.measured = Some((report, cx.now.mono.plus_ms(HOLD_MS_MAX)));
+    }
+    true
+}

@@ -3,14 +3,16 @@
 //! As in Kafka, an unavailable directory does not prevent the others from being served. The shards
 //! check the contents of the directories and their consistency.
 
-use std::fs::Metadata;
+use std::fs::{File, Metadata, Permissions};
 use std::io::ErrorKind;
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use millrace_engine::partition_metadata::META_PROPERTIES_FILE;
+use millrace_quorum::METADATA_DIRECTORY;
+use millrace_quorum::snapshot::BOOTSTRAP_FILE;
 use millrace_tuning::{PROBE_FILE, Probe};
 use millrace_uring::{
     DirectoryLock, LOCK_FILE, keeps_reservations, lock_directory, probe_append, set_append_way,
@@ -74,6 +76,7 @@ impl Directories {
                 Ok(Some(lock)) => {
                     dir.keeps_reservations = keeps_reservations(&dir.path);
                     dir.cache_id = settle(&dir.path, &lock, machine);
+                    protect_credentials(&dir.path);
                     locks.push(Arc::new(lock));
                 }
                 Ok(None) => {
@@ -134,6 +137,25 @@ impl Directories {
 /// was unmounted.
 pub(super) fn has_gone(dir: &LogDir) -> bool {
     dir.identity.is_some() && identity(&dir.path).ok() != dir.identity
+}
+
+/// Leaves the metadata files readable by their owner only. New files are created that way, but
+/// Apache Kafka, an earlier version or a copy may have left others.
+fn protect_credentials(log_dir: &Path) {
+    let entries = std::fs::read_dir(log_dir.join(METADATA_DIRECTORY)).into_iter().flatten();
+    let paths = entries.flatten().map(|entry| entry.path()).chain([log_dir.join(BOOTSTRAP_FILE)]);
+    let is_exposed = |info: Metadata| info.is_file() && info.mode() & 0o077 != 0;
+
+    for path in paths.filter(|path| path.metadata().is_ok_and(is_exposed)) {
+        let private = Permissions::from_mode(0o600);
+        if let Err(error) = File::open(&path).and_then(|file| file.set_permissions(private)) {
+            warn!(
+                target: target::STORAGE,
+                "{}: other users can read this file, which may hold credentials: {error}",
+                path.display()
+            );
+        }
+    }
 }
 
 fn identity(path: &Path) -> std::io::Result<(u64, u64)> {

@@ -4,7 +4,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, IoSlice, Write as _};
 use std::ops::Range;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
@@ -178,19 +178,21 @@ pub fn handle(file: &FileRef) -> &FileHandle {
     file.handle().expect("files are opened by the drivers of this crate")
 }
 
+/// The directory whose files hold credentials: the metadata log and its snapshots.
+const PRIVATE_DIRECTORY: &str = "__cluster_metadata-0";
+
+/// Returns the options that create `path` for writing, with the permissions that its content needs.
+fn creating(path: &Path) -> OpenOptions {
+    let is_private = path.parent().is_some_and(|parent| parent.ends_with(PRIVATE_DIRECTORY));
+    let mut options = OpenOptions::new();
+    options.write(true).create(true).truncate(false).mode(if is_private { 0o600 } else { 0o666 });
+    options
+}
+
 /// Opens a file and returns it with its length.
 pub(crate) fn open(path: &Path, mode: OpenMode, pool: Arc<FilePool>) -> io::Result<(FileRef, u64)> {
-    let mut options = OpenOptions::new();
-    options.read(true);
-    match mode {
-        OpenMode::Read => {}
-        OpenMode::ReadWrite => {
-            options.write(true);
-        }
-        OpenMode::Create => {
-            options.write(true).create(true).truncate(false);
-        }
-    }
+    let mut options = if mode == OpenMode::Create { creating(path) } else { OpenOptions::new() };
+    options.read(true).write(mode != OpenMode::Read);
     let file = without_spare(|| options.open(path))?;
     let metadata = file.metadata()?;
     let length = metadata.len();
@@ -434,7 +436,7 @@ pub(crate) fn write_whole(path: &Path, content: &[u8]) -> io::Result<()> {
     let mut aside = path.as_os_str().to_owned();
     aside.push(".tmp");
     let aside = PathBuf::from(aside);
-    let mut file = File::create(&aside)?;
+    let mut file = creating(path).truncate(true).open(&aside)?;
     let written = file.write_all(content).and_then(|()| file.sync_all());
     drop(file);
     if let Err(error) = written.and_then(|()| fs::rename(&aside, path)) {
@@ -456,7 +458,7 @@ pub(crate) fn sync_dir(path: &Path) -> io::Result<()> {
 
 /// Creates an empty file unless the file exists.
 pub(crate) fn touch(path: &Path) -> io::Result<()> {
-    OpenOptions::new().write(true).create(true).truncate(false).open(path).map(drop)
+    creating(path).open(path).map(drop)
 }
 
 /// Creates a directory and its parents. With `is_new`, it fails if the directory exists.

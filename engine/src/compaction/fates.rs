@@ -69,7 +69,8 @@ impl Fates {
             return self.aborted.fate_of(header);
         }
         let has_records = self.with_records.remove(&header.producer_id);
-        if has_records || is_last {
+        // A replica that is built later needs the reset marker to forget the earlier producers.
+        if has_records || is_last || header.producer_id == ProducerId::RESET {
             BatchFate::Live
         } else if self.aborted.has_marker(header) {
             BatchFate::IndexedMarker
@@ -136,5 +137,6 @@ mod tests {
         assert_eq!(fates.next(&marker(2, 6), false), BatchFate::IndexedMarker);
         assert_eq!(fates.next(&marker(3, 7), true), BatchFate::Live, "the producer's last");
         assert_eq!(fates.next(&marker(3, 8), false), nothing);
+        assert_eq!(fates.next(&marker(ProducerId::RESET.0, 9), false), BatchFate::Live);
     }
 }

@@ -26,6 +26,9 @@ use crate::{Mirror, MirroredTopic, Settings, SourceSecurity, State};
 /// Each mirror makes the cluster skip this many producer ids. In a new cluster, they include all
 /// ids of a source that counts from zero.
 const RESERVED_PRODUCER_IDS: i64 = 1 << 36;
+/// A random number of ids below this is skipped too. The source may have had mirrors itself, and
+/// must not have continued at the same id.
+const SCATTERED_PRODUCER_IDS: u64 = 1 << 46;
 const MIRRORS_MAX: usize = 100;
 const NAME_BYTES_MAX: usize = 64;
 
@@ -54,7 +57,9 @@ impl Controller {
             (Action::RecordLosses(reports), _) => {
                 Ok(reports.iter().filter_map(|report| loss::record(image, report)).collect())
             }
-            (Action::Create(settings, security), None) => create(image, name, settings, &security),
+            (Action::Create(settings, security), None) => {
+                create(image, name, settings, &security, random)
+            }
             (Action::Report(report), Some(mirror)) if report.version == mirror.version => {
                 return on_report(
                     context,
@@ -90,6 +95,7 @@ fn create(
     name: String,
     settings: Settings,
     security: &SourceSecurity,
+    random: &mut Random,
 ) -> Result<Vec<Record>, String> {
     let is_legal = |it: u8| it.is_ascii_alphanumeric() || matches!(it, b'-' | b'_');
     if !(1..=NAME_BYTES_MAX).contains(&name.len()) || !name.bytes().all(is_legal) {
@@ -101,8 +107,9 @@ fn create(
     check_settings(image, &settings)?;
     check_brokers(image)?;
     let first = image.next_producer_id();
+    let skipped = RESERVED_PRODUCER_IDS + (random.u64() % SCATTERED_PRODUCER_IDS).cast_signed();
     let next_producer_id =
-        first.checked_add(RESERVED_PRODUCER_IDS).ok_or("all producer ids have been allocated")?;
+        first.checked_add(skipped).ok_or("all producer ids have been allocated")?;
     let mut records = security.records(image, &name)?;
     let mirror = Mirror {
         name,

@@ -60,7 +60,10 @@ impl Seal {
         });
         let mut markers: Vec<_> = aborts.collect();
         if markers.is_empty() {
-            let may_collide = log.producers().iter().any(|(it, _)| !reserved_ids.contains(&it.0));
+            // Another replica may know producers that this one has expired or never seen. Any id
+            // that this cluster assigned before the mirror may therefore be one of the source's.
+            let may_collide = reserved_ids.start > 0 && end > 0 && self.reset_end == 0
+                || log.producers().iter().any(|(it, _)| !reserved_ids.contains(&it.0));
             if !may_collide && end >= gap_end.max(self.reset_end) {
                 return true;
             }

@@ -6,7 +6,7 @@ use millrace_uring::CounterValues;
 
 use super::MetricSources;
 use super::process::ProcessFacts;
-use crate::metrics::counters::{Counters, Kind, LATENCY_BUCKETS, Latency, STAGES};
+use crate::metrics::counters::{Counters, Kind, LATENCY_BUCKETS, Latency, STAGES, UNBOUNDED};
 use crate::shard::api::table::HANDLED;
 
 /// The name, type and description of a metric.
@@ -131,6 +131,7 @@ pub(super) fn text(sources: &MetricSources, query: &str) -> String {
         let described = Counters::DESCRIBED.iter().map(|described| described.kind);
         for ((sum, value), kind) in sums.iter_mut().zip(shard.values()).zip(described) {
             *sum = match kind {
+                Kind::Gauge if *sum == UNBOUNDED || value == UNBOUNDED => UNBOUNDED,
                 Kind::Counter | Kind::Gauge => sum.wrapping_add(value),
                 Kind::Max => (*sum).max(value),
             };
@@ -148,7 +149,8 @@ pub(super) fn text(sources: &MetricSources, query: &str) -> String {
                 continue;
             }
         }
-        sample(&mut out, family, "", &sum.to_string());
+        let value = if sum == UNBOUNDED { "+Inf".to_owned() } else { sum.to_string() };
+        sample(&mut out, family, "", &value);
     }
     latencies(&mut out, &shards);
     stages(&mut out, &shards);

@@ -15,6 +15,9 @@ use crate::metrics::quota_use::QuotaUse;
 use crate::metrics::slowest::Slowest;
 use crate::metrics::topics::TopicTally;
 
+/// The value of a gauge for which no upper bound is known. `/metrics` shows it as `+Inf`.
+pub const UNBOUNDED: u64 = u64::MAX;
+
 /// A number that one shard writes.
 #[derive(Debug, Default)]
 pub struct Counter(AtomicU64);
@@ -322,8 +325,10 @@ counters! {
     /// Errors that currently keep mirrors from copying topics, their settings or group offsets.
     Gauge mirror_sync_errors,
     /// Offsets by which the mirrored partitions are behind the last known ends of their sources.
+    /// It is `+Inf` while that is unknown.
     Gauge mirror_lag_records,
-    /// The longest time by which a mirrored partition may be behind its source.
+    /// The longest time by which a mirrored partition may be behind its source. It is `+Inf` while
+    /// that is unknown.
     Max mirror_lag_seconds,
     /// Bytes of batches copied from the sources of mirrors.
     Counter mirror_bytes,

@@ -3,7 +3,7 @@
 //! As in Kafka, an unavailable directory does not prevent the others from being served. The shards
 //! check the contents of the directories and their consistency.
 
-use std::fs::{File, Metadata, Permissions};
+use std::fs::{Metadata, Permissions};
 use std::io::ErrorKind;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
@@ -141,6 +141,7 @@ pub(super) fn has_gone(dir: &LogDir) -> bool {
 
 /// Leaves the metadata files readable by their owner only. New files are created that way, but
 /// Apache Kafka, an earlier version or a copy may have left others.
+#[expect(clippy::disallowed_types, reason = "no shard runs yet, and seccomp allows only fchmod")]
 fn protect_credentials(log_dir: &Path) {
     let entries = std::fs::read_dir(log_dir.join(METADATA_DIRECTORY)).into_iter().flatten();
     let paths = entries.flatten().map(|entry| entry.path()).chain([log_dir.join(BOOTSTRAP_FILE)]);
@@ -148,7 +149,9 @@ fn protect_credentials(log_dir: &Path) {
 
     for path in paths.filter(|path| path.metadata().is_ok_and(is_exposed)) {
         let private = Permissions::from_mode(0o600);
-        if let Err(error) = File::open(&path).and_then(|file| file.set_permissions(private)) {
+        if let Err(error) =
+            std::fs::File::open(&path).and_then(|file| file.set_permissions(private))
+        {
             warn!(
                 target: target::STORAGE,
                 "{}: other users can read this file, which may hold credentials: {error}",

@@ -171,7 +171,9 @@ impl Config {
             Self::Describe(describe) => describe.run(),
             Self::Set(set) => {
                 let resource = set.target.resource()?;
-                change(&mut set.common.connect()?, &resource, &set.pairs, &[])?;
+                let mut cluster = set.common.connect()?;
+                crate::irreversible::list_settings(&set.pairs);
+                change(&mut cluster, &resource, &set.pairs, &[])?;
                 let pairs: BTreeMap<_, _> = set.pairs.iter().cloned().collect();
                 let reported: Vec<_> =
                     set.pairs.iter().map(|(key, to)| format!("{key}={to}")).collect();

@@ -134,6 +134,11 @@ impl Set {
         }
         // Before Kafka 4.0, a controller applies the valid updates of a request that also has invalid ones.
         update(&mut cluster, &request)?;
+        if self.lossy {
+            crate::output::warn(
+                "not checked: the metadata that the lower levels cannot hold is lost",
+            );
+        }
         if self.execute {
             update(&mut cluster, &UpdateFeaturesRequest { validate_only: false, ..request })?;
         }

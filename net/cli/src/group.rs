@@ -170,6 +170,21 @@ fn committed(cluster: &mut Cluster, node: i32, group: &str) -> Result<Offsets, C
 }
 
 /// Deletes groups. A failure is reported and does not stop the other deletions.
+/// Returns the committed offsets of a group, or the start offsets of a share group.
+pub(crate) fn stored_offsets(
+    cluster: &mut Cluster,
+    name: &str,
+) -> Result<BTreeMap<String, BTreeMap<i32, i64>>, CliError> {
+    let node = coordinator(cluster, name)?;
+    if listed(cluster, node, name)?
+        .is_some_and(|it| it.group_type.eq_ignore_ascii_case(share::TYPE))
+    {
+        Ok(share::progress(cluster, node, name)?.starts)
+    } else {
+        committed(cluster, node, name)
+    }
+}
+
 fn delete(named: &Named) -> Result<(), CliError> {
     let mut cluster = named.common.connect()?;
     let (mut deleted, mut failed) = (Vec::new(), Failures::default());
@@ -189,6 +204,8 @@ fn delete(named: &Named) -> Result<(), CliError> {
 
 fn delete_one(cluster: &mut Cluster, name: &str) -> Result<(), CliError> {
     let node = coordinator(cluster, name)?;
+    crate::irreversible::list_offsets(cluster, name, None);
+
     let request = DeleteGroupsRequest { groups_names: vec![name.to_owned()] };
     let response = cluster.node(node)?.call(&request)?;
     response.results.iter().try_for_each(|result| {

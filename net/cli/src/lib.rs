@@ -28,6 +28,7 @@ mod feature;
 mod files;
 mod group;
 mod health;
+mod irreversible;
 mod isolation;
 mod lines;
 mod log;

@@ -1,5 +1,7 @@
 //! `millrace mirror`: copies topics from another cluster at the same offsets.
 
+mod access;
+mod losses;
 mod source;
 mod status;
 
@@ -17,10 +19,12 @@ use crate::Common;
 use crate::address::Addresses;
 use crate::cluster::Cluster;
 use crate::error::CliError;
-use crate::output;
 use crate::progress::Progress;
+use crate::{irreversible, output};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How long a promotion waits for the brokers to report what they cannot copy.
+const COMPARISON_TIME_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Subcommand)]
 pub enum Mirror {
@@ -169,7 +173,14 @@ impl Mirror {
             Self::Promote(it) => it.run(),
             Self::Delete(Delete { name, with_topics, common }) => {
                 let action = if with_topics { Action::DeleteWithTopics } else { Action::Delete };
-                call(&mut common.connect()?, &name, action)?;
+                let mut cluster = common.connect()?;
+                if with_topics {
+                    let partitions = describe(&mut cluster, &name)?.partitions;
+                    let topics: BTreeSet<_> =
+                        partitions.into_iter().map(|(topic, ..)| topic).collect();
+                    irreversible::list_topics(&cluster, &Vec::from_iter(topics));
+                }
+                call(&mut cluster, &name, action)?;
                 confirm(&common, &name, "deleted")
             }
         }
@@ -250,7 +261,7 @@ impl Create {
         // This also keeps the credentials from a broker that cannot use them.
         let is_new =
             call(&mut cluster, "", Action::Describe)?.iter().all(|it| it.mirror.name != name);
-        let check = || source.topics_to_copy(&settings.from, &filter, &cluster.metadata(None)?);
+        let check = || source.topics_to_copy(&settings, &filter, &cluster.metadata(None)?);
         let topics = (is_new && !options.skip_check).then(check).transpose()?;
         call(&mut cluster, &name, Action::Create(settings, source.stored))?;
         let count = topics.as_ref().map(|it| format!(" for {} topic(s)", it.len()));
@@ -273,7 +284,8 @@ impl Alter {
         settings.check().map_err(CliError::usage)?;
         let is_moved = options.from.is_some() && !mirror.has_security;
         if (is_moved || options.source_config.is_some()) && !options.skip_check {
-            let found = source.metadata(&settings.from)?.cluster_id.unwrap_or_default();
+            let (_, metadata) = source.connect(&settings.from)?;
+            let found = metadata.cluster_id.unwrap_or_default();
             if let Some(known) = mirror.source_cluster_id.filter(|it| *it != found) {
                 let why = format!("the mirror follows cluster {known}, but this source is {found}");
                 return Err(CliError::refused(why));
@@ -291,11 +303,11 @@ impl Promote {
         let name = &before.mirror.name;
         if !self.force {
             check_promotable(&before)?;
-        } else if let Some(lag @ 1..) = status::lag(&before) {
-            output::warn(&format!("at least {} offsets were not copied", output::grouped(lag)));
         }
+        let listed = self.list_losses(&mut cluster, before.clone())?;
+
         call(&mut cluster, name, if self.force { Action::ForcePromote } else { Action::Promote })?;
-        let Err(error) = self.wait(&mut cluster, name) else {
+        let Err(error) = self.wait(&mut cluster, name, listed) else {
             return confirm(&self.named.common, name, "promoted");
         };
         // The topics must not become writable at some later time that the operator did not choose.
@@ -312,7 +324,46 @@ impl Promote {
         })
     }
 
-    fn wait(&self, cluster: &mut Cluster, name: &str) -> Result<(), CliError> {
+    /// Prints what the promotion loses or could not check, and returns those lines.
+    fn list_losses(
+        &self,
+        cluster: &mut Cluster,
+        mut status: Status,
+    ) -> Result<BTreeSet<String>, CliError> {
+        if status.mirror.state.is_detached() {
+            return Ok(BTreeSet::new());
+        }
+
+        let deadline = Instant::now() + COMPARISON_TIME_MAX.min(Duration::from_secs(self.timeout));
+        let is_due =
+            |it: &Status| !it.is_compared && it.mirror.state.is_following() && it.errors.is_empty();
+        while !self.force && is_due(&status) && Instant::now() < deadline {
+            std::thread::sleep(POLL_INTERVAL);
+            match describe(cluster, &status.mirror.name) {
+                Err(error) if error.is_retriable() => {}
+                result => status = result?,
+            }
+        }
+
+        let mut lines: Vec<_> = losses::of_promotion(&status).collect();
+        if !status.is_compared {
+            lines.push(
+                "not checked: whether the mirror sees all topics and groups of the source"
+                    .to_owned(),
+            );
+        }
+        if self.force {
+            lines.extend(losses::of_forced_promotion(&status));
+        }
+        Ok(lines.into_iter().inspect(|line| output::warn(line)).collect())
+    }
+
+    fn wait(
+        &self,
+        cluster: &mut Cluster,
+        name: &str,
+        mut listed: BTreeSet<String>,
+    ) -> Result<(), CliError> {
         let (begun, mut progress) = (Instant::now(), Progress::new());
         loop {
             std::thread::sleep(POLL_INTERVAL);
@@ -321,6 +372,9 @@ impl Promote {
                 Err(error) if error.is_retriable() && !is_late => continue,
                 result => result?,
             };
+            for line in losses::of_promotion(&status).filter(|line| listed.insert(line.clone())) {
+                output::warn(&line);
+            }
             match status.mirror.state {
                 State::Promoted => return Ok(()),
                 State::Draining | State::Promoting => check_promotable(&status)?,

@@ -184,7 +184,7 @@ fn show_moves(common: &Common, selectors: &[Selector], wait: bool) -> Result<(),
     let moving = selected_moves(&mut cluster, selectors)?;
     let sizes = Sizes::of(&mut cluster, moving.keys());
     let rows = moving.values().map(|it| {
-        let (mut row, (copied, total)) = (move_json(it), sizes.copied(it));
+        let (mut row, (copied, total)) = (move_json(it), sizes.copied(it).unzip());
         (row["copied_bytes"], row["total_bytes"]) = (json!(copied), json!(total));
         row
     });

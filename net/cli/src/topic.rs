@@ -372,6 +372,7 @@ impl Alter {
             changed.push(format!("{count} partitions"));
         }
         if !(self.set.is_empty() && self.unset.is_empty()) {
+            crate::irreversible::list_settings(&self.set);
             config::change(&mut cluster, &Resource::topic(name), &self.set, &self.unset)?;
             changed.extend(self.set.iter().map(|(key, value)| format!("{key}={value}")));
             changed.extend(self.unset.iter().map(|key| format!("the default {key}")));
@@ -424,6 +425,8 @@ impl Delete {
             topic_names: if by_state { Vec::new() } else { self.names.clone() },
             timeout_ms: TIMEOUT_MS,
         };
+
+        crate::irreversible::list_topics(&cluster, &self.names);
         let response = cluster.bootstrap.call(&request)?;
         let (mut deleted, mut failed) = (Vec::new(), Failures::default());
         for result in response.responses {

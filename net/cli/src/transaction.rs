@@ -223,6 +223,13 @@ fn abort_one(cluster: &mut Cluster, name: &str) -> Result<String, CliError> {
         let (name, state) = (&state.transactional_id, &state.transaction_state);
         return Err(CliError::refused(format!("transaction {name} is not open: it is {state}")));
     }
+    for topic in &state.topics {
+        output::warn(&format!(
+            "transaction {name} loses its records in topic {}, partitions {:?}",
+            topic.topic, topic.partitions
+        ));
+    }
+
     let request = InitProducerIdRequest {
         transactional_id: Some(name.to_owned()),
         transaction_timeout_ms: state.transaction_timeout_ms,

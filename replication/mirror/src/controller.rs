@@ -6,6 +6,7 @@
 //! ```
 
 mod progress;
+mod reserved;
 mod topics;
 
 use std::collections::BTreeMap;
@@ -18,6 +19,7 @@ use millrace_replication::record::{ProducerIdsRecord, RemoveTopicRecord};
 use millrace_replication::{BrokerId, Image, Record, loss};
 
 use self::progress::Reports;
+pub use self::reserved::ReservedNames;
 use crate::definition::cluster_setting;
 use crate::protocol::{Action, Guidance, Report, Request, Response};
 use crate::topic::FAILED;

@@ -44,6 +44,16 @@ impl Settings {
         }
     }
 
+    /// Whether the group pattern selects groups that only a listing of the source can find.
+    pub fn has_unnamed_groups(&self) -> bool {
+        literal_names(&self.groups).count() < alternatives(&self.groups).count()
+    }
+
+    /// Whether the topic pattern selects topics that only a listing of the source can find.
+    pub fn has_unnamed_topics(&self) -> bool {
+        literal_names(&self.topics).count() < alternatives(&self.topics).count()
+    }
+
     /// Validates the settings and compiles their patterns.
     pub fn check(&self) -> Result<Filter, String> {
         let rules = [
@@ -100,14 +110,26 @@ impl Filter {
     }
 }
 
+/// Splits a comma-separated list of regular expressions.
+fn alternatives(pattern: &str) -> impl Iterator<Item = &str> {
+    let mut depth = 0;
+    let parts = pattern.split(move |symbol| {
+        depth += i32::from(matches!(symbol, '{' | '[')) - i32::from(matches!(symbol, '}' | ']'));
+        symbol == ',' && depth == 0
+    });
+    parts.map(str::trim).filter(|part| !part.is_empty())
+}
+
+/// Returns the parts of a pattern that are plain names. A dot is taken literally.
+pub fn literal_names(pattern: &str) -> impl Iterator<Item = String> {
+    let is_plain = |symbol: char| symbol.is_alphanumeric() || "._-".contains(symbol);
+    let parts = alternatives(pattern).map(|part| part.replace(r"\.", "."));
+    parts.filter(move |part| part.chars().all(is_plain))
+}
+
 /// Compiles a comma-separated list of regular expressions, each of which must match a whole name.
 fn compile(pattern: &str) -> Result<Regex, String> {
-    let mut depth = 0;
-    let parts = pattern.split(|it| {
-        depth += i32::from(matches!(it, '{' | '[')) - i32::from(matches!(it, '}' | ']'));
-        it == ',' && depth == 0
-    });
-    let alternatives = parts.map(str::trim).collect::<Vec<_>>().join("|");
+    let alternatives = alternatives(pattern).collect::<Vec<_>>().join("|");
     let regex = RegexBuilder::new(&format!("^(?:{alternatives})$")).size_limit(1 << 21).build();
     regex.map_err(|error| {
         let error = error.to_string();

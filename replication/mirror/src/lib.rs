@@ -13,8 +13,11 @@ mod definition;
 pub mod protocol;
 mod security;
 mod topic;
+pub mod visibility;
 
-pub use controller::Controller;
-pub use definition::{Filter, Mirror, Settings, State, is_definition, split_address};
+pub use controller::{Controller, ReservedNames};
+pub use definition::{
+    Filter, Mirror, Settings, State, is_definition, literal_names, split_address,
+};
 pub use security::SourceSecurity;
 pub use topic::{MirroredTopic, SourceTopic};

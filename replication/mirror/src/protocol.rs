@@ -3,7 +3,7 @@
 //! They travel as JSON in a private tagged field of an AlterConfigs request without resources.
 //! Apache Kafka and older versions ignore the field, and change nothing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use millrace_net::ErrorCode;
 use millrace_net::messages::alter_configs::{AlterConfigsRequest, AlterConfigsResponse};
@@ -99,8 +99,12 @@ pub struct Progress {
     pub stage: Stage,
     /// The high watermark in this cluster.
     pub end: i64,
-    /// The number of offsets up to the last known high watermark of the source.
+    /// The number of offsets up to the last known high watermark of the source. It is `None` if
+    /// that is unknown, and is never zero without a connection.
     pub lag: Option<u64>,
+    /// The number of offsets after `end` that the source's compaction appears to have removed.
+    #[serde(default)]
+    pub gap: u64,
     /// The bytes copied per second.
     pub rate: u64,
     /// Whether the log has a transaction without a marker.
@@ -120,6 +124,9 @@ pub struct Discovery {
     pub topics: Vec<SourceTopic>,
     /// The reasons why topics are not copied.
     pub errors: Vec<String>,
+    /// The named topics that the source does not list.
+    #[serde(default)]
+    pub warnings: Vec<String>,
 }
 
 /// The result of copying the offsets of the groups that one broker coordinates.
@@ -133,6 +140,8 @@ pub struct GroupSync {
     pub copied: u64,
     /// Some of the groups that were left alone, because they are in use in this cluster.
     pub skipped: Vec<String>,
+    /// What the round has not copied or could not see. Earlier versions do not check that.
+    pub warnings: Option<BTreeSet<String>>,
     /// Why the round is incomplete.
     pub error: Option<String>,
 }
@@ -170,6 +179,12 @@ pub struct Status {
     pub groups_skipped: Vec<String>,
     /// The reasons why topics or group offsets are not copied.
     pub errors: Vec<String>,
+    /// What is not copied or cannot be seen, but does not hold up a promotion.
+    #[serde(default)]
+    pub warnings: BTreeSet<String>,
+    /// Whether the topics and all groups have been compared with the source's since the last change.
+    #[serde(default)]
+    pub is_compared: bool,
     /// What a promotion is waiting for.
     pub waiting_for: Option<String>,
 }

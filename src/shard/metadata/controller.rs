@@ -158,6 +158,7 @@ pub(crate) struct Controller {
     /// The token buckets of the controller mutation quota.
     buckets: Buckets,
     mirrors: millrace_mirror::Controller,
+    reserved_names: millrace_mirror::ReservedNames,
     change: Change,
     random: Random,
     actions: Vec<ControllerAction>,
@@ -187,6 +188,7 @@ impl Controller {
                 "controller.quota.window.size.seconds",
             )),
             mirrors: millrace_mirror::Controller::default(),
+            reserved_names: millrace_mirror::ReservedNames::default(),
             change: Change::None,
             random: Random::new(seed),
             actions: Vec::new(),
@@ -413,7 +415,7 @@ impl Controller {
                 for topic in &mut topics {
                     topic.id = self.random.uuid();
                 }
-                let decision = controller::create_topics(&context, &topics, mode, meter);
+                let decision = self.reserved_names.create_topics(&context, topics, mode, meter);
                 (decision.records, AdminResponse::CreatedTopics(decision.responses))
             }
             AdminRequest::DeleteTopics(topics) => {

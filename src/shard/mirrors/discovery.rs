@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use millrace_client::error_name;
 use millrace_mirror::protocol::Discovery;
-use millrace_mirror::{Filter, MirroredTopic, SourceTopic};
+use millrace_mirror::{Filter, Mirror, MirroredTopic, SourceTopic, visibility};
 use millrace_net::messages::describe_configs::{
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResponse,
 };
@@ -29,13 +29,14 @@ impl Comparison {
     /// Begins with the metadata of all topics of the source.
     pub(super) fn new(
         cx: &Context,
-        (mirror, filter): (&str, &Filter),
+        mirror: &Mirror,
+        filter: &Filter,
         source: &Source,
         cluster_id: Option<String>,
     ) -> Self {
         let (mut queued, mut errors) = (Vec::new(), Vec::new());
         for (name, topic) in &source.topics {
-            let own = MirroredTopic::named(&cx.image, mirror, name);
+            let own = MirroredTopic::named(&cx.image, &mirror.name, name);
             let is_selected = || !topic.is_internal && filter.has_topic(name);
             if !own.map_or_else(is_selected, |it| it.is_copy_of(topic.topic_id)) {
                 continue;
@@ -54,7 +55,10 @@ impl Comparison {
                 queued.push((name.clone(), SourceTopic::new(topic)));
             }
         }
-        let result = Discovery { cluster_id, topics: Vec::new(), errors };
+
+        let is_listed = |name: &str| source.topics.contains_key(name);
+        let warnings = visibility::missing_topics(&mirror.settings, filter, is_listed);
+        let result = Discovery { cluster_id, topics: Vec::new(), errors, warnings };
         Self { queued, requested: BTreeMap::new(), result }
     }
 
@@ -97,6 +101,7 @@ impl Comparison {
 
     pub(super) fn finish(mut self) -> Discovery {
         self.result.errors.truncate(TOPICS_MAX);
+        self.result.warnings.truncate(TOPICS_MAX);
         self.result
     }
 }

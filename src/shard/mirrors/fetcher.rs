@@ -280,7 +280,7 @@ impl Fetcher {
         let response = sent.response::<ListOffsetsRequest>(frame).unwrap_or_default();
         let mut offsets = BTreeMap::new();
         for topic in &response.topics {
-            for it in topic.partitions.iter().filter(|it| it.error_code != 0 || it.offset >= 0) {
+            for it in &topic.partitions {
                 let found = if it.error_code == 0 { Ok(it.offset) } else { Err(it.error_code) };
                 offsets.insert((topic.name.as_str(), it.partition_index), found);
             }

@@ -15,9 +15,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 use millrace_client::error_name;
 use millrace_coordinator::{COPIED_EPOCH, GroupRequest, GroupResponse, Requester};
-use millrace_mirror::Filter;
 use millrace_mirror::protocol::{Ends, GroupSync};
-use millrace_net::messages::list_groups::ListGroupsRequest;
+use millrace_mirror::visibility::{self, HIDDEN_GROUPS, PROBE};
+use millrace_mirror::{Filter, Settings, literal_names};
+use millrace_net::messages::list_groups::{ListGroupsRequest, ListedGroup};
 use millrace_net::messages::metadata::{MetadataRequest, MetadataResponseTopic};
 use millrace_net::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
@@ -46,6 +47,8 @@ struct Queue {
     requested: usize,
     /// The number of Metadata responses that have yet to confirm the coordinators.
     confirmations: usize,
+    /// So many at the back were not listed, and only show whether the source hides them.
+    probes: usize,
 }
 
 /// The leader and the leader epoch of each partition of the source's offsets topic. It is empty if
@@ -59,6 +62,7 @@ fn coordinators_of(topic: Option<&MetadataResponseTopic>) -> Coordinators {
 
 #[derive(Debug)]
 pub(super) struct Round {
+    settings: Settings,
     ends: Ends,
     coordinators: Coordinators,
     queues: BTreeMap<i32, Queue>,
@@ -69,7 +73,12 @@ pub(super) struct Round {
 }
 
 impl Round {
-    pub(super) fn begin(env: &mut Env<'_>, source: &Source, ends: Ends) -> Self {
+    pub(super) fn begin(
+        env: &mut Env<'_>,
+        source: &Source,
+        settings: Settings,
+        ends: Ends,
+    ) -> Self {
         let all = env.cx.image.topic(OFFSETS_TOPIC).into_iter().flat_map(|it| it.partitions());
         let own = all.filter(|it| it.leader.0 == env.cx.setup.node_id).map(|it| it.index);
         // The groups of a partition without a leader are missing from all lists.
@@ -79,14 +88,22 @@ impl Round {
             partitions: own.collect(),
             drained_since: ends.drained_since,
             error: is_incomplete.then(|| "a group coordinator of the source is down".to_owned()),
+            warnings: Some(BTreeSet::new()),
             ..GroupSync::default()
         };
         let nodes = source.brokers.keys().filter(|_| !result.partitions.is_empty());
-        let confirmations = if ends.drained_since.is_some() { 2 } else { 0 };
+        let confirmations = if ends.drained_since.is_some() { 2 } else { 1 };
         let queues =
             nodes.map(|node| (*node, Queue { confirmations, ..Queue::default() })).collect();
-        let round =
-            Self { ends, coordinators, queues, listed: BTreeSet::new(), commits: 0, result };
+        let round = Self {
+            settings,
+            ends,
+            coordinators,
+            queues,
+            listed: BTreeSet::new(),
+            commits: 0,
+            result,
+        };
         round.queues.keys().for_each(|node| round.list(env, *node));
         round
     }
@@ -98,19 +115,77 @@ impl Round {
     /// Asks a broker for its groups, if its connection is ready.
     pub(super) fn list(&self, env: &mut Env<'_>, node: i32) {
         if self.queues.contains_key(&node) && env.is_free(SourceChannel::Groups(node)) {
-            self.confirm_coordinators(env, node);
+            let metadata = metadata_request(Some([OFFSETS_TOPIC, PROBE]));
+            if self.ends.drained_since.is_some() {
+                env.call(SourceChannel::Groups(node), &metadata, i16::MAX);
+            }
             env.call(SourceChannel::Groups(node), &ListGroupsRequest::default(), i16::MAX);
-            self.confirm_coordinators(env, node);
+            env.call(SourceChannel::Groups(node), &metadata, i16::MAX);
         }
     }
 
-    fn confirm_coordinators(&self, env: &mut Env<'_>, node: i32) {
-        if self.ends.drained_since.is_some() {
-            env.call(
-                SourceChannel::Groups(node),
-                &metadata_request(Some([OFFSETS_TOPIC])),
-                i16::MAX,
-            );
+    fn warn(&mut self, warning: &str) {
+        self.result.warnings.get_or_insert_default().insert(warning.to_owned());
+    }
+
+    fn on_metadata(&mut self, topics: &[MetadataResponseTopic]) {
+        for topic in topics {
+            if let Some(warning) = visibility::hidden_topics(&self.settings, topic) {
+                self.warn(warning);
+            }
+        }
+
+        let offsets = topics.iter().find(|it| it.name.as_deref() == Some(OFFSETS_TOPIC));
+        if self.ends.drained_since.is_some() && coordinators_of(offsets) != self.coordinators {
+            self.result.error = Some("a group coordinator of the source is moving".to_owned());
+        }
+    }
+
+    /// Queues the listed groups that this broker coordinates, and then those that may be hidden.
+    fn on_listed(
+        &mut self,
+        env: &Env<'_>,
+        filter: &Filter,
+        groups: Vec<ListedGroup>,
+        queue: &mut Queue,
+    ) {
+        let own_partitions = self.result.partitions.clone();
+        let is_own = |name: &str| {
+            coordinator_of(env.cx, name).is_some_and(|it| own_partitions.contains(&it.index))
+        };
+
+        let selected =
+            groups.into_iter().filter(|it| is_own(&it.group_id) && filter.has_group(&it.group_id));
+        let (shares, others): (Vec<_>, Vec<_>) =
+            selected.partition(|it| it.protocol_type == "share");
+        for ListedGroup { group_id, .. } in shares.iter().take(SKIPPED_MAX) {
+            self.warn(&format!(
+                "the state of share group {group_id} is not copied; set its offsets here with \
+                 `millrace group reset --share`"
+            ));
+        }
+        let names = others.into_iter().map(|group| group.group_id);
+        queue.groups.extend(names.filter(|name| self.listed.insert(name.clone())));
+
+        let named = literal_names(&self.settings.groups);
+        let mut probes: Vec<_> =
+            named.filter(|it| is_own(it) && !self.listed.contains(it)).collect();
+        if self.settings.has_unnamed_groups() {
+            probes.push(PROBE.to_owned());
+        }
+        queue.probes = probes.len();
+        queue.groups.extend(probes);
+    }
+
+    /// Every broker checks the permission for a group, even if it is not the coordinator.
+    fn on_probed(&mut self, group: &str, code: i16) {
+        if code != ErrorCode::GroupAuthorizationFailed.code() {
+            return;
+        }
+        if group == PROBE {
+            self.warn(HIDDEN_GROUPS);
+        } else {
+            self.check(code, format_args!("the source hides group {group} from the mirror's user"));
         }
     }
 
@@ -139,26 +214,21 @@ impl Round {
         let channel = SourceChannel::Groups(node);
         if sent.key == ApiKey::Metadata {
             queue.confirmations = queue.confirmations.saturating_sub(1);
-            let response = sent.response::<MetadataRequest>(frame);
-            if response.is_none_or(|it| coordinators_of(it.topics.first()) != self.coordinators) {
-                self.result.error = Some("a group coordinator of the source is moving".to_owned());
-            }
+            self.on_metadata(&sent.response::<MetadataRequest>(frame).unwrap_or_default().topics);
         } else if sent.key == ApiKey::ListGroups {
             let response = sent.response::<ListGroupsRequest>(frame);
             let (code, groups) = response.map_or((-1, Vec::new()), |it| (it.error_code, it.groups));
             self.check(code, format_args!("broker {node} of the source cannot list its groups"));
-            let names = groups.into_iter().filter(|it| it.protocol_type != "share");
-            queue.groups.extend(names.map(|it| it.group_id).filter(|name| {
-                let coordinator = coordinator_of(env.cx, name);
-                coordinator.is_some_and(|it| self.result.partitions.contains(&it.index))
-                    && filter.has_group(name)
-                    && self.listed.insert(name.clone())
-            }));
+            self.on_listed(env, filter, groups, &mut queue);
         } else if let Some(group) = queue.groups.pop_front() {
             queue.requested -= 1;
             let malformed = OffsetFetchResponse { error_code: -1, ..Default::default() };
             let response = sent.response::<OffsetFetchRequest>(frame).unwrap_or(malformed);
-            self.on_source_offsets(env, group, response);
+            if queue.groups.len() < queue.probes {
+                self.on_probed(&group, response.error_code);
+            } else {
+                self.on_source_offsets(env, group, response);
+            }
         }
         for group in queue.groups.iter().take(IN_FLIGHT_MAX).skip(queue.requested) {
             let request = OffsetFetchRequest {

@@ -34,7 +34,7 @@ use crate::shard::replicas::batches;
 
 /// The first pause after an error. It doubles up to 32 times this.
 const BACKOFF_MS: u64 = 100;
-/// A partition that this cluster holds up for so long reports an error.
+/// A partition that either cluster holds up for so long reports an error.
 const BLOCKED_MS_MAX: u64 = 5_000;
 /// The special timestamps of ListOffsets.
 const LATEST: i64 = -1;
@@ -53,6 +53,16 @@ enum State {
     /// This offset was out of range, so the source's log start offset is needed.
     Seeking(i64),
     Copying,
+}
+
+/// The evidence that compaction has removed all offsets from the log's end to the source's. An empty
+/// response is not enough, because a source with slow storage sends those too.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum GapCheck {
+    /// A fetch was empty. The source must now return the last batch, and nothing after it.
+    Refetch,
+    /// It did. The source must now find no later record with at least this timestamp.
+    Search(i64),
 }
 
 /// What a partition needs from the source's leader next.
@@ -102,10 +112,14 @@ pub(super) struct Mirrored {
     source_end: Option<i64>,
     /// The source has no records from this log's end up to this offset.
     pub gap_end: i64,
+    /// The end of a suspected gap, and the next step of its check.
+    gap_check: Option<(i64, GapCheck)>,
+    /// Since when the source has returned no records, although it has reported more.
+    starved_since: Option<Mono>,
     /// When the source's end or this log's last moved.
     pub changed_at: Mono,
-    /// The partition has all records that the source had at this time.
-    pub caught_up_at: Mono,
+    /// The partition has all records that the source had at this time. A new leader does not know it.
+    caught_up_at: Option<Mono>,
     /// The source's high watermark at some time, which is the next value of `caught_up_at`.
     goal: Option<(i64, Mono)>,
     /// The bytes that were appended since `measured_at`.
@@ -135,8 +149,10 @@ impl Mirrored {
             source_start: 0,
             source_end: None,
             gap_end: 0,
+            gap_check: None,
+            starved_since: None,
             changed_at: now,
-            caught_up_at: now,
+            caught_up_at: None,
             goal: None,
             bytes: 0,
             measured_at: now,
@@ -150,6 +166,11 @@ impl Mirrored {
         *self = Self { epoch, seal, source_end, gap_end, caught_up_at, ..new };
     }
 
+    /// Returns the time by which the partition may be behind the source, if a bound is known.
+    pub(super) fn lag_seconds(&self, now: Mono) -> Option<u64> {
+        self.caught_up_at.map(|at| now.since(at) / 1_000_000_000)
+    }
+
     fn name(&self) -> String {
         format!("{}-{}", self.topic, self.id.index)
     }
@@ -157,6 +178,7 @@ impl Mirrored {
     /// Makes the partition verify its last batch before it copies more.
     pub(super) fn disconnect(&mut self) {
         (self.state, self.is_connected, self.is_source_settled) = (State::Unverified, false, false);
+        self.gap_check = None;
     }
 
     pub(super) fn retry_later(&mut self, now: Mono, error: String) {
@@ -175,6 +197,23 @@ impl Mirrored {
         );
         self.disconnect();
         self.failure = Some(why);
+    }
+
+    /// Whether the source's leader has an older epoch than a copied batch. It was either deposed,
+    /// or given the files of another cluster.
+    fn is_leader_older(&self, log: &Log) -> bool {
+        let both = self.leader.zip(log.epochs().latest());
+        both.is_some_and(|(leader, latest)| (0..latest.epoch.0).contains(&leader.epoch))
+    }
+
+    /// Handles a source that lacks the last batch. A deposed leader does so without having lost it.
+    fn on_diverged(&mut self, now: Mono, log: &Log, why: String) {
+        if self.is_leader_older(log) {
+            let why = "the source's leader epoch is older than that of the copied records";
+            self.retry_later(now, why.to_owned());
+        } else {
+            self.fail(why);
+        }
     }
 
     /// Looks up the partition's leader in the source's latest metadata, which may list all topics.
@@ -227,15 +266,13 @@ impl Mirrored {
             }
             State::Unverified | State::Reading(_) => return Want::Nothing,
             State::Seeking(_) => return Want::Offset(EARLIEST),
+            State::Copying if let Some((_, GapCheck::Search(timestamp))) = self.gap_check => {
+                return Want::Offset(timestamp);
+            }
             State::Copying if !self.is_source_settled && self.is_connected && has_all => {
                 return Want::Offset(LATEST);
             }
-            // A deposed leader lacks records without having lost them.
-            State::Verifying(last, _) if (0..last.leader_epoch.0).contains(&leader.epoch) => {
-                let why = "the source's leader epoch is older than that of the copied records";
-                self.retry_later(now, why.to_owned());
-                return Want::Nothing;
-            }
+            State::Verifying(..) if self.is_leader_older(log) => (end - 1, -1),
             State::Verifying(_, epoch) => (end - 1, epoch),
             State::Copying if high_watermark < self.gate.min(end) => {
                 return Want::Replication(self.changed_at);
@@ -303,16 +340,20 @@ impl Mirrored {
             }
             _ if is_out_of_range => {
                 (self.state, self.is_connected) = (State::Seeking(offset), false);
+                self.gap_check = None;
             }
             _ if data.error_code != 0 => self.retry_later(now, source_error(data.error_code)),
             (State::Verifying(last, _), _) => {
                 self.source_end = Some(data.high_watermark);
                 match BatchIter::new(&data.records).find(|it| it.header.next_offset().0 >= end) {
                     Some(it) if it.header.base_offset.0 >= end || is_same(&last, &it.header) => {
+                        if let Some((_, step)) = &mut self.gap_check {
+                            *step = GapCheck::Search(last.max_timestamp.saturating_add(1).max(0));
+                        }
                         self.state = State::Copying;
                         self.copy(env, data);
                     }
-                    Some(_) => self.fail(replaced(offset)),
+                    Some(_) => self.on_diverged(now, log, replaced(offset)),
                     // A new leader's high watermark lags for a moment.
                     None if data.high_watermark < end => {
                         self.error = Some(format!(
@@ -347,6 +388,8 @@ impl Mirrored {
             self.errors = 0;
             return;
         };
+        self.gap_check = None;
+        self.starved_since = None;
         if !log.takes(&first) {
             return self.fail(replaced(end.0 - 1));
         }
@@ -372,21 +415,52 @@ impl Mirrored {
         }
     }
 
-    /// Handles a response without any records, although the source had room for them. Compaction
-    /// has then removed all offsets up to its high watermark.
+    /// Handles a response without any records, although the source had room for them.
     pub(super) fn on_no_records(&mut self, env: &Env<'_>, offset: i64) {
-        if let Some(source_end) = self.source_end.filter(|it| *it > offset && *it < OFFSET_MAX)
-            && env.replicas.mirrored_log(self.id).is_some_and(|it| it.spec().config.cleanup_compact)
-            && matches!(self.state, State::Verifying(..) | State::Copying)
-        {
-            (self.state, self.is_connected, self.error) = (State::Copying, true, None);
-            self.gap_end = source_end;
+        let Some(log) = env.replicas.mirrored_log(self.id) else { return };
+        let Some(source_end) = self.source_end.filter(|it| *it > offset && *it < OFFSET_MAX) else {
+            return;
+        };
+        let end = log.log_end_offset().0;
+        let has_all = source_end <= end.max(self.gap_end);
+        if !has_all {
+            self.starved_since.get_or_insert(env.now());
+        }
+        if !log.spec().config.cleanup_compact {
+            return;
+        }
+
+        if has_all && matches!(self.state, State::Verifying(..)) {
+            // The source's compaction has removed the last batch.
+            self.state = State::Copying;
+            self.is_connected = true;
+            self.error = None;
+        } else if !has_all && self.state == State::Copying {
+            let is_empty = log.log_start_offset().0 == end;
+            let step = if is_empty { GapCheck::Search(0) } else { GapCheck::Refetch };
+            self.gap_check = Some((source_end, step));
+            self.state = State::Unverified;
+        }
+    }
+
+    /// Ends the check of a gap. `found` is the offset of a record at the source, or -1.
+    fn on_gap_searched(&mut self, env: &Env<'_>, gap_end: i64, found: i64) {
+        self.gap_check = None;
+        let log = env.replicas.mirrored_log(self.id);
+        if log.is_some_and(|log| found < log.log_end_offset().0) {
+            self.gap_end = gap_end;
         }
     }
 
     /// Handles the offset that [`Want::Offset`] asked for, or the error code of its look-up.
     pub(super) fn on_offset(&mut self, env: &mut Env<'_>, found: Result<i64, i16>) {
         match found {
+            Ok(offset) if let Some((gap_end, GapCheck::Search(_))) = self.gap_check => {
+                self.on_gap_searched(env, gap_end, offset);
+            }
+            Ok(..0) => {
+                self.retry_later(env.now(), source_error(ErrorCode::OffsetNotAvailable.code()));
+            }
             Err(code) => self.retry_later(env.now(), source_error(code)),
             Ok(offset @ OFFSET_MAX..) => {
                 self.retry_later(env.now(), format!("the source reports the offset {offset}"));
@@ -403,10 +477,14 @@ impl Mirrored {
         let Some(log) = env.replicas.mirrored_log(self.id) else { return self.disconnect() };
         let end = log.log_end_offset().0;
         if start <= offset {
-            return self.fail(format!(
-                "the source has truncated its log below offset {offset}, but the mirror ends \
+            return self.on_diverged(
+                env.now(),
+                log,
+                format!(
+                    "the source has truncated its log below offset {offset}, but the mirror ends \
                  at {end}"
-            ));
+                ),
+            );
         }
         if start > end && end > 0 {
             env.cx.counters.mirror_skipped_records.add(start.abs_diff(end));
@@ -437,10 +515,12 @@ impl Mirrored {
         let reached = if is_replicated { end.max(self.gap_end) } else { end };
         let lag = log
             .and(self.source_end)
-            .map(|it| u64::try_from(it.saturating_sub(reached)).unwrap_or(0));
+            .map(|it| u64::try_from(it.saturating_sub(reached)).unwrap_or(0))
+            // The source may have grown since the connection was lost.
+            .filter(|lag| *lag > 0 || self.is_connected);
         let current = self.source_end.filter(|_| self.is_connected).map(|it| (it, heard_at));
         for (_, at) in self.goal.into_iter().chain(current).filter(|it| it.0 <= reached) {
-            self.caught_up_at = self.caught_up_at.max(at);
+            self.caught_up_at = self.caught_up_at.max(Some(at));
         }
         self.goal = self.goal.filter(|it| it.0 > reached).or(current);
         let is_quiet =
@@ -453,13 +533,19 @@ impl Mirrored {
         };
         let is_blocked = self.blocked_since.is_some_and(|it| it.plus_ms(BLOCKED_MS_MAX) < now);
         let blocked = "its log in this cluster is offline, or lacks in-sync replicas";
-        let error = self.failure.as_deref().or(self.error.as_deref());
+        if lag == Some(0) {
+            self.starved_since = None;
+        }
+        let is_starved = self.starved_since.is_some_and(|it| it.plus_ms(BLOCKED_MS_MAX) < now);
+        let starved = is_starved.then_some("the source reports more records, but returns none");
+        let error = self.failure.as_deref().or(self.error.as_deref()).or(starved);
         let elapsed_ms = now.since(std::mem::replace(&mut self.measured_at, now)) / 1_000_000;
         Progress {
             leader_epoch: self.epoch,
             stage,
             end,
             lag,
+            gap: reached.abs_diff(end),
             rate: std::mem::take(&mut self.bytes) * 1_000 / elapsed_ms.max(100),
             in_transaction: log.is_some_and(|it| it.producers().first_undecided_offset().is_some()),
             awaited_epoch: self.awaited_epoch,

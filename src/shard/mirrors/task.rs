@@ -14,7 +14,7 @@ use millrace_net::messages::describe_configs::DescribeConfigsRequest;
 use millrace_net::messages::metadata::MetadataRequest;
 use millrace_replication::controller::Mode;
 
-use crate::metrics::counters::Counters;
+use crate::metrics::counters::{Counters, UNBOUNDED};
 use crate::shard::context::{
     AdminRequest, AdminResponse, Context, OFFSETS_TOPIC, OwnerResponse, PartitionId, owner_of,
 };
@@ -51,6 +51,10 @@ pub(super) struct Gauges {
 }
 
 impl Gauges {
+    const fn with_unknown_lag(self) -> Self {
+        Self { lag_records: UNBOUNDED, lag_seconds: UNBOUNDED, ..self }
+    }
+
     pub(super) fn publish(counters: &Counters, all: impl Iterator<Item = Self> + Clone) {
         let sum = |field: fn(Self) -> u64| all.clone().map(field).fold(0, u64::saturating_add);
         counters.mirror_partitions.set(sum(|it| it.partitions));
@@ -126,7 +130,7 @@ impl Task {
             round: None,
             unreported: Vec::new(),
             is_reporting: false,
-            gauges: Gauges::default(),
+            gauges: Gauges::default().with_unknown_lag(),
         }
     }
 
@@ -223,13 +227,17 @@ impl Task {
             gauges.partitions += 1;
             gauges.failed += u64::from(it.failure.is_some());
             gauges.stalled += u64::from(it.failure.is_none() && progress.error.is_some());
-            gauges.lag_records = gauges.lag_records.saturating_add(progress.lag.unwrap_or(0));
+            gauges.lag_records =
+                gauges.lag_records.saturating_add(progress.lag.unwrap_or(UNBOUNDED));
             gauges.lag_seconds =
-                gauges.lag_seconds.max(env.now().since(it.caught_up_at) / 1_000_000_000);
+                gauges.lag_seconds.max(it.lag_seconds(env.now()).unwrap_or(UNBOUNDED));
             (it.id.topic.0, it.id.index, progress)
         });
         let all = all.collect();
-        self.gauges = gauges;
+
+        // A source that was never reached may have any number of records.
+        let is_unreached = self.mirror.source_cluster_id.is_none() && self.source.error.is_some();
+        self.gauges = if is_unreached { gauges.with_unknown_lag() } else { gauges };
         all
     }
 
@@ -281,7 +289,8 @@ impl Task {
             }
             Some(ends) => {
                 self.round_at = env.now().plus_ms(self.interval_ms() * 9 / 10);
-                self.round = Some(Round::begin(env, &self.source, ends));
+                self.round =
+                    Some(Round::begin(env, &self.source, self.mirror.settings.clone(), ends));
             }
             None => {}
         }
@@ -325,8 +334,8 @@ impl Task {
                 assign(&mut self.fetchers, partition, leader, now);
             }
             let filter = self.filter.as_ref().filter(|_| self.is_listing);
-            self.comparison =
-                filter.map(|it| Comparison::new(env.cx, (name, it), &self.source, cluster_id));
+            self.comparison = filter
+                .map(|it| Comparison::new(env.cx, &self.mirror, it, &self.source, cluster_id));
         } else if let Some(comparison) = &mut self.comparison {
             let response = sent.response::<DescribeConfigsRequest>(frame).ok_or(MALFORMED)?;
             comparison.on_settings(env.cx, name, response);

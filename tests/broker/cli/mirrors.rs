@@ -1,6 +1,7 @@
 //! `millrace mirror` between two brokers. The simulator's `--mirror` mode covers failovers, and
 //! `tests/interop/python/cutover.py` has Apache Kafka as the source.
 
+mod losses;
 mod proxy;
 mod security;
 

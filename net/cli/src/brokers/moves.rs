@@ -150,15 +150,16 @@ pub(crate) fn await_end(
         }
         if measured_at.elapsed() >= SIZE_INTERVAL {
             let sizes = Sizes::of(cluster, left.keys());
-            let bytes = left
+            let bytes: Option<u64> = left
                 .values()
-                .map(|it| sizes.copied(it))
-                .map(|(copied, total)| total - copied)
+                .map(|it| sizes.copied(it).map(|(copied, total)| total - copied))
                 .sum();
+            let bytes =
+                bytes.map_or("an unknown amount".to_owned(), |it| HumanBytes(it).to_string());
             let mut targets = left.values().flat_map(|it| &it.to);
             let down = targets.find(|id| !cluster.brokers().contains_key(id));
             let down = down.map(|id| format!("; broker {id} is down")).unwrap_or_default();
-            progress.show(&format!("{text}, {} left to copy{down}", HumanBytes(bytes)));
+            progress.show(&format!("{text}, {bytes} left to copy{down}"));
             measured_at = Instant::now();
         }
         std::thread::sleep(POLL_INTERVAL);

@@ -27,13 +27,14 @@ pub(crate) fn log_dirs(
 
 pub(crate) fn dir_json(broker: i32, dir: &DescribeLogDirsResult) -> Value {
     let sizes = replicas(dir, false);
+    let is_online = dir.error_code == 0;
     let state = if dir.is_cordoned { "cordoned" } else { "online" };
     json!({
         "broker": broker,
         "log_dir": dir.log_dir,
-        "state": if dir.error_code == 0 { state } else { "offline" },
-        "replicas": sizes.len(),
-        "size_bytes": sizes.values().sum::<u64>(),
+        "state": if is_online { state } else { "offline" },
+        "replicas": is_online.then_some(sizes.len()),
+        "size_bytes": is_online.then(|| sizes.values().sum::<u64>()),
         "free_bytes": u64::try_from(dir.usable_bytes).ok(),
         "capacity_bytes": u64::try_from(dir.total_bytes).ok(),
     })
@@ -77,10 +78,10 @@ impl Sizes {
         self.0.get(partition)?.values().copied().max()
     }
 
-    /// Returns the bytes that a move has copied, and those that it must copy in all.
-    pub(crate) fn copied(&self, it: &Move) -> (u64, u64) {
+    /// Returns the bytes that a move has copied, and those that it must copy in all, if known.
+    pub(crate) fn copied(&self, it: &Move) -> Option<(u64, u64)> {
         let key = it.key();
         let copied = it.added().filter_map(|id| self.0.get(&key)?.get(&id)).sum();
-        (copied, self.largest(&key).unwrap_or(0) * it.added().count() as u64)
+        Some((copied, self.largest(&key)? * it.added().count() as u64))
     }
 }

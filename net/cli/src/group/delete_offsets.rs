@@ -30,6 +30,8 @@ impl DeleteOffsets {
     pub(super) fn run(self) -> Result<(), CliError> {
         let mut cluster = self.common.connect()?;
         let indexes = indexes(&self.topic.resolve(&mut cluster)?);
+        crate::irreversible::list_offsets(&cluster, &self.name, Some(self.topic.clone()));
+
         let (group_id, name) = (self.name, self.topic.topic);
         let place = format!("offsets of topic {name} in group {group_id}");
         let value = json!({ "group": group_id, "topic": name, "partitions": indexes });

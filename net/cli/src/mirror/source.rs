@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use millrace_client::{Client, Properties, Security};
-use millrace_mirror::{Filter, SourceSecurity};
+use millrace_mirror::{Filter, Settings, SourceSecurity, visibility};
 use millrace_net::messages::metadata::{MetadataRequest, MetadataResponse};
 use millrace_tls::Clock;
 
+use super::access;
 use crate::cluster::CLIENT_ID;
 use crate::error::CliError;
 use crate::output;
@@ -43,7 +44,7 @@ impl Source {
     }
 
     /// Connects to the source, and returns the metadata of all its topics.
-    pub(super) fn metadata(&self, from: &[String]) -> Result<MetadataResponse, CliError> {
+    pub(super) fn connect(&self, from: &[String]) -> Result<(Client, MetadataResponse), CliError> {
         let failure = |error: millrace_client::Error| {
             let what = format!("the source: {error}");
             let is_unreachable = CliError::from(error).is_retriable();
@@ -58,17 +59,19 @@ impl Source {
                 "the source must speak the protocol of Kafka 2.4 or later",
             ));
         }
-        client.call(&MetadataRequest { topics: None, ..Default::default() }).map_err(failure)
+        let request = MetadataRequest { topics: None, ..Default::default() };
+        let metadata = client.call(&request).map_err(failure)?;
+        Ok((client, metadata))
     }
 
     /// Returns the topics that a new mirror would copy into the cluster with the metadata `own`.
     pub(super) fn topics_to_copy(
         &self,
-        from: &[String],
+        settings: &Settings,
         filter: &Filter,
         own: &MetadataResponse,
     ) -> Result<BTreeSet<String>, CliError> {
-        let source = self.metadata(from)?;
+        let (mut client, source) = self.connect(&settings.from)?;
         if source.cluster_id == own.cluster_id {
             return Err(CliError::refused(
                 "the source has this cluster's id, and a cluster cannot mirror itself",
@@ -85,6 +88,11 @@ impl Source {
                 conflicts.join(", ")
             ))
             .hint("delete them here, or leave them out with --exclude"));
+        }
+
+        access::check(&mut client, settings, &topics)?;
+        for warning in visibility::missing_topics(settings, filter, |name| topics.contains(name)) {
+            output::warn(&warning);
         }
         if topics.is_empty() {
             output::warn(

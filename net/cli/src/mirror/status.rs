@@ -19,6 +19,12 @@ pub(super) fn lag(status: &Status) -> Option<u64> {
     lags.try_fold(0, |sum: u64, lag| Some(sum.saturating_add(lag?))).filter(|_| !is_empty)
 }
 
+/// Returns the bytes copied per second, or `None` if a partition's leader has not reported.
+fn rate(status: &Status) -> Option<u64> {
+    let mut all = status.partitions.iter().map(|(_, _, progress)| progress);
+    all.try_fold(0, |sum: u64, it| (it.end >= 0).then(|| sum.saturating_add(it.rate)))
+}
+
 fn error_count(status: &Status) -> usize {
     status.errors.len() + status.partitions.iter().filter(|it| it.2.error.is_some()).count()
 }
@@ -31,7 +37,7 @@ fn summary(status: &Status) -> Vec<Value> {
         json!(settings.from),
         json!(settings.topics),
         json!(lag(status)),
-        json!(status.partitions.iter().map(|it| it.2.rate).fold(0, u64::saturating_add)),
+        json!(rate(status)),
         json!((settings.throttle > 0).then_some(settings.throttle)),
         json!(error_count(status)),
     ]
@@ -63,9 +69,13 @@ pub(super) fn show(output: Output, status: &Status) -> Result<(), CliError> {
             ("replication_factor", json!(mirror.settings.replication_factor)),
             ("sync_interval_ms", json!(mirror.settings.sync_interval_ms)),
             ("source_cluster_id", json!(mirror.source_cluster_id)),
-            ("groups_copied", json!(status.groups_copied)),
+            (
+                "groups_copied",
+                json!(Some(status.groups_copied).filter(|it| *it > 0 || status.is_compared)),
+            ),
             ("groups_skipped", json!(status.groups_skipped)),
             ("waiting_for", json!(status.waiting_for)),
+            ("warnings", json!(status.warnings)),
             ("errors", json!(status.errors)),
             ("partitions", output::objects(&PARTITION, rows.collect())),
         ] {
@@ -101,5 +111,10 @@ fn notes(status: &Status) -> impl Iterator<Item = String> {
             .then(|| format!("groups that are in use here and keep their own offsets: {skipped}")),
         status.waiting_for.as_ref().map(|it| format!("the promotion waits: {it}")),
     ];
-    notes.into_iter().flatten().chain(status.errors.iter().map(|it| format!("error: {it}")))
+    let warnings = status.warnings.iter().map(|it| format!("warning: {it}"));
+    notes
+        .into_iter()
+        .flatten()
+        .chain(warnings)
+        .chain(status.errors.iter().map(|it| format!("error: {it}")))
 }

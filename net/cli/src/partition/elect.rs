@@ -61,6 +61,14 @@ impl Elect {
             output::warn("an unclean election loses the records that the new leader lacks");
             return output.not_executed();
         }
+        for ((topic, index), _) in
+            partitions.iter().filter(|(_, it)| self.unclean && it.leader_id < 0)
+        {
+            output::warn(&format!(
+                "{topic}-{index} loses the records that its new leader lacks; their number is unknown"
+            ));
+        }
+
         let (mut rows, mut failures) = (Vec::new(), Failures::default());
         for topic in request(&mut cluster, Some(partitions.into_keys().collect()), self.unclean)? {
             for it in topic

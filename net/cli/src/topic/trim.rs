@@ -52,6 +52,16 @@ impl Trim {
             }
             *target = starts[index].max(end.min(*target));
         }
+        for (index, target) in &targets {
+            let start = starts[index];
+            if self.execute && *target > start {
+                crate::output::warn(&format!(
+                    "{name}-{index} loses the offsets {start} to {}",
+                    target - 1
+                ));
+            }
+        }
+
         let requests = topic.partitions.iter().filter(|_| self.execute).filter_map(|it| {
             let partition_index = it.partition_index;
             Some((

@@ -164,6 +164,12 @@ pub(super) fn abort_hanging(
         .hint("`millrace transaction abort` aborts it in all its partitions"));
     }
     let (topic, index) = &partition;
+    crate::output::warn(&format!(
+        "producer {} loses its records in {topic}-{index} from offset {offset} on; whether the \
+         transaction was committed in other partitions was not checked",
+        producer.producer_id
+    ));
+
     let marker = WritableTxnMarker {
         producer_id: producer.producer_id,
         producer_epoch: i16::try_from(producer.producer_epoch).unwrap_or(i16::MAX),

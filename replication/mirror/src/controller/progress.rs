@@ -7,11 +7,11 @@ use millrace_replication::image::{Partition, Topic};
 use millrace_replication::{BrokerId, Image};
 
 use crate::protocol::{Discovery, Ends, GroupSync, Progress, Report, Stage, Status};
+use crate::visibility::OFFSETS_TOPIC;
 use crate::{Mirror, MirroredTopic, State};
 
 /// A report on a partition is discarded at about this age.
 const REPORT_MS_MAX: u64 = 10_000;
-const OFFSETS_TOPIC: &str = "__consumer_offsets";
 
 type Sender = (i32, u16);
 
@@ -157,6 +157,15 @@ impl Reports {
         })
     }
 
+    fn is_compared(&self, image: &Image) -> bool {
+        let is_checked = |partition: &Partition| {
+            let round = self.groups.get(&partition.leader);
+            round.is_some_and(|it| it.warnings.is_some() && it.error.is_none())
+        };
+        self.discovery.is_some()
+            && image.topic(OFFSETS_TOPIC).is_some_and(|it| it.partitions().all(is_checked))
+    }
+
     pub(super) fn is_sealed(&self, topic: &Topic) -> bool {
         let stage = |partition| self.entry(topic, partition).map(|it| it.progress.stage);
         topic.partitions().all(|it| stage(it) == Some(Stage::Sealed))
@@ -183,7 +192,12 @@ impl Reports {
             }),
             State::Mirroring | State::Paused | State::Promoted => None,
         };
+
+        let topic_warnings = self.discovery.iter().flat_map(|it| &it.warnings);
+        let group_warnings = self.groups.values().flat_map(|it| it.warnings.iter().flatten());
         Status {
+            warnings: topic_warnings.chain(group_warnings).cloned().collect(),
+            is_compared: self.is_compared(image),
             partitions: partitions.collect(),
             groups_copied: self.groups.values().map(|it| it.copied).fold(0, u64::saturating_add),
             groups_skipped: self.groups.values().flat_map(|it| it.skipped.clone()).collect(),

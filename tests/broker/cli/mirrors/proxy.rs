@@ -3,6 +3,7 @@
 use std::io::{Read as _, Result, Write as _};
 use std::net::{TcpListener, TcpStream};
 
+use millrace_engine::BatchIter;
 use millrace_net::header::{read_response, response_frame};
 use millrace_net::messages::api_versions::ApiVersionsRequest;
 use millrace_net::messages::fetch::{FetchRequest, PartitionData};
@@ -105,7 +106,24 @@ fn a_gap_at_the_end_of_a_compacted_log_is_no_lag_and_its_offsets_are_not_reused(
     let (source, copy) = behind_proxy(|data| data.high_watermark += 7);
     await_status(&copy, |it| it["lag"] == 14);
     connect(&source).set_configs((TOPIC, "t"), &[("cleanup.policy", Some("compact"))]);
-    ok(&copy, "mirror promote");
+    await_ends(&copy, &[3, 0]);
+    losses::warns(&copy, "mirror promote", &["its last 7 offsets"]);
     copy.ok(&words("produce t --partition 0 -k :"), b"key:d\n");
     assert_eq!(ok(&copy, "consume t --partition 0 --format {offset}{value}"), "0a1b2c10d");
+}
+
+#[test]
+fn records_that_a_slow_source_withholds_are_not_taken_for_a_gap() {
+    // The source serves the first three batches, as if the others were in a segment on slow storage.
+    let (source, copy) = behind_proxy(|data| {
+        let records = data.records.take().unwrap_or_default();
+        let served = BatchIter::new(&records).take_while(|it| it.header.base_offset.0 < 3);
+        data.records = Some(records.slice(..served.map(|it| it.bytes.len()).sum::<usize>()));
+    });
+    connect(&source).set_configs((TOPIC, "t"), &[("cleanup.policy", Some("compact"))]);
+    await_ends(&copy, &[3, 0]);
+    source.ok(&words("produce t --partition 0 -k :"), b"key:d\n");
+
+    assert_eq!(await_error(&copy, "but returns none")["lag"], 1);
+    fails(&copy, "mirror promote --timeout 1", 1, "not promoted");
 }

@@ -1,5 +1,6 @@
 //! Sources with TLS, SASL and ACLs, the secrecy of their credentials, and who may manage mirrors.
 
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use millrace_mirror::protocol::{Action, Report, Request, Response};
@@ -92,6 +93,17 @@ fn a_secured_source_is_mirrored_and_its_password_is_shown_nowhere() {
     let create = format!("mirror create --from {from} --topics t");
     fails(&copy, &create, 3, "--source-config");
     fails(&copy, &format!("{create} --source-config {at}/wrong"), 1, "the source: user reader");
+    let lacking = "lacks DescribeConfigs on topic t, Describe on group h";
+    fails(&copy, &format!("{create} --groups g,h --source-config {at}/reader"), 1, lacking);
+    admin("topic create unread", "");
+    admin("acl allow reader --operation Describe --topic unread", "");
+    fails(
+        &copy,
+        &format!("{create},unread --source-config {at}/reader"),
+        1,
+        "lacks Read on topic unread",
+    );
+    admin("topic delete unread", "");
     follow(&copy, &from, &format!("--source-config {at}/wrong --skip-check"));
     await_error(&copy, "authentication");
     ok(&copy, &format!("mirror alter --source-config {at}/reader"));
@@ -100,6 +112,10 @@ fn a_secured_source_is_mirrored_and_its_password_is_shown_nowhere() {
     await_ends(&copy, &[2]);
     fails(&copy, &format!("mirror alter --from {}", copy.listen), 1, "needs --source-config again");
     copy.end("TERM");
+    let log = copy.data.path().join("__cluster_metadata-0/00000000000000000000.log");
+    let mode = || log.metadata().unwrap().permissions().mode() & 0o777;
+    assert_eq!(mode(), 0o600);
+    std::fs::set_permissions(&log, std::fs::Permissions::from_mode(0o644)).unwrap();
     admin("produce t", "c\n");
     std::fs::remove_file(root.path().join("certs/client.pem")).unwrap();
     copy.start_again();
@@ -117,6 +133,17 @@ fn a_secured_source_is_mirrored_and_its_password_is_shown_nowhere() {
     ]);
     assert!(!shown.contains(PASSWORD) && !shown.contains("\"files\""));
     assert!(content_below(copy.data.path()).contains(PASSWORD), "the search would find it");
+    assert_eq!(mode(), 0o600);
+
+    ok(&copy, "mirror alter --groups g,h");
+    await_error(&copy, "the source hides group h");
+    ok(&copy, "mirror alter --groups .* --topics t.*,absent");
+    await_status(&copy, |it| it["warnings"].as_array().is_some_and(|all| all.len() == 4));
+    losses::warns(
+        &copy,
+        "mirror promote",
+        &["all groups", "all topics", "topic absent is not copied"],
+    );
 }
 
 #[test]

@@ -199,6 +199,11 @@ impl Run {
         if self.rng().chance(400) && self.models[&EVENTS].committed.is_some() {
             self.pass(1_000)?;
         }
+        if self.rng().chance(300) {
+            // A consumer moves early, with an offset that may never be copied.
+            self.produce(EVENTS, 0)?;
+            self.commit(Side::Destination, EVENTS, self.models[&EVENTS].end)?;
+        }
         self.maybe_trouble(500);
         self.source_nodes().for_each(|index| self.cluster.nodes[index].kill(u64::MAX));
         self.request(Action::ForcePromote)?;

@@ -128,9 +128,14 @@ impl Run {
                     last_offsets(originals).iter().all(|(key, at)| copies.get(key) >= Some(at));
                 require(has_all, place, format_args!("the last value of a key is missing"))?;
             }
+            if model.committed_here > Some(offset) {
+                self.until("the group is moved back to the promoted end", |run| {
+                    Ok((run.committed(place)? <= Some(offset)).then_some(()))
+                })?;
+            }
             let found = self.committed(place)?;
             let is_right = match model.committed_here {
-                Some(own) => found == Some(own),
+                Some(own) => found == Some(own.min(offset)),
                 None if is_planned => found == model.committed,
                 None => found <= Some(end),
             };

@@ -1,0 +1,102 @@
+//! Lists on standard error what a command is about to remove for good, or that it could not check.
+//!
+//! The look-ups use connections of their own, and never fail the command: a topic must be deletable
+//! while its leader is down, and a user may be allowed to delete what it may not describe.
+
+use std::sync::mpsc;
+use std::time::Duration;
+
+use millrace_net::ErrorCode;
+use millrace_net::messages::metadata::MetadataResponseTopic;
+
+use crate::cluster::{Cluster, check_topic};
+use crate::error::CliError;
+use crate::offsets::{EARLIEST, LATEST, offsets};
+use crate::selector::{Selector, indexes};
+use crate::{group, output};
+
+/// How long a command waits for its look-ups. A stalled broker must not hold it up.
+const LOOKUP_TIME_MAX: Duration = Duration::from_secs(5);
+
+/// Prints the lines that `look_up` returns, or that `subject` was not checked.
+fn list(
+    cluster: &Cluster,
+    subject: &str,
+    look_up: impl FnOnce(&mut Cluster) -> Result<Vec<String>, CliError> + Send + 'static,
+) {
+    let (sender, receiver) = mpsc::channel();
+    let own = cluster.connect_again();
+    std::thread::spawn(move || sender.send(own.and_then(|mut own| look_up(&mut own))));
+
+    match receiver.recv_timeout(LOOKUP_TIME_MAX) {
+        Ok(Ok(lines)) => lines.iter().for_each(|line| output::warn(line)),
+        Ok(Err(error)) => output::warn(&format!("not checked: {subject}: {error}")),
+        Err(_) => output::warn(&format!("not checked: {subject}: a broker does not respond")),
+    }
+}
+
+/// Lists the records that the deletion of these topics removes.
+pub(crate) fn list_topics(cluster: &Cluster, names: &[String]) {
+    let names = names.to_vec();
+    list(cluster, "the records to delete", move |cluster| {
+        let mut topics = cluster.metadata(Some(&names))?.topics;
+        topics.retain(|topic| topic.error_code != ErrorCode::UnknownTopicOrPartition.code());
+
+        let lines = topics.iter().filter_map(|topic| {
+            let name = topic.name.as_deref()?;
+            match count_offsets(cluster, topic) {
+                Ok(0) => None,
+                Ok(count) => Some(format!(
+                    "deleting topic {name} loses up to {} records",
+                    output::grouped(count)
+                )),
+                Err(error) => Some(format!("not checked: the records of topic {name}: {error}")),
+            }
+        });
+        Ok(lines.collect())
+    });
+}
+
+fn count_offsets(cluster: &mut Cluster, topic: &MetadataResponseTopic) -> Result<u64, CliError> {
+    check_topic(topic)?;
+    let starts = offsets(cluster, topic, &indexes(topic), EARLIEST)?;
+    let ends = offsets(cluster, topic, &indexes(topic), LATEST)?;
+
+    let counts = starts.values().zip(ends.values()).map(|(start, end)| end.abs_diff(*start));
+    Ok(counts.fold(0, u64::saturating_add))
+}
+
+/// Lists a group's offsets, or those for the selected partitions.
+pub(crate) fn list_offsets(cluster: &Cluster, name: &str, selector: Option<Selector>) {
+    let name = name.to_owned();
+    list(cluster, &format!("the offsets of group {name}"), move |cluster| {
+        let mut lines = Vec::new();
+        for (topic, mut offsets) in group::stored_offsets(cluster, &name)? {
+            if let Some(Selector { topic: selected, partitions }) = &selector {
+                offsets.retain(|index, _| {
+                    *selected == topic && (partitions.is_empty() || partitions.contains(index))
+                });
+            }
+            if !offsets.is_empty() {
+                lines
+                    .push(format!("group {name} loses its offsets for topic {topic}: {offsets:?}"));
+            }
+        }
+        Ok(lines)
+    });
+}
+
+/// Warns of the new settings that make brokers delete records.
+pub(crate) fn list_settings(settings: &[(String, String)]) {
+    for (name, value) in settings {
+        let lost = match (name.trim_start_matches("log."), value.trim()) {
+            ("retention.ms" | "retention.bytes", limit) if limit != "-1" => {
+                "records beyond that limit"
+            }
+            ("cleanup.policy", _) => "records that this policy does not keep",
+            ("remote.log.delete.on.disable", "true") => "tiered records once tiering is disabled",
+            _ => continue,
+        };
+        output::warn(&format!("{name}={value} deletes any {lost}; their number was not checked"));
+    }
+}

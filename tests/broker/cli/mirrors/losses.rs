@@ -1,0 +1,95 @@
+//! What commands report before they lose records, and how groups and producers continue afterwards.
+
+use super::*;
+
+/// Runs a command that must succeed and print all `parts` on standard error.
+#[track_caller]
+pub(super) fn warns(broker: &Broker, line: &str, parts: &[&str]) {
+    let output = broker.run(&words(line), b"");
+    let printed = text(&output.stderr);
+    assert!(
+        output.status.success() && parts.iter().all(|it| printed.contains(it)),
+        "{line}: {printed}"
+    );
+}
+
+#[test]
+fn groups_of_a_wiped_log_get_the_records_that_were_written_before_they_return() {
+    let mut broker = source_with_records("");
+    commit(&broker, "readers", "t", 3);
+    ok(&broker, "group reset workers --share --topic t --to-latest --execute");
+    broker.end("TERM");
+    std::fs::remove_dir_all(broker.data.path().join("t-0")).unwrap();
+    broker.start_again();
+    write(&broker, "t", &["d", "e", "f", "g"]);
+
+    wait_until("the group is loaded", || committed(&broker, "readers").is_some());
+    assert_eq!(committed(&broker, "readers"), Some(0));
+    assert_eq!(ok(&broker, "consume t --share workers --max 1"), "d\n");
+
+    commit(&broker, "readers", "t", 3);
+    broker.end("KILL");
+    broker.start_again();
+    wait_until("the later commit stays", || committed(&broker, "readers") == Some(3));
+}
+
+#[test]
+fn an_unknown_lag_is_not_zero_and_a_forced_promotion_lists_it() {
+    let (mut source, mut copy) = (source_with_records(""), start(""));
+    follow(&copy, &source.listen, "--exclude own");
+    await_ends(&copy, &[3, 0]);
+    fails(&copy, "topic create later", 1, "reserved for mirror default");
+    ok(&copy, "topic create own");
+
+    source.end("KILL");
+    await_status(&copy, |it| it["partitions"][0]["state"] == "waiting" && it["lag"].is_null());
+    copy.end("TERM");
+    copy.start_again();
+    await_status(&copy, |it| it["partitions"][0]["end_offset"] == 3);
+    for name in ["millrace_mirror_lag_seconds", "millrace_mirror_lag_records"] {
+        assert_eq!(copy.metric(name), Some(f64::INFINITY));
+    }
+
+    warns(&copy, "mirror promote --force", &["t-0: the source's end is unknown", "offset 3 on"]);
+    ok(&copy, "topic create later");
+}
+
+#[test]
+fn expired_producers_of_the_source_stay_forgotten_when_the_state_is_rebuilt() {
+    let source = source_with_records("");
+    let mut copy = start(
+        "--set producer.id.expiration.ms=1 --set producer.id.expiration.check.interval.ms=50",
+    );
+    let id = ProducerId(connect(&copy).producer_id());
+    let stamp = ProducerStamp { id, epoch: 0, base_sequence: 0 };
+    connect(&source).produce("t", 0, batch(stamp, ["d"])).unwrap();
+    follow(&copy, &source.listen, "");
+    await_ends(&copy, &[4, 0]);
+    wait_until("the producer expires", || copy.query("transaction producers t") == json!([]));
+    ok(&copy, "mirror promote");
+    ok(&copy, "config set --broker all producer.id.expiration.ms=2000000000");
+
+    copy.end("KILL");
+    for directory in [copy.data.path().to_owned(), copy.data.path().join("t-0")] {
+        for path in std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()) {
+            if path.extension().is_some_and(|it| it == "snapshot" || it == "checkpoint") {
+                std::fs::remove_file(path).unwrap();
+            }
+        }
+    }
+    copy.start_again();
+    connect(&copy).produce("t", 0, batch(stamp, ["e"])).unwrap();
+    assert_eq!(ok(&copy, "consume t --format {offset}{value}"), "0a1b2c3d5e");
+}
+
+#[test]
+fn deletions_list_what_they_remove() {
+    let broker = source_with_records("");
+    for line in ["group delete-offsets readers --topic t:0", "group delete readers"] {
+        commit(&broker, "readers", "t", 2);
+        warns(&broker, line, &["group readers loses its offsets for topic t: {0: 2}"]);
+    }
+    warns(&broker, "topic trim t:0 --before 1 --execute", &["t-0 loses the offsets 0 to 0"]);
+    warns(&broker, "topic alter t --set retention.bytes=1000000", &["deletes any records"]);
+    warns(&broker, "topic delete t", &["topic t loses up to 2 records"]);
+}

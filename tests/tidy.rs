@@ -80,7 +80,10 @@ const ARROWS: &[(&str, &[&str])] = &[
             "millrace-wire",
         ],
     ),
-    ("replication/share", &["millrace-io", "millrace-net", "millrace-wire"]),
+    (
+        "replication/share",
+        &["millrace-io", "millrace-net", "millrace-replication", "millrace-wire"],
+    ),
     ("replication/transactions", &["millrace-io", "millrace-net", "millrace-wire"]),
     (
         "replication/coordinator",

@@ -3,7 +3,7 @@
 from mutant import Mutant
 
 RECOVERY, FOUNDING = "replication/src/controller/recovery.rs", "src/shard/lifecycle/founding.rs"
-RECOVER = "net/cli/src/brokers/recover.rs"
+RECOVER = "replication/quorum/src/recover.rs"
 
 MUTANTS = [
     Mutant("wiped-leads", "a replica on a replaced disk is a candidate", RECOVERY,
@@ -83,7 +83,8 @@ MUTANTS = [
            "replication/quorum/src/lead.rs",
            "if is_confirmed {", "if is_confirmed || @ {",
            test=("quorum", "a_leader_that_may_be_deposed")),
-    Mutant("recover-running", "cluster recover changes the directory of a running node", RECOVER,
+    Mutant("recover-running", "cluster recover changes the directory of a running node",
+           "net/cli/src/brokers/recover.rs",
            'lock.ok_or_else(|| CliError::refused("the node is running")',
            '(lock.is_some() || @).then_some(lock).ok_or_else(|| CliError::refused("the node is running")',
            situation=("quorums", "a_survivor_is_recovered_and_the_old_majority_returns")),

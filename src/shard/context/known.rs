@@ -138,12 +138,26 @@ impl Known {
     /// log without segments never created its directory, so the one on disk may be a deleted
     /// topic's.
     pub(crate) fn vouches_for(&self, dir: usize, directory: &str, topic: Uuid) -> bool {
-        self.had_directory(dir, directory, topic) == Some(true)
+        let checkpoint = self.checkpoint(dir, directory, topic);
+        checkpoint.is_some_and(|entry| !entry.state.segments.is_empty())
     }
 
-    /// Returns whether a log had created its directory, or `None` if it has no checkpoint.
-    pub(crate) fn had_directory(&self, dir: usize, directory: &str, topic: Uuid) -> Option<bool> {
-        self.checkpoint(dir, directory, topic).map(|entry| !entry.state.segments.is_empty())
+    /// Whether a partition's directory may have taken the place of a lost one.
+    pub(crate) fn may_be_replaced(
+        &self,
+        home: Location,
+        directory: &str,
+        topic: Uuid,
+        has_peers: bool,
+    ) -> bool {
+        let (Location::Found(dir) | Location::New(dir)) = home else { return false };
+        if self.checkpoint(dir, directory, topic).is_some() {
+            return home == Location::New(dir) && self.vouches_for(dir, directory, topic);
+        }
+
+        // Without a checkpoint, a single node that has crashed had only just created the partition.
+        let is_from_kafka = !self.has_checkpoints && !self.recovery_points.is_empty();
+        !is_from_kafka && (has_peers || self.clean.iter().any(Option::is_some))
     }
 
     /// Returns a partition's location, or `None` if this node has no replica of it.

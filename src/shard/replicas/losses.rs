@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use millrace_engine::{Opening, OtherReplicas, RecoveryReport};
+use millrace_engine::{Durability, Log, Opening, OtherReplicas, RecoveryReport};
 use millrace_io::Mono;
 use millrace_io::slab::Key;
 use millrace_io::ticket::Ticket;
@@ -75,16 +75,21 @@ impl SuspectedLosses {
 }
 
 /// Whether a log that startup has opened may be shorter than it was when it was last served.
-pub(super) fn may_be_shortened(cx: &Context, opening: &Opening, report: &RecoveryReport) -> bool {
+pub(super) fn may_be_shortened(
+    cx: &Context,
+    log: &Log,
+    opening: &Opening,
+    report: &RecoveryReport,
+) -> bool {
     let Some(checkpoint) = &opening.checkpoint else { return report.missing_from.is_some() };
 
-    // An old copy of a cleanly stopped disk looks intact, and no other replica can reveal its age.
+    // An old copy of a disk looks intact, and no other replica can reveal its age.
     let may_be_old_copy = cx.has_peers && opening.other_replicas == OtherReplicas::None;
-    let may_have_lost_power = !opening.is_clean && report.log_end.0 > 0;
-    report.log_end.0 < checkpoint.written
-        || report.missing_from.is_some()
+    let may_have_lost_cache =
+        !opening.is_clean && log.spec().config.contract() == Durability::PageCache;
+    report.log_end.0 < checkpoint.high_watermark
         || report.replayed.missing_segment.is_some()
-        || !opening.is_same_boot && (may_be_old_copy || may_have_lost_power)
+        || !opening.is_same_boot && (may_be_old_copy || may_have_lost_cache)
 }
 
 impl Replicas {

@@ -205,11 +205,8 @@ impl Replicas {
         if known.is_some() && matches!(home, Location::New(_)) {
             self.note_lost_log(id);
         }
-        // Without a checkpoint, a single node with one disk has only just created the partition.
-        if let (Some(known), Location::New(dir)) = (known, home)
-            && known
-                .had_directory(dir, &directory, topic.id)
-                .unwrap_or(cx.has_peers || cx.setup.dirs().count() > 1)
+        if known
+            .is_some_and(|known| known.may_be_replaced(home, &directory, topic.id, cx.has_peers))
         {
             self.suspect_loss(cx, id);
         }

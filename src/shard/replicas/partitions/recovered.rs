@@ -55,7 +55,8 @@ impl Replicas {
         opening: &Opening,
         report: &RecoveryReport,
     ) {
-        if may_be_shortened(cx, opening, report) {
+        if self.partitions.get(id).is_some_and(|it| may_be_shortened(cx, &it.log, opening, report))
+        {
             self.suspect_loss(cx, id);
         }
         if let Some(deferred) = &mut self.deferred

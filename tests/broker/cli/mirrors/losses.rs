@@ -14,17 +14,19 @@ pub(super) fn warns(broker: &Broker, line: &str, parts: &[&str]) {
 }
 
 #[test]
-fn groups_of_a_wiped_log_get_the_records_that_were_written_before_they_return() {
+fn groups_of_a_shortened_log_get_the_records_that_were_written_before_they_return() {
     let mut broker = source_with_records("");
     commit(&broker, "readers", "t", 3);
     ok(&broker, "group reset workers --share --topic t --to-latest --execute");
     broker.end("TERM");
-    std::fs::remove_dir_all(broker.data.path().join("t-0")).unwrap();
+    let segment = broker.data.path().join("t-0/00000000000000000000.log");
+    let batches = std::fs::read(&segment).unwrap();
+    std::fs::write(segment, &batches[..batches.len() / 3]).unwrap();
     broker.start_again();
     write(&broker, "t", &["d", "e", "f", "g"]);
 
     wait_until("the group is loaded", || committed(&broker, "readers").is_some());
-    assert_eq!(committed(&broker, "readers"), Some(0));
+    assert_eq!(committed(&broker, "readers"), Some(1));
     assert_eq!(ok(&broker, "consume t --share workers --max 1"), "d\n");
 
     commit(&broker, "readers", "t", 3);

@@ -41,6 +41,9 @@ pub(super) const GROUP: &str = "books";
 /// Where transactional ids live, and groups' offsets: made here, so that they are as durable as the ledger.
 const STATES: &str = "__transaction_state";
 const OFFSETS: &str = "__consumer_offsets";
+/// The group commits the numbers of transactions, which may exceed the end of any log. An unclean
+/// election would move them back for every topic but an internal one.
+const COMMITTED_TOPIC: &str = OFFSETS;
 const STATE_PARTITIONS: i32 = 2;
 /// The producer id of [`heritage`]; no run gives out as many.
 pub(super) const OLD_PRODUCER: i64 = 900_000_000;
@@ -172,7 +175,7 @@ pub(super) fn commit(
         ..TxnOffsetCommitRequestPartition::default()
     };
     let topic = TxnOffsetCommitRequestTopic {
-        name: TOPIC.to_owned(),
+        name: COMMITTED_TOPIC.to_owned(),
         partitions: vec![part],
         ..TxnOffsetCommitRequestTopic::default()
     };
@@ -195,7 +198,7 @@ pub(super) fn loose_commit(offset: i64) -> OffsetCommitRequest {
         ..OffsetCommitRequestPartition::default()
     };
     let topic = OffsetCommitRequestTopic {
-        name: TOPIC.to_owned(),
+        name: COMMITTED_TOPIC.to_owned(),
         partitions: vec![part],
         ..OffsetCommitRequestTopic::default()
     };
@@ -210,7 +213,8 @@ pub(super) fn loose_commit(offset: i64) -> OffsetCommitRequest {
 
 /// What the group has committed, once nothing is under way.
 pub(super) fn look_up() -> OffsetFetchRequest {
-    let topic = OffsetFetchRequestTopic { name: TOPIC.to_owned(), partition_indexes: vec![0] };
+    let topic =
+        OffsetFetchRequestTopic { name: COMMITTED_TOPIC.to_owned(), partition_indexes: vec![0] };
     OffsetFetchRequest {
         group_id: GROUP.to_owned(),
         topics: Some(vec![topic]),

@@ -205,8 +205,11 @@ impl Replicas {
         if known.is_some() && matches!(home, Location::New(_)) {
             self.note_lost_log(id);
         }
-        if known
-            .is_some_and(|known| known.may_be_replaced(home, &directory, topic.id, cx.has_peers))
+        let replaces_offline = home != Location::Offline && self.partitions.offline.contains(&id);
+        if replaces_offline
+            || known.is_some_and(|known| {
+                known.may_be_replaced(home, &directory, topic.id, cx.has_peers)
+            })
         {
             self.suspect_loss(cx, id);
         }

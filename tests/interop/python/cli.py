@@ -55,7 +55,7 @@ def partitions() -> None:
     run("partition move t:0 --to 11 --execute")
     run("produce t", ("x" * 999 + "\n") * 4000)
     run("partition move t:0 --to 12 --throttle 1kB --no-wait --execute")
-    until("partition moves", lambda it: it[0]["copied_bytes"] < it[0]["total_bytes"])
+    until("partition moves", lambda it: it[0]["total_bytes"] and it[0]["copied_bytes"] < it[0]["total_bytes"])
     assert run("partition cancel --all")[0]["replicas"] == [11]
     assert run("partition throttle --off")["topics"] == ["t"]
     until("topic describe t", lambda it: it[0]["replication_factor"] == 1 and "throttled" not in str(it))

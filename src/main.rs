@@ -65,6 +65,8 @@ fn serve(flags: Serve) -> ExitCode {
 fn start(loaded: Loaded, flags: Serve) -> Result<(), String> {
     let machine = machine()?;
     let admin = bind_admin(&loaded.config)?;
+    startup::restored::claim(&loaded, &machine)
+        .map_err(|error| format!("cannot start from the restored directory: {error}"))?;
     let may_wait = loaded.config.membership.is_some();
     let join = || join(loaded, flags, &machine);
     let mut loaded = match admin.as_ref().filter(|_| may_wait) {
@@ -169,6 +171,7 @@ fn join(mut loaded: Loaded, mut flags: Serve, machine: &Machine) -> Result<Loade
         loaded.config.discovery.founding_peers = peers;
         return Ok(loaded);
     }
+    loaded.config.discovery.awaits_metadata = startup::restored::must_await_metadata(&loaded);
     if loaded.statics.get("node.id").is_some() {
         return Ok(loaded);
     }

@@ -85,6 +85,8 @@ pub struct Discovery {
     pub wait_ms: u64,
     /// How many other nodes must call with empty disks before this one creates a cluster.
     pub founding_peers: usize,
+    /// Whether the object store shows that the cluster of this empty voter exists.
+    pub awaits_metadata: bool,
     /// The settings for dialing each listener of other nodes, by the listener's name.
     pub listeners: BTreeMap<String, PeerConfig>,
 }

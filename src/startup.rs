@@ -2,6 +2,7 @@
 
 pub mod founding;
 pub mod join;
+pub mod restored;
 
 use millrace_client::{Credentials, Security};
 

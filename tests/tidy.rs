@@ -21,6 +21,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "millrace-io",
             "millrace-quorum",
             "millrace-replication",
+            "millrace-share",
             "millrace-wire",
         ],
     ),

@@ -15,6 +15,7 @@ mod elect_leaders;
 mod features;
 mod health;
 mod heartbeats;
+pub mod history;
 mod leaderships;
 pub mod mirror;
 mod names;

@@ -68,6 +68,12 @@ pub(super) fn readiness(path: &str, sources: &MetricSources) -> Reply {
         return not_ready(why);
     }
 
+    if sources.sum(|shard| shard.tier_replaced.get()) > 0 {
+        return not_ready(
+            "this cluster was replaced by one that was restored from its object store",
+        );
+    }
+
     let (serving, all) = (sources.serving_count(), sources.shards.len());
     let offline = sources.sum(|it| it.partitions_offline.get());
     let behind = offline + sources.sum(|it| it.replicas_out_of_sync.get());

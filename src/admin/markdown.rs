@@ -39,7 +39,7 @@ then every path except the health checks needs that password, by HTTP Basic auth
 | `/storage` | JSON: free space in each log directory, the host's page cache, and the bytes that the broker has read from and written to disk |
 | `/host` | JSON: the findings of `millrace tune check` |
 | `/healthz` | 200 while the process is running |
-| `/readyz` | 200 once all shards serve clients; 503 before that, during shutdown, and while the node is stalled or unreachable. A second line reports offline partitions |
+| `/readyz` | 200 once all shards serve clients; 503 before that, during shutdown, while the node is stalled or unreachable, and once a restore has replaced its cluster. A second line reports offline partitions |
 | `/caughtup` | Like `/readyz`, but also 503 after a start until this node has rejoined its ISRs and the quorum. Use it as the readiness probe in Kubernetes |
 | `/insync` | Like `/readyz`, but also 503 while any partition of the cluster is under-replicated or the quorum cannot lose a voter. Wait for it during a rolling restart; do not use it as a readiness probe |
 

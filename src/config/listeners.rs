@@ -191,6 +191,7 @@ impl Listeners {
         Discovery {
             wait_ms: if has_port { wait_ms } else { 0 },
             founding_peers: 0,
+            awaits_metadata: false,
             listeners: listeners.collect(),
         }
     }

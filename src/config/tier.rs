@@ -1,12 +1,14 @@
 //! The broker's settings for tiered storage.
 
-use millrace_replication::Image;
 use millrace_replication::controller::tier::{MANAGED, VALIDATED};
+use millrace_replication::{BrokerId, Image};
 use millrace_store::{Location, URL};
+use millrace_tier::defaults::{DELETING, Defaults};
 use millrace_tier::{Quota, Settings};
 
 use super::layers::any_key;
-use super::view::View;
+use super::tables::TOPIC;
+use super::view::{Source, View};
 use crate::memory::Memory;
 use crate::setup::Setup;
 
@@ -44,6 +46,7 @@ pub fn settings(view: &View<'_>, shards: u16, memory: &Memory) -> Option<Setting
             view.unsigned("remote.log.manager.task.retry.backoff.max.ms"),
         ),
         sweep_delay_ms: view.unsigned("millrace.tier.sweep.delay.ms"),
+        backup_retention_ms: view.unsigned("millrace.tier.backup.retention.ms"),
         lookup_timeout_ms: view.unsigned("remote.list.offsets.request.timeout.ms"),
         upload_quota: Quota::default(),
         fetch_quota: Quota::default(),
@@ -70,4 +73,25 @@ pub(crate) fn topic_defaults(setup: &Setup, image: &Image) -> Vec<(&'static str,
     names
         .filter_map(|name| Some((name, view.all_of_topic(None, name).into_iter().next()?.value)))
         .collect()
+}
+
+/// Returns the settings that a restore needs besides the metadata, once the broker is registered.
+pub(crate) fn broker_defaults(setup: &Setup, image: &Image) -> Option<Defaults> {
+    const BROKER_SETTINGS: [&str; 3] =
+        ["log.cleaner.enable", "offsets.retention.minutes", "producer.id.expiration.ms"];
+
+    let broker_epoch = image.broker(BrokerId(setup.node_id))?.epoch;
+    let view = super::topic_config::view(setup, image);
+    let is_own = |source| matches!(source, Source::StaticBroker | Source::DynamicBroker);
+
+    let topic = TOPIC.iter().filter_map(|key| {
+        let effective = view.all_of_topic(None, key.name).into_iter().next()?;
+        let is_deleting = DELETING.iter().any(|(name, _)| *name == key.name);
+        (is_deleting || is_own(effective.source)).then(|| (key.name.to_owned(), effective.value))
+    });
+    let broker = BROKER_SETTINGS.into_iter().filter_map(|name| {
+        let effective = view.all(name).into_iter().next()?;
+        is_own(effective.source).then(|| (name.to_owned(), effective.value))
+    });
+    Some(Defaults { broker_epoch, topic: topic.collect(), broker: broker.collect() })
 }

@@ -41,6 +41,9 @@ pub(crate) fn resolve(setup: &Setup, image: &Image, topic: &str) -> Resolved {
     log.tier = tier::tier_id(image, topic).map(|id| tier_config(id, &config));
     // The broker's default policy may have changed since tiering was enabled.
     log.cleanup_compact &= log.tier.is_none();
+    if let Some(tier) = setup.tier.as_ref().filter(|_| millrace_tier::has_group_state(topic)) {
+        log.min_compaction_lag_ms = log.min_compaction_lag_ms.max(tier.group_history_ms());
+    }
     if mirror::mirror_of(image, topic).is_some() {
         // The log starts where the source's does, and loses nothing while the source is down.
         (log.is_mirrored, log.retention_ms, log.retention_bytes) = (true, None, None);

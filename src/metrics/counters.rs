@@ -425,6 +425,8 @@ counters! {
     Counter tier_corruptions,
     /// Partitions whose work on the object store is failing, plus shards that cannot use the store.
     Gauge tier_failing,
+    /// Shards that have found that another cluster was restored from the object store.
+    Gauge tier_replaced,
     /// Remote segments of the partitions that this broker leads.
     Gauge tier_segments,
     /// Size of those remote segments, in bytes.

@@ -23,6 +23,7 @@ const FAULTS: &[(Gauge, &str)] = &[
     (|it| &it.logs_failed, "failed logs"),
     (|it| &it.segments_corrupt, "corrupt segments"),
     (|it| &it.partitions_under_min_isr, "partitions that reject acks=all"),
+    (|it| &it.tier_replaced, "shards whose cluster was replaced by a restore"),
     (|it| &it.tier_failing, "failing work on the object store"),
     (|it| &it.mirror_partitions_failed, "mirrored partitions that have failed"),
     (|it| &it.mirror_partitions_stalled, "mirrored partitions that are stalled"),

@@ -3,6 +3,7 @@
 //! If a node's `--join` list names the node itself and at least one other, all nodes are taken to have that list.
 //! The smallest entry is the founder. It creates the cluster only after every other node has called it with an
 //! empty disk (see `founding.rs` of the shard's lifecycle), so a cluster that is merely down is never replaced.
+//! A node on a restored directory is the first node wherever its entry is, and makes the founder join it.
 
 #![expect(
     clippy::disallowed_methods,
@@ -18,7 +19,7 @@ use millrace_client::{Client, Error, Security};
 use millrace_net::messages::api_versions::{ApiVersionsRequest, Caller, Responder};
 
 use super::join::{WAIT_MAX, id_of_directory, id_of_joined};
-use super::{CLIENT_ID, security};
+use super::{CLIENT_ID, restored, security};
 use crate::config::membership::{NamedController, bootstrap_server, host_and_port};
 use crate::config::{BrokerConfig, Listener, Loaded, View};
 use crate::setup::METADATA_DIRECTORY;
@@ -60,12 +61,20 @@ pub fn plan(
     let others: Vec<_> = list.iter().map(|(host, port)| host_and_port(host, *port)).collect();
     let security = security(&membership.to_controllers)?;
     let listener = membership.to_controllers.listener.clone();
-    let caller = Caller { listener, host: own.0, port: own.1, ..Caller::default() };
+    // A caller without a cluster id counts as a node with an empty disk.
+    let restored = restored::directory(config).and_then(restored::properties);
+    let cluster_id = restored.map(|properties| properties.cluster_id).unwrap_or_default();
+    let caller = Caller { cluster_id, listener, host: own.0, port: own.1, ..Caller::default() };
     let attempt = |address: &String| call(address, &security, &caller);
     let call = |address: &String| attempt(address).ok();
     if has_metadata_log(config) {
         // The node is still the only controller, unless its disk is a copy from before there were voters.
-        let is_alone = position == 0 && !others.iter().filter_map(call).any(|it| it.has_voters);
+        let is_first = position == 0 || !caller.cluster_id.is_empty();
+        let is_alone = is_first && !others.iter().filter_map(call).any(|it| it.has_voters);
+        if is_alone && position > 0 {
+            let founder = others[0].clone();
+            std::thread::spawn(move || invite_founder(&founder, &security, &caller));
+        }
         return Ok(is_alone.then_some(others.len()));
     }
     if config.log_dirs.iter().any(|it| id_of_directory(it).is_some() && !is_formatted(it)) {
@@ -103,6 +112,28 @@ pub fn plan(
         std::thread::sleep(PAUSE);
     }
     Ok(None)
+}
+
+/// Calls the founder until it has joined this restored node. It would otherwise wait for this node
+/// to call with an empty disk.
+fn invite_founder(address: &str, security: &Security, caller: &Caller) {
+    // The shards receive these signals, but only if no other thread does.
+    if millrace_uring::sys::block_stop_signals().is_err() {
+        return;
+    }
+
+    loop {
+        match call(address, security, caller) {
+            Ok(founder) if founder.cluster_id == caller.cluster_id => return,
+            Ok(founder) if founder.is_starting => {
+                let invitation = Caller { expected_id: founder.node_id, ..caller.clone() };
+                // The founder may restart before it responds.
+                let _ = call(address, security, &invitation);
+            }
+            Ok(_) | Err(_) => {}
+        }
+        std::thread::sleep(PAUSE * 5);
+    }
 }
 
 /// Introduces this node at an address.
@@ -156,7 +187,7 @@ fn listens_at(listener: &Listener, address: &SocketAddr) -> bool {
     }
 }
 
-fn directories(config: &BrokerConfig) -> impl Iterator<Item = &String> {
+pub(super) fn directories(config: &BrokerConfig) -> impl Iterator<Item = &String> {
     config.log_dirs.iter().chain([&config.metadata_log_dir])
 }
 
@@ -169,11 +200,17 @@ fn is_formatted(directory: &str) -> bool {
 }
 
 fn has_metadata_log(config: &BrokerConfig) -> bool {
+    metadata_files(config).next().is_some()
+}
+
+/// Returns the names of the metadata log's segments and snapshots that are not empty.
+pub(super) fn metadata_files(config: &BrokerConfig) -> impl Iterator<Item = String> {
     let list = |it| std::fs::read_dir(Path::new(it).join(METADATA_DIRECTORY)).into_iter().flatten();
-    directories(config).flat_map(list).flatten().any(|file| {
+    let files = directories(config).flat_map(list).flatten().filter(|file| {
         file.path().extension().is_some_and(|it| it == "log" || it == "checkpoint")
             && file.metadata().is_ok_and(|it| it.len() > 0)
-    })
+    });
+    files.map(|file| file.file_name().display().to_string())
 }
 
 fn cluster_file(config: &BrokerConfig) -> PathBuf {

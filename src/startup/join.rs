@@ -61,7 +61,12 @@ pub fn claim_id(
             Ok(id) => return Ok(id),
             Err(error) => error,
         };
-        if !matches!(error.kind, ErrorKind::Connect(_)) || begun.elapsed() > WAIT_MAX {
+        // A founder closes its connections when it restarts to join a restored node.
+        let is_restarting =
+            matches!(error.kind, ErrorKind::Closed(_)) && begun.elapsed() < PAUSE * 4;
+        if !matches!(error.kind, ErrorKind::Connect(_)) && !is_restarting
+            || begun.elapsed() > WAIT_MAX
+        {
             return Err(format!("cannot join {}: {error}", seeds.join(", ")));
         }
         if !std::mem::replace(&mut is_reported, true) {

@@ -253,3 +253,38 @@ def secured() -> None:
     assert all(load.cluster_id in release.stored_identity(it) for it in range(3))
     load.finish()
     release.end()
+
+
+def restored() -> None:
+    step("a cluster uploads a topic, and loses all its volumes")
+    release = Release("restored")
+    url = "file:///shared/store"
+    release.upgrade(
+        config={"millrace.tier.url": url, "millrace.tier.upload.interval.ms": 300},
+        extraVolumes=[{"name": "shared", "csi": {"driver": "shared.example.com"}}],
+        extraVolumeMounts=[{"name": "shared", "mountPath": "/shared"}],
+    )
+    release.wait()
+    release.millrace("topic create orders --config remote.storage.enable=true")
+    release.millrace("produce orders", text="old\n")
+    until("the record is uploaded", lambda: any((WORK / "restored").rglob("*.aux")))
+    until("it is committed", lambda: re.search(r"tiered\W+0\W+1\b", release.millrace(f"tier status --url {url}")))
+    release.kubelet.killed |= release.names(0, 1, 2)
+    run("helm", KUBECONFIG, "uninstall", "restored", "--namespace=restored")
+    release.delete(0, 1, 2)
+    claims = f"{release.core}/persistentvolumeclaims"
+    release.call("DELETE", claims)
+    until("the claims are gone", lambda: not release.call("GET", claims)["items"])
+
+    step("the chart shows the plan, restores the volume of pod 0, and starts the nodes")
+    pod = f"{release.core}/pods/{release.name}-restore"
+    for option in "--dry-run", "--take-over":
+        release.upgrade(restore={"enabled": True, "args": [option]})
+        until(f"{option} succeeds", lambda: release.call("GET", pod)["status"]["phase"] == "Succeeded")
+        release.call("DELETE", pod)
+    release.upgrade(restore={"enabled": False})
+    release.wait()
+    release.millrace("health insync --wait 60")
+    release.millrace("produce orders", text="new\n")
+    assert release.millrace("consume orders --from beginning --max 2", ordinal=2).split() == ["old", "new"]
+    release.end()

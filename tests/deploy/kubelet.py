@@ -53,7 +53,7 @@ class Kubelet:
         while True:
             for (_, name), pod in self.pods.copy().items():
                 if "nodeName" in pod["spec"] and name not in self.held and self.is_new(pod["metadata"]["uid"]):
-                    background(self.run_pod, pod)
+                    background(self.run_once if pod["spec"]["restartPolicy"] == "Never" else self.run_pod, pod)
             for key, service in self.services.copy().items():
                 self.route(key, service)
             time.sleep(0.2)
@@ -100,6 +100,9 @@ class Kubelet:
             if claim := volume.get("persistentVolumeClaim"):
                 path = f"/api/v1/namespaces/{namespace}/persistentvolumeclaims/{claim['claimName']}"
                 directory = WORK / self.api.call("GET", path)["spec"]["volumeName"]
+            elif "csi" in volume:
+                # This stands for a network file system that all pods share.
+                directory = WORK / namespace / volume["name"]
             (directory / "lost+found").mkdir(0o700, parents=True, exist_ok=True)
             os.chown(directory, 0, pod["spec"]["securityContext"]["fsGroup"])
             directory.chmod(0o2775)
@@ -130,7 +133,7 @@ class Kubelet:
 
         (spec,), security, environment = pod["spec"]["containers"], pod["spec"]["securityContext"], {}
         assert spec["securityContext"]["readOnlyRootFilesystem"] and not pod["spec"]["enableServiceLinks"]
-        for it in spec["env"]:
+        for it in spec.get("env", []):
             environment[it["name"]] = expand(it["value"]) if "value" in it else self.value_from(pod, it["valueFrom"])
         volumes = {it["name"]: str(self.volume(pod, it)) for it in pod["spec"]["volumes"]}
         return Container(
@@ -148,6 +151,12 @@ class Kubelet:
         request = spec[kind]["httpGet"]
         (port,) = (it["containerPort"] for it in spec["ports"] if it["name"] == request["port"])
         return get(f"http://{container.address}:{port}{request['path']}")[0] == 200
+
+    def run_once(self, pod: Object) -> None:
+        """Runs a pod until its command ends."""
+        path = f"/api/v1/namespaces/{pod['metadata']['namespace']}/pods/{pod['metadata']['name']}/status"
+        phase = "Failed" if self.start(pod).process.wait() else "Succeeded"
+        self.api.call("PATCH", path, {"status": {"phase": phase}})
 
     def run_pod(self, pod: Object) -> None:
         """Runs a pod until it is deleted. Whatever would make the kubelet restart it fails the test."""

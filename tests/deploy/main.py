@@ -17,6 +17,7 @@ SCENARIOS = {
     "cluster": chart.cluster,
     "scaling": chart.scaling,
     "secured": chart.secured,
+    "restored": chart.restored,
 }
 
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Tests the Helm chart and the Compose file without a container engine. It needs root and libseccomp.
 #
-# usage: tests/deploy/run.sh [SCENARIO...]     scenarios: values compose single cluster scaling secured (default: all)
+# usage: tests/deploy/run.sh [SCENARIO...]     scenarios: values compose single cluster scaling secured restored (default: all)
 # MILLRACE names the broker. The logs stay in target/deploy-tests.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."

@@ -13,6 +13,7 @@ MISTAKES = [
     ({"replicas": 0}, "replicas"),
     ({"replicas": 2}, "1 or at least 3"),
     ({"persistence": {"size": "20GB"}}, "size"),
+    ({"restore": {"enabled": True}, "persistence": {"enabled": False}}, "needs persistence.enabled"),
     ({"fullnameOverride": "a" * 51}, "at most 50"),
     ({"podLabels": {"app.kubernetes.io/name": "a"}}, "selects the pods"),
     ({"tls": {"enabled": True}}, "enabled"),
@@ -52,7 +53,7 @@ def check() -> None:
         "extraVolumes": [{"name": "a", "emptyDir": {}}],
         "extraVolumeMounts": [{"name": "a", "mountPath": "/a"}],
     }
-    for values in [{}, {"replicas": 1}, everything]:
+    for values in [{}, {"replicas": 1}, everything, everything | {"restore": {"enabled": True}}]:
         helm("lint", "--strict", CHART, **values)
     rendered = helm(*template, **everything)
     settings = ["a=1073741824", "b=0.5", "c=false", "d=x,y", r"e=1\\2\nf=3", "h="]

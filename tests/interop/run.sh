@@ -4,7 +4,7 @@
 # usage: run.sh [--bootstrap HOST:PORT] [--groups] [clients...]
 #   clients: confluent kafkapython aiokafka java franz sarama segmentio kafkajs
 #            platformatic kcat lines tools shippers oldjava frameworks answers migrate transactions exactly mirror compacted logdirs telemetry monitoring
-#            situations zombies secured brought tls logins operators outages cluster replicas quorums membership disruptions tiered runbooks voters synced busy replayed pipelined checkpointed cores sharded measuring generators tuned commits; with --groups also members queues connect streams (default: all); flink cuts cutover fullload page alerts; rskafka when it is installed.
+#            situations zombies secured brought tls logins operators outages cluster replicas quorums membership disruptions tiered restores runbooks voters synced busy replayed pipelined checkpointed cores sharded measuring generators tuned commits; with --groups also members queues connect streams (default: all); flink cuts cutover fullload page alerts; rskafka when it is installed.
 #            Answers and those behind it start brokers of their own.
 #   --bootstrap  an already running broker; without it a Millrace of its own is started on free
 #                loopback ports with a temporary data folder, and stopped in the end
@@ -34,7 +34,7 @@ while [ $# -gt 0 ]; do
     esac
     shift
 done
-[ ${#clients[@]} -gt 0 ] || clients=(confluent kafkapython aiokafka java franz sarama segmentio kafkajs platformatic kcat lines tools shippers oldjava frameworks answers migrate transactions exactly mirror compacted situations zombies secured brought tls logins operators outages cluster replicas quorums membership disruptions tiered runbooks voters synced busy replayed pipelined checkpointed cores sharded measuring generators tuned commits
+[ ${#clients[@]} -gt 0 ] || clients=(confluent kafkapython aiokafka java franz sarama segmentio kafkajs platformatic kcat lines tools shippers oldjava frameworks answers migrate transactions exactly mirror compacted situations zombies secured brought tls logins operators outages cluster replicas quorums membership disruptions tiered restores runbooks voters synced busy replayed pipelined checkpointed cores sharded measuring generators tuned commits
     logdirs telemetry monitoring ${groups:+members queues connect streams})
 
 work=$(mktemp -d)
@@ -71,7 +71,7 @@ fi
 run_client() {
     case $1 in
         confluent) "$INTEROP_CACHE/python/bin/python" "$here/python/confluent.py" "$bootstrap" $groups ;;
-        members|queues|connect|streams|situations|zombies|flink|secured|brought|replicas|quorums|membership|disruptions|tiered|runbooks|synced|busy|replayed|pipelined|checkpointed|cores|sharded|measuring|generators|tuned|page|commits) "$INTEROP_CACHE/python/bin/python" "$here/python/$1.py" ;;
+        members|queues|connect|streams|situations|zombies|flink|secured|brought|replicas|quorums|membership|disruptions|tiered|restores|runbooks|synced|busy|replayed|pipelined|checkpointed|cores|sharded|measuring|generators|tuned|page|commits) "$INTEROP_CACHE/python/bin/python" "$here/python/$1.py" ;;
         kafkapython) "$INTEROP_CACHE/python/bin/python" "$here/python/kafkapython.py" "$bootstrap" $groups ;;
         aiokafka) "$INTEROP_CACHE/python/bin/python" "$here/python/aio.py" "$bootstrap" $groups ;;
         java) java -Xmx512m -XX:+UseSerialGC -Dlog4j2.configurationFile="$here/kafka/log4j2-tools.xml" \

@@ -24,7 +24,7 @@ MUTANTS = [
     Mutant("share-unfenced-leader", "a deposed leader can write", f"{CORE}/coordinator.rs",
            "if epoch != -1 &&", "if !@ && epoch != -1 &&", test=("share", "a_read_fences")),
     Mutant("share-pruned-snapshots", "pruning deletes the new snapshots too", f"{CORE}/coordinator.rs",
-           "take().map(Effect::Prune)", "take().map(|it| Effect::Prune(if @ { self.end_offset } else { it }))", SHARE),
+           "Effect::Prune(prune.offset)", "Effect::Prune(if @ { self.end_offset } else { prune.offset })", SHARE),
     Mutant("KAFKA-19808", "a response lacks the batch of its last acquired offset", f"{HOST}/extent.rs",
            "it.offsets.start <= last", "it.offsets.start + i64::from(@) <= last", SHARE),
 ]

@@ -7,6 +7,14 @@ PARTITION, LEADER, UPLOAD = f"{CRATE}/partition.rs", f"{CRATE}/partition/leader.
 TIER = ("--tier",)
 
 MUTANTS = [
+    Mutant("tier-any-history", "a node on an old disk overwrites the backups", f"{CRATE}/backup.rs",
+           "History::of(image).includes(&History::of(&self.image))",
+           "(@ || History::of(image).includes(&History::of(&self.image)))", test=("sim", "node_on_an_old_disk")),
+    Mutant("tier-new-defaults", "a restored topic gets the new node's retention", f"{CRATE}/restore/settings.rs",
+           "added.topics.insert(Arc::clone(name), settings);",
+           "if !@ { added.topics.insert(Arc::clone(name), settings); }", test=("sim", "keeps_its_retention")),
+    Mutant("tier-offsets-ahead", "restored offsets are newer than the records", f"{CRATE}/restore/cutoff.rs",
+           "(cutoff <= last_upload)", "(!@ && cutoff <= last_upload)", test=("sim", "before_the_lost_records")),
     Mutant("tier-early-offload", "local retention does not wait for the upload", PARTITION,
            "expired.min(uploaded)", "expired.min(if @ { expired } else { uploaded })", TIER),
     Mutant("tier-unconditional", "a manifest is replaced without a condition", f"{CRATE}/store.rs",

@@ -14,6 +14,12 @@ replicas: 3
 # The ids that you have drained. An upgrade refuses to remove any other node.
 drained: []
 
+restore:
+  # Stops all nodes, and runs `millrace tier restore` on the volume of pod 0, which must be empty.
+  enabled: false
+  # The command's options. Only --take-over restores anything.
+  args: [--dry-run]
+
 # Broker settings by their Kafka names, such as `log.retention.hours: 48`. A change restarts the pods.
 config: {}
 

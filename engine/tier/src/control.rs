@@ -1,20 +1,29 @@
 //! A shard's work on the store as a whole, one task at a time.
 //!
-//! Every shard verifies the store before it uses it. The active controller also initializes the
-//! store and backs up the metadata.
+//! Every shard verifies the store before it uses it (`access.rs`). Shard 0 stores the broker's
+//! defaults and watches for a restore. The active controller also initializes the store and backs
+//! up the metadata.
 
 use std::sync::Arc;
 
 use millrace_io::Mono;
-use millrace_replication::Image;
+use millrace_replication::controller::history::History;
 use millrace_replication::controller::tier::{self, Deletion};
+use millrace_replication::{BrokerId, Image};
+use millrace_wire::Uuid;
 
+use crate::access::{self, Access};
+use crate::backup::{self, Backup, BackupWriter};
 use crate::cleanup::Cleanup;
-use crate::cluster::{self, Identity};
+use crate::cluster::Identity;
+use crate::defaults::Defaults;
 use crate::format::Prefix;
 use crate::service::{Env, Output};
 use crate::task::Io;
-use crate::{Event, Result};
+use crate::{ErrorKind, Event, Result};
+
+/// The shortest interval at which an idle node checks that its cluster still owns the store.
+const WATCH_MS_MIN: u64 = 10_000;
 
 /// What a shard knows about its cluster.
 #[derive(Clone, Copy)]
@@ -23,6 +32,12 @@ pub struct ClusterView<'a> {
     pub cluster_id: &'a str,
     /// The committed metadata.
     pub image: &'a Arc<Image>,
+    /// The node's id.
+    pub node: BrokerId,
+    /// The shard's index.
+    pub shard: u16,
+    /// The number of the node's shards.
+    pub shards: u16,
     /// Whether this shard runs the active controller.
     pub is_controller: bool,
     /// Returns whether a broker setting must stay out of the store.
@@ -31,10 +46,27 @@ pub struct ClusterView<'a> {
 
 /// The result of a successful task.
 pub(crate) enum Done {
-    Initialized(Identity),
-    Verified(Identity),
-    /// The metadata at this offset is stored, and records these deletions.
-    BackedUp(i64, Vec<Deletion>),
+    /// The store has this cluster's id, and this newest backup.
+    Initialized(Identity, Option<Backup>),
+    /// The store is the one in the metadata, and the cluster must include this backup.
+    Verified(Identity, Option<Backup>),
+    Probed,
+    /// The store has this identity now.
+    Identified(Identity),
+    StoredDefaults(Defaults),
+    BackedUp(BackedUp),
+    /// Nothing was written, because this backup has changes that the task's metadata lacked.
+    Overtaken(Backup),
+}
+
+pub(crate) struct BackedUp {
+    /// The metadata at this offset is stored.
+    offset: i64,
+    /// The deletions that it records.
+    deletions: Vec<Deletion>,
+    writer: BackupWriter,
+    /// The result of deleting old backups.
+    expired: Result<()>,
 }
 
 #[derive(Default)]
@@ -47,50 +79,147 @@ pub(crate) struct Control {
     pub backup_needed: i64,
     /// The offset of the last change of the metadata that a restore depends on.
     pub changed_at: i64,
+    /// The broker's defaults, on shard 0.
+    pub defaults: Option<Defaults>,
     /// The number of tasks in a row that have failed.
     pub failures: u32,
     pub cleanup: Cleanup,
+    access: Access,
+    /// The store's id and the history in the metadata, when they were last compared.
+    store_id: Option<Uuid>,
+    history: History,
+    stored_defaults: Option<Defaults>,
+    writer: BackupWriter,
     backup_at: Mono,
+    watch_at: Mono,
     is_busy: bool,
     retry_at: Mono,
 }
 
 impl Control {
+    pub(crate) const fn access(&self) -> Access {
+        self.access
+    }
+
+    /// Returns whether the shard may write to the store and delete from it.
+    pub(crate) fn is_writable(&self) -> bool {
+        self.access == Access::Writable
+    }
+
     /// Starts the next task, if one is due.
     pub(crate) fn advance(&mut self, env: &mut Env, view: ClusterView<'_>) {
-        let (now, store_id) = (env.now.mono, tier::store_id(view.image));
-        if self.identity.take_if(|it| Some(it.store_id) != store_id).is_some() {
-            self.backed_up = 0;
-        }
-        if let Some(identity) = &self.identity {
+        self.follow_metadata(view.image);
+        let writable = self.identity.clone().filter(|_| self.is_writable());
+        if let Some(identity) = &writable {
             self.cleanup.advance(env, identity, view.is_controller);
         }
-        if self.is_busy || now < self.retry_at {
+        if self.is_busy || env.now.mono < self.retry_at {
             return;
         }
-        let Some(identity) = self.identity.clone() else {
-            let cluster_id = view.cluster_id.to_owned();
-            if store_id.is_some() {
-                self.spawn(env, |io| async move {
-                    let identity = Identity::expect(&io, &cluster_id, store_id).await?;
-                    crate::probe::run(&io).await.map(|()| Done::Verified(identity))
-                });
-            } else if view.is_controller {
-                self.spawn(env, |io| async move {
-                    Identity::initialize(&io, &cluster_id).await.map(Done::Initialized)
-                });
-            }
-            return;
-        };
-        let is_wanted = self.backed_up < self.backup_needed
-            || view.is_controller && self.backed_up < self.changed_at.max(1);
-        if is_wanted && self.backup_at <= now {
-            let (image, is_secret) = (Arc::clone(view.image), view.is_secret);
-            let done = Done::BackedUp(image.offset(), Deletion::all(&image).collect());
+
+        if let Some(identity) = writable {
+            self.maintain(env, view, identity);
+        } else if self.access == Access::Included {
+            self.spawn(
+                env,
+                |io| async move { crate::probe::run(&io).await.map(|()| Done::Probed) },
+            );
+        } else if self.access != Access::Rehearsal {
+            self.verify(env, view);
+        }
+    }
+
+    /// Starts over if the metadata names another store, or if `cluster recover` has replaced it.
+    fn follow_metadata(&mut self, image: &Image) {
+        let store_id = tier::store_id(image);
+        let history = History::of(image);
+        if store_id != self.store_id {
+            self.identity = None;
+        }
+        if store_id != self.store_id || !history.includes(&self.history) {
+            self.check_again();
+        }
+        self.store_id = store_id;
+        self.history = history;
+    }
+
+    fn check_again(&mut self) {
+        self.access = Access::Unchecked;
+        self.backed_up = 0;
+        self.stored_defaults = None;
+        self.writer = BackupWriter::default();
+        self.cleanup.set_deletions(Vec::new());
+    }
+
+    fn verify(&mut self, env: &mut Env, view: ClusterView<'_>) {
+        let cluster_id = view.cluster_id.to_owned();
+        let store_id = self.store_id;
+        if access::is_rehearsal(view.image) {
             self.spawn(env, |io| async move {
-                cluster::back_up(&io, &identity, image, is_secret).await.map(|()| done)
+                let (owner, _) = Identity::read(&io).await?;
+                owner.check(&owner.cluster_id, store_id)?;
+                Ok(Done::Verified(owner, None))
+            });
+        } else if store_id.is_some() {
+            self.spawn(env, |io| async move {
+                let identity = Identity::expect(&io, &cluster_id, store_id).await?;
+                let newest = access::binding_backup(&io, &identity).await?;
+                Ok(Done::Verified(identity, newest))
+            });
+        } else if view.is_controller {
+            self.spawn(env, |io| async move {
+                let identity = Identity::initialize(&io, &cluster_id).await?;
+                let newest = Backup::newest(&io, &backup::list(&io).await?).await?;
+                Ok(Done::Initialized(identity, newest))
             });
         }
+    }
+
+    fn maintain(&mut self, env: &mut Env, view: ClusterView<'_>, identity: Identity) {
+        let now = env.now.mono;
+        let needs_backup = self.backed_up < self.backup_needed
+            || view.is_controller && self.backed_up < self.changed_at.max(1);
+
+        if self.defaults != self.stored_defaults
+            && let Some(defaults) = self.defaults.clone()
+        {
+            let node = view.node;
+            self.spawn(env, |io| async move {
+                identity.confirm(&io).await?;
+                defaults.write(&io, identity.generation, node).await?;
+                Ok(Done::StoredDefaults(defaults))
+            });
+        } else if needs_backup && self.backup_at <= now {
+            self.back_up(env, view, identity);
+        } else if view.shard == 0 && self.watch_at <= now {
+            self.spawn(env, |io| async move {
+                let Identity { cluster_id, store_id, .. } = identity;
+                Identity::expect(&io, &cluster_id, Some(store_id)).await.map(Done::Identified)
+            });
+        }
+    }
+
+    fn back_up(&mut self, env: &mut Env, view: ClusterView<'_>, identity: Identity) {
+        let ClusterView { is_controller, is_secret, .. } = view;
+        let image = Arc::clone(view.image);
+        let mut writer = self.writer.clone();
+        let retention_ms = env.settings.backup_retention_ms;
+
+        self.spawn(env, |io| async move {
+            let owner =
+                Identity::expect(&io, &identity.cluster_id, Some(identity.store_id)).await?;
+            if owner != identity {
+                return Ok(Done::Identified(owner));
+            }
+            if let Some(newest) = writer.write(&io, identity.generation, &image, is_secret).await? {
+                return Ok(Done::Overtaken(newest));
+            }
+
+            let expired =
+                if is_controller { writer.expire(&io, retention_ms).await } else { Ok(()) };
+            let deletions = Deletion::all(&image).collect();
+            Ok(Done::BackedUp(BackedUp { offset: image.offset(), deletions, writer, expired }))
+        });
     }
 
     fn spawn<F: Future<Output = Result<Done>> + Send + 'static>(
@@ -99,7 +228,7 @@ impl Control {
         task: impl FnOnce(Io) -> F,
     ) {
         self.is_busy = true;
-        env.spawn(task, Output::Control);
+        env.spawn(task, |result| Output::Control(Box::new(result)));
     }
 
     /// Sweeps a partition once the requests that are now in flight have ended.
@@ -107,27 +236,100 @@ impl Control {
         self.cleanup.sweep_at(env.now.mono.plus_ms(env.settings.sweep_delay_ms), prefix);
     }
 
-    pub(crate) fn on_done(&mut self, env: &mut Env, result: Result<Done>) {
+    /// Handles a partition's finding that the store has a later generation.
+    pub(crate) fn on_later_generation(&mut self) {
+        if self.is_writable() {
+            self.check_again();
+        }
+    }
+
+    pub(crate) fn on_done(&mut self, env: &mut Env, view: ClusterView<'_>, result: Result<Done>) {
         self.is_busy = false;
-        match result {
-            Ok(Done::Initialized(identity)) => {
+        self.follow_metadata(view.image);
+
+        match result.and_then(|done| self.apply(env, view, done)) {
+            Ok(()) => {
+                self.failures = 0;
+                self.watch_at =
+                    env.now.mono.plus_ms(env.settings.task_interval_ms.max(WATCH_MS_MIN));
+            }
+            Err(error) => {
+                if error.kind == ErrorKind::Replaced {
+                    self.check_again();
+                    self.access = Access::Replaced;
+                }
+                self.retry_at = env.on_failure(None, &mut self.failures, error);
+            }
+        }
+    }
+
+    /// Backups are compared here, because the metadata may have caught up while they were read.
+    fn apply(&mut self, env: &mut Env, view: ClusterView<'_>, done: Done) -> Result<()> {
+        match done {
+            Done::Initialized(identity, newest) if self.store_id.is_none() => {
+                let newest = newest.filter(|backup| !access::supersedes(view.image, backup));
+                access::check_history(view.image, newest.as_ref())?;
                 let id = identity.store_id.to_string();
                 env.events.push_back(Event::Configure(tier::STORE_ID.to_owned(), Some(id)));
                 // If the change is lost, the next check repeats this task.
                 self.retry_at = env.now.mono.plus_ms(1);
             }
-            Ok(Done::Verified(identity)) => self.identity = Some(identity),
-            Ok(Done::BackedUp(offset, deletions)) => {
+            Done::Verified(identity, newest) if self.store_id == Some(identity.store_id) => {
+                return self.on_verified(env, view, identity, newest.as_ref());
+            }
+            Done::Probed if self.access == Access::Included => self.access = Access::Writable,
+            Done::Identified(owner) if self.identity.as_ref() != Some(&owner) => self.check_again(),
+            Done::Overtaken(newest) if !newest.is_included_in(view.image) => self.check_again(),
+            Done::StoredDefaults(defaults) if self.is_writable() => {
+                self.stored_defaults = Some(defaults);
+            }
+            Done::BackedUp(BackedUp { offset, deletions, writer, expired })
+                if self.is_writable() =>
+            {
                 self.backed_up = offset;
+                self.writer = writer;
                 // A burst of changes shares the next backup.
                 self.backup_at = env.now.mono.plus_ms(env.settings.check_interval_ms() / 2);
                 self.cleanup.set_deletions(deletions);
+                env.events.extend(expired.err().map(|error| Event::Problem(None, error.message)));
             }
-            Err(error) => {
-                self.retry_at = env.on_failure(None, &mut self.failures, error);
-                return;
-            }
+            // The result changes nothing, or the shard has started over meanwhile.
+            Done::Initialized(..)
+            | Done::Verified(..)
+            | Done::Probed
+            | Done::Identified(_)
+            | Done::Overtaken(_)
+            | Done::StoredDefaults(_)
+            | Done::BackedUp(_) => {}
         }
-        self.failures = 0;
+        Ok(())
+    }
+
+    fn on_verified(
+        &mut self,
+        env: &mut Env,
+        view: ClusterView<'_>,
+        identity: Identity,
+        newest: Option<&Backup>,
+    ) -> Result<()> {
+        self.identity = Some(identity.clone());
+        self.access = Access::Unchecked;
+
+        let superseded = newest.filter(|backup| access::supersedes(view.image, backup));
+        if access::is_rehearsal(view.image) {
+            self.access = Access::Rehearsal;
+            let message = "this node serves a rehearsal, and writes nothing to the store";
+            env.events.push_back(Event::Problem(None, message.to_owned()));
+        } else if let Some(Backup { id, .. }) = superseded.filter(|_| view.is_controller) {
+            let message = format!("the cluster continues without the changes in backup {id}");
+            env.events.push_back(Event::Problem(None, message));
+            self.spawn(env, |io| async move {
+                identity.begin_generation(&io).await.map(Done::Identified)
+            });
+        } else {
+            access::check_history(view.image, newest)?;
+            self.access = Access::Included;
+        }
+        Ok(())
     }
 }

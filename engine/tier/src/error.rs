@@ -25,6 +25,8 @@ pub enum ErrorKind {
     Corrupt,
     /// The store's content belongs to another writer, history or format version.
     Conflict,
+    /// The store has a later generation than the cluster knows.
+    Replaced,
     /// A local file operation failed.
     Local,
 }

@@ -145,14 +145,14 @@ fn read_offset(reader: &mut Reader<'_>) -> Parsed<Offset> {
     read_counter(reader).map(Offset)
 }
 
-fn write_array<T>(writer: &mut Writer, items: &[T], write: impl Fn(&T, &mut Writer)) {
+pub(crate) fn write_array<T>(writer: &mut Writer, items: &[T], write: impl Fn(&T, &mut Writer)) {
     writer.array_count(Some(items.len()));
     for item in items {
         write(item, writer);
     }
 }
 
-fn read_array<T>(
+pub(crate) fn read_array<T>(
     reader: &mut Reader<'_>,
     read: impl Fn(&mut Reader<'_>) -> Parsed<T>,
 ) -> Parsed<Vec<T>> {

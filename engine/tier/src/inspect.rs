@@ -1,13 +1,15 @@
 //! Reads a store without a broker and without changing it.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use millrace_engine::{BatchIter, Offset};
-use millrace_replication::Image;
 use millrace_replication::config_key::split_list;
 use millrace_replication::controller::tier;
+use millrace_replication::{BrokerId, Image};
 
-use crate::cluster::{self, Identity};
+use crate::backup::{self, Backup, BackupId};
+use crate::cluster::Identity;
 use crate::format::{Entry, LOG, Manifest, ObjectId, Prefix};
 use crate::task::Io;
 use crate::{Error, Result, manifest, read};
@@ -18,15 +20,40 @@ pub struct Catalog {
     /// The store's identity.
     pub identity: Identity,
     pub(crate) version: String,
-    /// The newest backup of the metadata.
+    /// The backup of the metadata that was read.
+    pub backup: BackupId,
+    /// Its content.
     pub image: Arc<Image>,
 }
 
 impl Catalog {
-    /// Reads the identity and the metadata.
+    /// Reads the identity and the newest metadata.
     pub async fn read(io: &Io) -> Result<Self> {
+        Self::read_backup(io, None).await
+    }
+
+    /// Reads the identity and the `chosen` backup of the metadata, or else the newest.
+    pub async fn read_backup(io: &Io, chosen: Option<BackupId>) -> Result<Self> {
         let (identity, version) = Identity::read(io).await?;
-        Ok(Self { identity, version, image: cluster::read_backup(io).await? })
+        let id = chosen.or(backup::list(io).await?.pop());
+        let id =
+            id.ok_or_else(|| Error::conflict("the store has no backup of the metadata yet"))?;
+
+        let Backup { image, .. } = Backup::read(io, id).await.map_err(|mut error| {
+            if error.is_damage() {
+                error.message += "; `millrace tier backups` lists those that can be restored";
+            }
+            error
+        })?;
+        Ok(Self { identity, version, backup: id, image })
+    }
+
+    /// Returns the ids of the brokers that are registered or have replicas, in order.
+    pub(crate) fn broker_ids(&self) -> Vec<BrokerId> {
+        let partitions = self.image.topics().flat_map(|topic| topic.partitions());
+        let mut ids: BTreeSet<_> = partitions.flat_map(|it| it.replicas.iter().copied()).collect();
+        ids.extend(self.image.brokers().map(|broker| broker.id));
+        ids.into_iter().collect()
     }
 
     /// Returns the number of nodes that the cluster had, or was still waiting for after a restore.
@@ -50,15 +77,18 @@ impl Catalog {
         all.collect()
     }
 
-    /// Reads a partition's manifest. The backup of a topic that is no longer compacted is outdated,
-    /// and counts as absent.
-    pub async fn manifest(&self, io: &Io, prefix: Prefix) -> Result<Manifest> {
+    /// Returns whether the store may have a partition's records. The backup of a topic that is no
+    /// longer compacted is outdated, and counts as absent.
+    pub(crate) fn has_records(&self, prefix: Prefix) -> bool {
         let topic = self.image.topic_by_id(prefix.partition.0);
         let policy = topic.and_then(|it| self.image.topic_config(&it.name)?.get("cleanup.policy"));
         let is_compacted = policy.is_none_or(|it| split_list(it).contains(&"compact"));
-        if prefix.tier.is_none()
-            && topic.is_some_and(|it| !crate::is_backed_up(&it.name, is_compacted))
-        {
+        prefix.tier.is_some() || topic.is_none_or(|it| crate::is_backed_up(&it.name, is_compacted))
+    }
+
+    /// Reads a partition's manifest.
+    pub async fn manifest(&self, io: &Io, prefix: Prefix) -> Result<Manifest> {
+        if !self.has_records(prefix) {
             return Ok(Manifest::absent(prefix));
         }
         let manifest = manifest::load(io, prefix, &[]).await?;

@@ -1,6 +1,6 @@
 //! Tiered storage: logs continue in an object store, from which a cluster can also be restored.
 //!
-//! Four rules keep the data safe, whichever request is lost, repeated or delayed:
+//! Five rules keep the data safe, whichever request is lost, repeated or delayed:
 //!
 //! 1. A partition's *manifest* is its only object that changes, and only by compare-and-swap
 //!    ([`manifest`]).
@@ -10,21 +10,26 @@
 //!    that has the same records (`partition`).
 //! 4. An object is deleted only if no manifest can ever name it again ([`manifest`]), or if the
 //!    metadata records the deletion of its topic or tier (`cleanup`).
+//! 5. A cluster writes only if its history includes the store's newest backup (`access`).
 //!
 //! Work of several steps is an `async fn` that [`task`] turns into plain operations, so the crate
 //! performs no I/O. [`Tier`] runs it for a shard, and the commands run [`restore`] and [`inspect`].
 #![forbid(unsafe_code)]
 
+mod access;
+pub mod backup;
 mod cache;
 mod cleanup;
 pub mod cluster;
 mod control;
+pub mod defaults;
 mod error;
 pub mod format;
 pub mod inspect;
 pub mod manifest;
 mod partition;
 mod probe;
+mod progress;
 pub mod read;
 pub mod restore;
 mod service;
@@ -41,6 +46,8 @@ pub use settings::{Quota, Settings};
 
 use millrace_engine::{Offset, TierEnd, TimestampedOffset};
 use millrace_wire::Uuid;
+
+const OFFSETS_TOPIC: &str = "__consumer_offsets";
 
 /// Identifies a partition by its topic id and index.
 pub type PartitionKey = (Uuid, i32);
@@ -83,4 +90,9 @@ pub fn is_backed_up(topic: &str, is_compacted: bool) -> bool {
         "__share_group_state" => true,
         _ => is_compacted,
     }
+}
+
+/// Returns whether a topic holds the positions of groups.
+pub fn has_group_state(topic: &str) -> bool {
+    topic == OFFSETS_TOPIC || topic == millrace_share::SHARE_STATE_TOPIC
 }

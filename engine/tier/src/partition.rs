@@ -5,6 +5,7 @@
 
 mod leader;
 mod lookup;
+mod read_only;
 
 pub use lookup::Lookup;
 
@@ -19,7 +20,7 @@ use crate::control::Control;
 use crate::format::{Manifest, Prefix};
 use crate::service::{Env, Output};
 use crate::task::{Io, TaskId};
-use crate::{Error, Event, Result, manifest, read};
+use crate::{Error, ErrorKind, Event, Result, manifest, read};
 
 /// How long a replica waits for the tier if it can also continue without it, in milliseconds.
 const OPTIONAL_WAIT_MS: u64 = 5_000;
@@ -37,6 +38,8 @@ pub struct Assignment {
     pub role: Role,
     /// Whether the operator accepts the loss of committed records that the leader lacks.
     pub allows_loss: bool,
+    /// Whether the log holds the positions of groups.
+    pub has_group_state: bool,
     /// The offset of the metadata that says so.
     pub metadata_offset: i64,
 }
@@ -73,6 +76,8 @@ pub(crate) struct Partition {
     pub failures: u32,
     /// Whether a reader needs a newer manifest.
     pub is_outdated: bool,
+    /// The offset from which uploads are held back (`progress.rs`).
+    pub upload_limit: Offset,
     /// The replica wants to skip what the tier has, and takes no records until this time.
     skips_until: Option<Mono>,
     /// The state for that, once it has been read.
@@ -94,6 +99,7 @@ impl Partition {
             lookups: Lookups::default(),
             failures: 0,
             is_outdated: false,
+            upload_limit: Offset(if assignment.has_group_state { 0 } else { i64::MAX }),
             skips_until: may_lag.then(|| env.now.mono.plus_ms(wait_ms)),
             tier_end: None,
             task: None,
@@ -170,7 +176,9 @@ impl Partition {
         if self.task.is_some() || now.mono < self.retry_at || control.identity.is_none() {
             return;
         }
-        if self.leader.is_some() {
+        if self.leader.is_some() && !control.is_writable() {
+            self.lead_without_writing(env, control, log, ops);
+        } else if self.leader.is_some() {
             if let Err(error) = self.lead(env, control, log, expired, ops) {
                 self.on_done(env, control, Err(error));
             }
@@ -210,9 +218,8 @@ impl Partition {
             let pages = known.as_ref().map_or(&[][..], |it| &it.pages);
             let manifest = manifest::load(&io, prefix, pages).await?;
             if Some(manifest.generation) > generation {
-                return Err(Error::conflict(
-                    "another cluster was restored from this store and has taken it over",
-                ));
+                let message = "another cluster was restored from this store and has taken it over";
+                return Err(Error { kind: ErrorKind::Replaced, message: message.to_owned() });
             }
             Ok(Done::Loaded(manifest))
         });

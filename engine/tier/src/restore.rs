@@ -1,13 +1,26 @@
 //! Builds local logs from the store: a whole node after a disaster, or the offloaded segments.
 //!
-//! A restore has three steps, and can be repeated into an empty directory if it is interrupted:
+//! A restore can be repeated into an empty directory if it is interrupted. It has four steps:
 //!
-//! 1. [`take_over`] gives the store a new cluster id and generation.
-//! 2. [`partition`] fences the old leader of one partition, and writes its directory.
-//! 3. [`finish`] writes the metadata log. Until then no broker starts from the directory.
+//! 1. [`Plan::read`] decides what comes back, and lists what is lost.
+//! 2. The store gets a new cluster id and generation.
+//! 3. Each partition's old leader is fenced, and its directory is written.
+//! 4. The metadata is written. Until then no broker starts from the directory.
+//!
+//! A rehearsal leaves out the second step and the fencing.
 
+mod cutoff;
 mod groups;
+mod layout;
 mod metadata;
+mod plan;
+mod settings;
+mod survey;
+
+pub use groups::MovedOffset;
+pub use layout::{Contents, LAYOUT_FILE, Layout};
+pub use plan::{Mode, Options, Plan};
+pub use survey::Survey;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,22 +34,36 @@ use millrace_engine::partition_metadata::{
 use millrace_engine::segment::{SNAPSHOT_SUFFIX, TXN_INDEX_SUFFIX, file_name, log_name};
 use millrace_engine::{
     AbortedTxn, BatchBuilder, BatchIter, BatchSpec, EndTxn, LeaderEpoch, MetaProperties, Offset,
-    OffsetEntry, ProducerStamp, TxnOutcome, end_txn_batch, producer_snapshot,
+    OffsetEntry, ProducerStamp, ProducerState, TxnOutcome, end_txn_batch, producer_snapshot,
 };
-use millrace_io::StoreErrorKind;
+use millrace_io::{StoreErrorKind, WallMs};
 use millrace_quorum::METADATA_DIRECTORY;
+use millrace_replication::controller::mirror::mirror_of;
 
-use self::groups::Commits;
+use self::groups::Groups;
 use crate::cluster::Identity;
-use crate::format::{Entry, Manifest, Prefix};
-use crate::inspect::Catalog;
-use crate::task::{Io, Request};
-use crate::{Error, Result, manifest, read};
+use crate::format::{Entry, Manifest};
+use crate::progress::NEVER;
+use crate::task::{Io, Request, concurrently};
+use crate::{Error, Result, backup, has_group_state, manifest, read};
 
-/// The id of the restored node.
-pub const NODE_ID: i32 = 1;
 /// Leader epochs skip this many values, which the lost part of the cluster's history may have used.
 const EPOCH_MARGIN: i32 = 1_000;
+/// The most partitions in progress. Each may hold one remote segment in memory.
+const PARTITIONS_MAX: usize = 4;
+
+/// A completed restore.
+#[derive(Clone, Debug)]
+pub struct Outcome {
+    /// The plan that was executed. Its catalog has the new cluster's id.
+    pub plan: Plan,
+    /// The partitions, in order.
+    pub partitions: Vec<Restored>,
+    /// The positions of groups that were moved back.
+    pub moved: Vec<MovedOffset>,
+    /// How the cluster is placed on its nodes.
+    pub layout: Layout,
+}
 
 /// One restored partition.
 #[derive(Clone, Debug)]
@@ -50,7 +77,7 @@ pub struct Restored {
     directory: PathBuf,
     leader_epoch: LeaderEpoch,
     producer_id_max: i64,
-    commits: Commits,
+    groups: Groups,
     /// The batches after the tier's end.
     tail: Vec<u8>,
 }
@@ -68,47 +95,141 @@ impl Restored {
     async fn write_tail(&self, io: &Io) -> Result<()> {
         io.write_file(self.directory.join(log_name(self.manifest.end)), self.tail.clone()).await
     }
+
+    /// Only stable records are uploaded, so an open transaction that is not aborted was committed.
+    fn end_transactions(&mut self, producers: &ProducerState, aborted: &[AbortedTxn], now: WallMs) {
+        let end = self.manifest.end;
+        let uploaded_ms = self.manifest.entries().next_back().map_or(now.0, |it| it.uploaded_ms);
+
+        for (id, producer) in producers.iter().filter(|(_, it)| it.txn_first_offset.is_some()) {
+            let is_aborted =
+                aborted.iter().any(|txn| txn.producer_id == id && txn.last_offset >= end);
+            let outcome = if is_aborted { TxnOutcome::Aborted } else { TxnOutcome::Committed };
+            let coordinator_epoch = producer.coordinator_epoch.max(0);
+            let marker = EndTxn { outcome, coordinator_epoch, timestamp: now.0 };
+            let stamp = ProducerStamp { id, epoch: producer.epoch, base_sequence: -1 };
+            self.append(&end_txn_batch(stamp, marker));
+            self.groups.end_transaction(id, uploaded_ms);
+        }
+    }
 }
 
-/// Makes the store that of a new cluster. The old one can no longer back up or purge anything.
-pub async fn take_over(io: &Io, old: &Catalog) -> Result<Catalog> {
-    crate::probe::run(io).await?;
-    let identity = Identity {
-        cluster_id: io.uuid().to_string(),
-        generation: old.identity.generation + 1,
-        ..old.identity
+/// Plans and executes a restore.
+pub async fn run(io: &Io, options: &Options) -> Result<Outcome> {
+    execute(io, Plan::read(io, options).await?).await
+}
+
+/// Executes a plan. What a running old cluster has added since is restored too.
+pub async fn execute(io: &Io, mut plan: Plan) -> Result<Outcome> {
+    match plan.options.mode {
+        Mode::TakeOver => plan = take_over(io, plan).await?,
+        Mode::Rehearsal => plan.catalog.identity.cluster_id = io.uuid().to_string(),
+    }
+
+    let surveys = plan.partitions.clone();
+    let mut partitions =
+        concurrently(PARTITIONS_MAX, surveys, |survey| partition(io, &plan, survey)).await?;
+    let now = io.now().wall;
+    let moved = move_groups_back(io, &plan, &mut partitions, now).await?;
+
+    let start = |restored: &Restored| OffsetEntry {
+        topic: restored.topic.to_string(),
+        partition: restored.manifest.prefix.partition.1,
+        offset: restored.manifest.start,
     };
-    identity.write(io, Some(old.version.clone())).await?;
-    Ok(Catalog { identity, ..Catalog::read(io).await? })
+    let starts: Vec<OffsetEntry> = partitions.iter().map(start).collect();
+    io.write_file(plan.options.root.join(LOG_START_FILE), write_offsets(starts.iter())).await?;
+
+    let layout = Layout::new(&plan, metadata::image(&plan, &partitions, now));
+    format(io, &plan, &layout, &plan.options.root).await?;
+    if let Some(root) = &plan.options.controller_root {
+        let mut layout = layout.clone();
+        layout.contents = Contents::Metadata;
+        format(io, &plan, &layout, root).await?;
+    }
+    Ok(Outcome { plan, partitions, moved, layout })
 }
 
-/// Restores one partition into the log directory `root`. A tiered log starts empty at the tier's
-/// end, a compacted one is downloaded, and any other is empty.
-pub async fn partition(
-    io: &Io,
-    catalog: &Catalog,
-    (topic, prefix): (Arc<str>, Prefix),
-    root: &Path,
-) -> Result<Restored> {
-    let (topic_id, index) = prefix.partition;
-    let manifest = fence(io, catalog, prefix).await?;
-    let directory = root.join(format!("{topic}-{index}"));
+/// Makes the store that of a new cluster. The old one can no longer change anything in it.
+async fn take_over(io: &Io, mut plan: Plan) -> Result<Plan> {
+    plan.partitions.iter().try_for_each(|survey| plan.check_gap(survey))?;
+    crate::probe::run(io).await?;
+
+    let old = &plan.catalog.identity;
+    let identity =
+        Identity { cluster_id: io.uuid().to_string(), generation: old.generation + 1, ..*old };
+    identity.write(io, Some(plan.catalog.version.clone())).await?;
+
+    let is_outdated = backup::list(io).await?.last() != Some(&plan.catalog.backup);
+    if is_outdated && plan.options.backup.is_none() {
+        plan = Plan::read(io, &plan.options).await?;
+    }
+    plan.catalog.identity = identity;
+
+    let surveys = std::mem::take(&mut plan.partitions);
+    plan.partitions = concurrently(PARTITIONS_MAX, surveys, |it| fence(io, &plan, it)).await?;
+    plan.add_findings();
+    Ok(plan)
+}
+
+/// Commits the new generation, even against an old leader that is still uploading.
+async fn fence(io: &Io, plan: &Plan, mut survey: Survey) -> Result<Survey> {
+    let generation = plan.catalog.identity.generation;
+    let prefix = survey.manifest.prefix;
+    let is_without_backup = |it: &Survey| prefix.tier.is_none() && it.manifest.sequence == 0;
+    if is_without_backup(&survey) {
+        survey = Survey::read(io, &plan.catalog, survey.topic, prefix).await?;
+    }
+
+    while !is_without_backup(&survey) {
+        plan.check_gap(&survey)?;
+        if survey.manifest.generation > generation {
+            return Err(Error::conflict("a later restore has taken over the store"));
+        }
+
+        let draft = Manifest { generation, writer: io.random(), ..survey.manifest.clone() };
+        match manifest::commit(io, &survey.manifest, draft, usize::MAX).await {
+            Err(error) if error.is(StoreErrorKind::ConditionFailed) => {
+                io.sleep(io.random() % 100).await;
+                survey = Survey::read(io, &plan.catalog, survey.topic, prefix).await?;
+            }
+            result => return Ok(Survey { manifest: result?, ..survey }),
+        }
+    }
+    Ok(survey)
+}
+
+/// Writes one partition's directory. A tiered log starts empty at the tier's end, a compacted one
+/// is downloaded, and any other is empty.
+async fn partition(io: &Io, plan: &Plan, survey: Survey) -> Result<Restored> {
+    let directory = plan.options.root.join(survey.name());
+    let Survey { topic, manifest, unnamed_from, .. } = survey;
+    let (topic_id, index) = manifest.prefix.partition;
     io.file(&directory, Request::MakeDir(directory.clone())).await?;
     io.write_file(directory.join(PARTITION_METADATA_FILE), write_partition_metadata(topic_id))
         .await?;
     io.write_file(directory.join(LEADER_EPOCH_FILE), write_epochs(&manifest.epochs)).await?;
-    let mut commits = Commits::default();
-    let entries: Vec<Entry> =
-        manifest.entries().filter(|_| prefix.tier.is_none()).copied().collect();
-    for entry in entries {
+
+    let local_start = match (manifest.prefix.tier, plan.options.mode) {
+        (None, _) => manifest.start,
+        // The node will read the stored manifest, which a rehearsal does not correct.
+        (Some(_), Mode::Rehearsal) => unnamed_from.unwrap_or(manifest.end),
+        (Some(_), Mode::TakeOver) => manifest.end,
+    };
+    let mut groups = Groups::new(plan.discarded.with(plan.cutoff.unwrap_or(NEVER).0..NEVER.0));
+    for entry in manifest.entries_from(local_start).copied().collect::<Vec<_>>() {
         let (aborted, batches) = write_segment(io, &manifest, entry, entry.end, &directory).await?;
-        commits.replay(&topic, &batches, &aborted);
+        if has_group_state(&topic) {
+            groups.replay(&topic, &batches, &aborted);
+        }
     }
+
     let last = read::last_index(io, &manifest).await?;
     let producers = producer_snapshot::decode(&last.producers)
-        .map_err(|why| Error::corrupt(&prefix.to_string(), why))?;
+        .map_err(|why| Error::corrupt(&manifest.prefix.to_string(), why))?;
     io.write_file(directory.join(file_name(manifest.end, SNAPSHOT_SUFFIX)), last.producers).await?;
-    let known = catalog.image.partition(&topic, index).map_or(0, |it| it.leader_epoch);
+
+    let known = plan.catalog.image.partition(&topic, index).map_or(0, |it| it.leader_epoch);
     let mut restored = Restored {
         log_end: manifest.end,
         leader_epoch: LeaderEpoch(known.max(manifest.leader_epoch.0).saturating_add(EPOCH_MARGIN)),
@@ -117,90 +238,59 @@ pub async fn partition(
         topic,
         manifest,
         directory,
-        commits,
+        groups,
     };
-    // Only stable records are uploaded, so an open transaction that is not aborted was committed.
-    for (id, producer) in producers.iter().filter(|(_, it)| it.txn_first_offset.is_some()) {
-        let is_aborted = last
-            .aborted
-            .iter()
-            .any(|txn| txn.producer_id == id && txn.last_offset >= restored.manifest.end);
-        let outcome = if is_aborted { TxnOutcome::Aborted } else { TxnOutcome::Committed };
-        let marker = EndTxn {
-            outcome,
-            coordinator_epoch: producer.coordinator_epoch.max(0),
-            timestamp: io.now().wall.0,
-        };
-        restored.append(&end_txn_batch(
-            ProducerStamp { id, epoch: producer.epoch, base_sequence: -1 },
-            marker,
-        ));
+    // A mirrored log gets its markers from the source, at the source's offsets.
+    if mirror_of(&plan.catalog.image, &restored.topic).is_none() {
+        restored.end_transactions(&producers, &last.aborted, io.now().wall);
     }
     restored.write_tail(io).await.map(|()| restored)
 }
 
-/// Commits the new generation, even against an old leader that is still uploading.
-async fn fence(io: &Io, catalog: &Catalog, prefix: Prefix) -> Result<Manifest> {
-    let generation = catalog.identity.generation;
-    loop {
-        let current = catalog.manifest(io, prefix).await?;
-        if current.generation > generation {
-            return Err(Error::conflict("a later restore has taken over the store"));
+async fn move_groups_back(
+    io: &Io,
+    plan: &Plan,
+    partitions: &mut [Restored],
+    now: WallMs,
+) -> Result<Vec<MovedOffset>> {
+    let logs = partitions
+        .iter()
+        .map(|it| (it.manifest.prefix.partition, it.manifest.start.0..it.manifest.end.0))
+        .collect();
+
+    let mut moved = Vec::new();
+    for partition in partitions {
+        let moves =
+            std::mem::take(&mut partition.groups).move_back(&plan.catalog.image, &logs, now);
+        if moves.is_empty() {
+            continue;
         }
-        if current.version.is_none() && prefix.tier.is_none() {
-            return Ok(current);
+        for (offset, batch) in moves {
+            partition.append(&batch);
+            moved.push(offset);
         }
-        let draft = Manifest { generation, writer: io.random(), ..current.clone() };
-        match manifest::commit(io, &current, draft, usize::MAX).await {
-            Err(error) if error.is(StoreErrorKind::ConditionFailed) => {
-                io.sleep(io.random() % 100).await;
-            }
-            result => return result,
-        }
+        partition.write_tail(io).await?;
     }
+    Ok(moved)
 }
 
-/// Completes a restore for a cluster of `nodes` nodes. Topics without partitions in `partitions`
-/// are left out. Returns the number of group offsets that were moved back to the end of their log.
-pub async fn finish(
-    io: &Io,
-    catalog: &Catalog,
-    partitions: &mut [Restored],
-    nodes: usize,
-    root: &Path,
-) -> Result<usize> {
-    let ends = partitions
-        .iter()
-        .map(|it| ((it.topic.to_string(), it.manifest.prefix.partition.1), it.manifest.end))
-        .collect();
-    let mut moved = 0;
-    for partition in &mut *partitions {
-        let batches = std::mem::take(&mut partition.commits).clamp(&ends, io.now().wall);
-        for batch in &batches {
-            partition.append(batch);
-        }
-        if !batches.is_empty() {
-            partition.write_tail(io).await?;
-        }
-        moved += batches.len();
-    }
-    let start = |it: &Restored| OffsetEntry {
-        topic: it.topic.to_string(),
-        partition: it.manifest.prefix.partition.1,
-        offset: it.manifest.start,
-    };
-    let starts: Vec<OffsetEntry> = partitions.iter().map(start).collect();
-    io.write_file(root.join(LOG_START_FILE), write_offsets(starts.iter())).await?;
-    let directory = root.join(METADATA_DIRECTORY);
-    io.file(&directory, Request::MakeDir(directory.clone())).await?;
+/// Completes a directory for a node without `node.id`. Any other node adapts it when it starts.
+async fn format(io: &Io, plan: &Plan, layout: &Layout, root: &Path) -> Result<()> {
+    let brokers = layout.brokers(None);
     let properties = MetaProperties {
-        cluster_id: catalog.identity.cluster_id.clone(),
-        node_id: NODE_ID,
+        cluster_id: plan.catalog.identity.cluster_id.clone(),
+        node_id: brokers[0].0,
         directory_id: None,
     };
     io.write_file(root.join(META_PROPERTIES_FILE), write_meta_properties(&properties)).await?;
-    let log = metadata::log(catalog, partitions, nodes, io.now().wall);
-    io.write_file(directory.join(log_name(Offset(0))), log).await.map(|()| moved)
+
+    if layout.contents != Contents::Partitions {
+        let directory = root.join(METADATA_DIRECTORY);
+        io.file(&directory, Request::MakeDir(directory.clone())).await?;
+        let log = layout.log(&brokers, io.now().wall);
+        io.write_file(directory.join(log_name(Offset(0))), log).await?;
+    }
+    io.write_file(root.join(LAYOUT_FILE), layout.encode(io.now().wall)).await
 }
 
 /// Writes the offsets below `local_start` into a stopped replica's directory. The newest come

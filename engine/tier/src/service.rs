@@ -7,10 +7,13 @@ use millrace_engine::{Log, Offset, ReadError, ReadOutcome, ReadRequest};
 use millrace_io::deadlines::{Deadlines, earliest};
 use millrace_io::{Completion, Mono, Now, Op};
 
+use crate::access::Access;
 use crate::cache::{self, Cache, Content, Miss};
 use crate::cleanup;
 use crate::control::{self, ClusterView, Control};
+use crate::defaults::Defaults;
 use crate::partition::{self, Partition};
+use crate::progress::{self, Progress};
 use crate::task::{Io, TaskId, Tasks, Traffic};
 use crate::{
     Assignment, Error, ErrorKind, Event, Found, Lookup, PartitionKey, Result, Role, Settings,
@@ -18,7 +21,8 @@ use crate::{
 
 /// The result of any task.
 pub(crate) enum Output {
-    Control(Result<control::Done>),
+    Control(Box<Result<control::Done>>),
+    Reported(Result<progress::Written>),
     Cleaned(cleanup::Job, Result<()>),
     Partition { key: PartitionKey, result: Box<Result<partition::Done>>, has_retried: bool },
     Searched(PartitionKey, Result<Found>),
@@ -113,6 +117,8 @@ pub struct Gauges {
     pub corruptions: u64,
     /// The partitions whose last task failed, plus one if the store is unverified or failing.
     pub failing: u64,
+    /// Whether another cluster was restored from the store.
+    pub is_replaced: bool,
     /// The number of remote segments.
     pub segments: u64,
     /// Their total size.
@@ -134,6 +140,7 @@ pub struct Gauges {
 pub struct Tier {
     env: Env,
     control: Control,
+    progress: Progress,
     cache: Cache,
     partitions: BTreeMap<PartitionKey, Partition>,
 }
@@ -156,6 +163,7 @@ impl Tier {
         Self {
             env,
             control: Control::default(),
+            progress: Progress::default(),
             cache: Cache::new(shard),
             partitions: BTreeMap::new(),
         }
@@ -173,6 +181,7 @@ impl Tier {
             partition.assignment.allows_loss |= assignment.allows_loss;
         } else {
             self.remove(now, key);
+            self.progress.add(&self.env, assignment, log);
             self.partitions.insert(key, Partition::new(&self.env, assignment, log));
         }
         self.wake(now, key);
@@ -182,6 +191,7 @@ impl Tier {
     pub fn remove(&mut self, now: Now, key: PartitionKey) {
         self.env.now = now;
         if let Some(partition) = self.partitions.remove(&key) {
+            self.progress.remove(key);
             partition.close(&mut self.env, &mut self.control);
         }
     }
@@ -196,6 +206,19 @@ impl Tier {
     /// Records that the metadata up to `offset` has changed in a way that needs a backup.
     pub const fn on_metadata_changed(&mut self, offset: i64) {
         self.control.changed_at = offset;
+    }
+
+    /// Sets the broker's defaults, which one of its shards keeps in the store.
+    pub fn set_defaults(&mut self, defaults: Option<Defaults>) {
+        self.control.defaults = defaults;
+    }
+
+    /// Reports the progress of the uploads, if that is due. It must follow [`Self::advance`].
+    pub fn report_progress(&mut self, view: ClusterView<'_>) {
+        match self.control.identity.as_ref().filter(|_| self.control.is_writable()) {
+            Some(identity) => self.progress.advance(&mut self.env, view, identity.generation),
+            None => self.progress.suspend(),
+        }
     }
 
     /// Returns whether a replica must take no records, because [`Event::Rebase`] may follow.
@@ -284,14 +307,18 @@ impl Tier {
 
     /// Runs tasks until one ends.
     pub fn run<M>(&mut self, now: Now, view: ClusterView<'_>, ops: &mut Vec<Op<M>>) {
-        let Self { env, control, cache, partitions } = self;
+        let Self { env, control, progress, cache, partitions } = self;
         env.now = now;
         match env.tasks.run(now, ops) {
             None => {}
             Some(Output::Control(result)) => {
-                let unblocks =
-                    matches!(result, Ok(control::Done::Verified(_) | control::Done::BackedUp(..)));
-                control.on_done(env, result);
+                let unblocks = matches!(
+                    *result,
+                    Ok(control::Done::Verified(..)
+                        | control::Done::Probed
+                        | control::Done::BackedUp(_))
+                );
+                control.on_done(env, view, *result);
                 control.advance(env, view);
                 if unblocks {
                     self.wake_all();
@@ -301,7 +328,11 @@ impl Tier {
                 control.cleanup.on_done(env, job, result);
                 control.advance(env, view);
             }
+            Some(Output::Reported(result)) => progress.on_written(env, result),
             Some(Output::Partition { key, result, has_retried }) => {
+                if matches!(&*result, Err(error) if error.kind == ErrorKind::Replaced) {
+                    control.on_later_generation();
+                }
                 if let Some(partition) = partitions.get_mut(&key) {
                     if has_retried && partition.leader.is_some() {
                         control.sweep_later(env, partition.assignment.prefix);
@@ -342,6 +373,7 @@ impl Tier {
     /// Does a partition's due work. The log must be running, and the owner must end its turn.
     pub fn advance<M>(&mut self, key: PartitionKey, log: &mut Log, ops: &mut Vec<Op<M>>) {
         if let Some(partition) = self.partitions.get_mut(&key) {
+            self.progress.observe(&mut self.env, partition, log);
             partition.advance(&mut self.env, &mut self.control, log, ops);
         }
     }
@@ -358,10 +390,12 @@ impl Tier {
             traffic: self.env.tasks.traffic(),
             corruptions: self.env.corruptions,
             failing: u64::from(self.control.failures > 0 || self.control.identity.is_none()),
+            is_replaced: self.control.access() == Access::Replaced,
             cache_bytes: self.cache.bytes(),
             ..Gauges::default()
         };
-        gauges.failing |= u64::from(self.control.cleanup.is_failing());
+        gauges.failing |=
+            u64::from(self.control.cleanup.is_failing() || self.progress.failures > 0);
         for partition in self.partitions.values() {
             let manifest = partition.manifest.as_ref();
             gauges.failing += u64::from(partition.failures > 0);

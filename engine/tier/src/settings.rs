@@ -30,6 +30,8 @@ pub struct Settings {
     pub backoff_ms: (u64, u64),
     /// The time after which no abandoned request is expected to take effect any more.
     pub sweep_delay_ms: u64,
+    /// How long a backup of the metadata may be kept after the next one.
+    pub backup_retention_ms: u64,
     /// How long a lookup may wait for the store.
     pub lookup_timeout_ms: u64,
     /// The broker's limit on uploads.
@@ -46,6 +48,12 @@ impl Settings {
     /// Returns the interval at which logs are checked for work. A check makes no request.
     pub fn check_interval_ms(&self) -> u64 {
         self.task_interval_ms.clamp(1, 1_000)
+    }
+
+    /// Returns how long the earlier positions of groups must stay in their logs, because a restore
+    /// may return to them.
+    pub fn group_history_ms(&self) -> u64 {
+        self.upload_interval_ms.saturating_add(self.check_interval_ms()).saturating_mul(2)
     }
 
     /// Returns the pause after `failures` earlier failures in a row, with up to 20 % of jitter.

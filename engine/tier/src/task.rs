@@ -219,6 +219,38 @@ impl Shared {
     }
 }
 
+/// Runs `work` for each item within one task, at most `limit` at a time. Returns the results in
+/// order, or the first error.
+pub(crate) async fn concurrently<I, T, F: Future<Output = Result<T>>>(
+    limit: usize,
+    items: Vec<I>,
+    work: impl Fn(I) -> F,
+) -> Result<Vec<T>> {
+    let mut waiting = items.into_iter().enumerate();
+    let mut running: Vec<(usize, Pin<Box<F>>)> = Vec::new();
+    let mut results = BTreeMap::new();
+
+    loop {
+        for (number, item) in waiting.by_ref().take(limit - running.len()) {
+            running.push((number, Box::pin(work(item))));
+        }
+        if running.is_empty() {
+            return Ok(results.into_values().collect());
+        }
+
+        let first_done = std::future::poll_fn(|context| {
+            for (position, (_, future)) in running.iter_mut().enumerate() {
+                if let Poll::Ready(result) = future.as_mut().poll(context) {
+                    return Poll::Ready((position, result));
+                }
+            }
+            Poll::Pending
+        });
+        let (position, result) = first_done.await;
+        results.insert(running.swap_remove(position).0, result?);
+    }
+}
+
 /// A task's access to files, the store, the time and randomness.
 #[derive(Clone)]
 pub struct Io {

@@ -1,6 +1,7 @@
 //! `millrace tier`: inspects the object store and builds data directories from it. The commands
 //! need no running broker.
 
+mod restore;
 mod session;
 
 use std::collections::BTreeMap;
@@ -16,12 +17,13 @@ use millrace_engine::partition_metadata::{
 };
 use millrace_engine::segment::{LOG_SUFFIX, parse_file_name};
 use millrace_replication::controller::tier::{COPY_DISABLE, is_set};
+use millrace_tier::backup::BackupId;
 use millrace_tier::format::{Manifest, Prefix};
 use millrace_tier::inspect::{self, Catalog};
-use millrace_tier::restore;
-use millrace_uring::{DirectoryLock, LOCK_FILE, lock_directory};
+use millrace_uring::{DirectoryLock, lock_directory};
 use serde_json::{Value, json};
 
+use self::restore::Restore;
 use self::session::Session;
 use crate::error::CliError;
 use crate::key_value;
@@ -36,6 +38,9 @@ pub enum Tier {
     /// Download everything in the store and verify its checksums.
     #[command(after_help = examples!["tier verify orders --url s3://bucket/prefix"])]
     Verify(Selection),
+    /// List the backups of the metadata.
+    #[command(after_help = examples!["tier backups --url s3://bucket/prefix"])]
+    Backups(Store),
     /// Create the first node of a new cluster from the store alone.
     #[command(after_help = examples!["tier restore --data-dir data --url s3://bucket/prefix --take-over"])]
     Restore(Restore),
@@ -52,7 +57,7 @@ pub enum Tier {
 
 /// The options that name the store.
 #[derive(Debug, Args)]
-struct Store {
+pub struct Store {
     /// The store: `s3://BUCKET/PREFIX` or `file:///PATH` (millrace.tier.url).
     #[arg(long, env = "MILLRACE_TIER_URL", hide_env_values = true)]
     url: Option<String>,
@@ -72,25 +77,6 @@ struct Store {
 pub struct Selection {
     /// The topics [default: all].
     topics: Vec<String>,
-    #[command(flatten)]
-    store: Store,
-}
-
-/// The options of `millrace tier restore`.
-#[derive(Debug, Args)]
-pub struct Restore {
-    /// The new node's data directory, which must be empty.
-    #[arg(long, value_name = "DIR")]
-    data_dir: PathBuf,
-    /// Confirm that the old cluster loses the store, even if it is still running.
-    #[arg(long)]
-    take_over: bool,
-    /// The number of nodes that the new cluster will have [default: as many as the old one].
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
-    nodes: Option<u16>,
-    /// Leave out a topic, whose objects stay in the store; may be repeated.
-    #[arg(long, value_name = "TOPIC")]
-    exclude: Vec<String>,
     #[command(flatten)]
     store: Store,
 }
@@ -128,6 +114,7 @@ impl Tier {
                 )
             }
             Self::Verify(selection) => verify(&selection),
+            Self::Backups(store) => restore::list_backups(&store),
             Self::Restore(restore) => restore.run(),
             Self::Download { data_dir, selection } => download(&selection, &data_dir),
         }
@@ -135,8 +122,7 @@ impl Tier {
 }
 
 impl Store {
-    /// Opens the store, and checks that it has the topics that the user has named.
-    fn open(&self, named: &[String]) -> Result<Opened, CliError> {
+    fn connect(&self) -> Result<Session, CliError> {
         let mut settings = BTreeMap::new();
         if let Some(path) = &self.config {
             let invalid = |why: &dyn std::fmt::Display| {
@@ -154,8 +140,17 @@ impl Store {
             return Err(CliError::usage("no store is given")
                 .hint("use --url, or --config with the broker's file"));
         }
-        let mut session = Session::open(&settings)?;
-        let catalog = session.run(|io| async move { Catalog::read(&io).await })?;
+        Session::open(&settings)
+    }
+
+    /// Opens the store, and checks that it has the topics that the user has named.
+    fn open(&self, named: &[String]) -> Result<Opened, CliError> {
+        self.open_backup(named, None)
+    }
+
+    fn open_backup(&self, named: &[String], backup: Option<BackupId>) -> Result<Opened, CliError> {
+        let mut session = self.connect()?;
+        let catalog = session.run(|io| async move { Catalog::read_backup(&io, backup).await })?;
         if let Some(name) = named.iter().find(|name| catalog.image.topic(name).is_none()) {
             return Err(CliError::refused(format!("the store has no topic {name}")));
         }
@@ -255,62 +250,6 @@ fn verify(selection: &Selection) -> Result<(), CliError> {
         .fold(CliError::damaged("the store has corrupt or missing objects"), CliError::hint))
 }
 
-impl Restore {
-    fn run(&self) -> Result<(), CliError> {
-        let mut opened = self.store.open(&self.exclude)?;
-        let root = &self.data_dir;
-        if !self.take_over {
-            let old = &opened.catalog.identity.cluster_id;
-            return Err(CliError::usage(format!(
-                "a restore takes the store from cluster {old} for good"
-            ))
-            .hint("confirm with --take-over; to rehearse, restore from a copy of the bucket"));
-        }
-        let _lock = lock(root)?;
-        if names_in(root)?.iter().any(|name| name != LOCK_FILE && name != "lost+found") {
-            return Err(CliError::refused(format!("{} is not empty", root.display())));
-        }
-        let selected = |catalog: &Catalog| {
-            let mut partitions = catalog.partitions();
-            partitions.retain(|(topic, _)| self.exclude.iter().all(|it| **it != **topic));
-            partitions
-        };
-        // The store is changed only once all manifests are known to be readable.
-        let manifests = opened.manifests(selected(&opened.catalog))?;
-        let backups = manifests.iter().filter(|(_, it)| it.prefix.tier.is_none());
-        let bytes = backups.map(|(_, it)| it.size().1).sum();
-        let old = opened.catalog.clone();
-        let catalog =
-            opened.session.run(|io| async move { restore::take_over(&io, &old).await })?;
-        opened.catalog = catalog.clone();
-        let restored = opened.session.each(bytes, selected(&catalog), |io, partition| {
-            let (catalog, root) = (catalog.clone(), root.clone());
-            async move { restore::partition(&io, &catalog, partition, &root).await }
-        });
-        let mut restored = restored
-            .map_err(|error| error.hint("empty the directory and run the command again"))?;
-        let rows = restored.iter().filter_map(|it| row(&it.topic, &it.manifest)).collect();
-        let nodes = self.nodes.map_or(catalog.nodes(), usize::from);
-        let root = root.clone();
-        let moved = opened.session.run(|io| async move {
-            restore::finish(&io, &catalog, &mut restored, nodes, &root).await
-        })?;
-        opened.print(&[], rows, json!({ "nodes": nodes, "group_offsets_moved_back": moved }))?;
-        if !opened.output.is_json() {
-            output::line(&format!(
-                "Records from each end offset on are lost. Group offsets moved back to the end: {moved}."
-            ))?;
-            output::line(
-                "SCRAM users, delegation tokens and passwords are not in the store; set them again.",
-            )?;
-            output::line(&format!(
-                "Start node 1 of {nodes} on this directory with the same millrace.tier.url, and any others with --join."
-            ))?;
-        }
-        Ok(())
-    }
-}
-
 fn download(selection: &Selection, root: &Path) -> Result<(), CliError> {
     let (mut opened, mut partitions) = selection.open()?;
     let read = |path: PathBuf| std::fs::read(path).unwrap_or_default();
@@ -368,7 +307,7 @@ fn download(selection: &Selection, root: &Path) -> Result<(), CliError> {
         )));
     }
     opened.session.each(total, jobs, |io, (manifest, local_start, directory)| async move {
-        restore::download(&io, &manifest, local_start, &directory).await
+        millrace_tier::restore::download(&io, &manifest, local_start, &directory).await
     })?;
     opened.print(&["downloaded_bytes"], rows, json!({}))
 }

@@ -105,6 +105,8 @@ pub struct Config {
     /// How long a node follows a leader before it sends UpdateVoter or asks to join. It is also the
     /// retry interval for those requests.
     pub introduction_ms: u64,
+    /// Whether the cluster is known to exist, so that this node must not lead with an empty log.
+    pub awaits_metadata: bool,
 }
 
 impl Config {
@@ -120,6 +122,7 @@ impl Config {
             request_timeout_ms: 2000,
             retry_backoff_ms: 20,
             introduction_ms: 2000,
+            awaits_metadata: false,
         }
     }
 }
@@ -348,7 +351,8 @@ impl Quorum {
     pub fn is_voter(&self) -> bool {
         // A gap this large means that a survivor was made the only voter. The voters in this log are obsolete.
         let is_superseded = self.epoch - self.log.end().epoch >= RECOVERY_EPOCHS / 2;
-        self.voters().find(self.me).is_some() && !is_superseded
+        let is_waiting = self.config.awaits_metadata && self.log.end().offset == 0;
+        self.voters().find(self.me).is_some() && !is_superseded && !is_waiting
     }
 
     fn is_alone(&self) -> bool {

@@ -24,6 +24,8 @@ use crate::{ShareError, ShareKey, ShareState, StateOperation, StateRequest, Stat
 /// Pruning starts early after this many records, and ten more for each share partition. This bounds
 /// the time that the next coordinator needs to load.
 const UNPRUNED_RECORDS_MAX: usize = 200_000;
+/// The most rounds of pruning whose records stay for `history_ms`.
+const DELAYED_PRUNES_MAX: usize = 8;
 
 const UNINITIALIZED: ShareError =
     ShareError::new(ErrorCode::InvalidRequest, "The share partition is not initialized.");
@@ -37,6 +39,8 @@ pub struct CoordinatorConfig {
     pub write_timeout_ms: u64,
     /// `share.coordinator.state.topic.prune.interval.ms`.
     pub prune_interval_ms: u64,
+    /// How long replaced records stay in the log, because a restore may return to their state.
+    pub history_ms: u64,
 }
 
 /// What the host of a coordinator must do.
@@ -58,6 +62,13 @@ pub enum Effect {
     Reply(Ticket, StateResult),
     /// Delete the records below this offset.
     Prune(i64),
+}
+
+/// The deletion of the records below an offset.
+#[derive(Clone, Copy, Debug)]
+struct Prune {
+    offset: i64,
+    due: Mono,
 }
 
 #[derive(Debug, Default)]
@@ -92,7 +103,9 @@ pub struct ShareCoordinator {
     /// The number of snapshots that pruning waits for.
     snapshots_left: usize,
     /// The offset below which those snapshots replace the log, unless one of them has failed.
-    prune_to: Option<i64>,
+    prune_to: Option<Prune>,
+    /// The rounds whose snapshots are written, oldest first.
+    delayed: VecDeque<Prune>,
     prune_at: Option<Mono>,
     /// No request times out before this.
     timeout_at: Option<Mono>,
@@ -111,6 +124,7 @@ impl ShareCoordinator {
             unpruned: 0,
             snapshots_left: 0,
             prune_to: None,
+            delayed: VecDeque::new(),
             prune_at: None,
             timeout_at: None,
         }
@@ -327,7 +341,8 @@ impl ShareCoordinator {
             return;
         }
         (self.unpruned, self.snapshots_left) = (0, self.stored.len());
-        self.prune_to = Some(self.end_offset);
+        let due = now.mono.plus_ms(self.config.history_ms);
+        self.prune_to = Some(Prune { offset: self.end_offset, due });
         for key in self.stored.keys().cloned().collect::<Vec<_>>() {
             self.run(now, &key, Job::default());
         }
@@ -336,8 +351,15 @@ impl ShareCoordinator {
 
     fn maybe_prune(&mut self) {
         if self.snapshots_left == 0 {
-            self.effects.extend(self.prune_to.take().map(Effect::Prune));
+            self.delayed.extend(self.prune_to.take());
         }
+        if self.config.history_ms == 0 || self.delayed.len() > DELAYED_PRUNES_MAX {
+            self.prune_oldest();
+        }
+    }
+
+    fn prune_oldest(&mut self) {
+        self.effects.extend(self.delayed.pop_front().map(|prune| Effect::Prune(prune.offset)));
     }
 
     /// Deletes the state of the topics that `is_deleted` selects.
@@ -350,12 +372,15 @@ impl ShareCoordinator {
 
     /// The time at which [`Self::on_timer`] must be called.
     pub fn next_deadline(&self) -> Option<Mono> {
-        earliest([self.prune_at, self.timeout_at])
+        earliest([self.prune_at, self.timeout_at, self.delayed.front().map(|prune| prune.due)])
     }
 
     /// Times out requests and starts pruning, which also drops the topics that `is_deleted` selects.
     pub fn on_timer(&mut self, now: Now, is_deleted: impl Fn(Uuid) -> bool) {
         self.fail_requests(now.mono, ErrorCode::CoordinatorNotAvailable);
+        while self.delayed.front().is_some_and(|prune| prune.due <= now.mono) {
+            self.prune_oldest();
+        }
         if self.prune_at.is_some_and(|at| at <= now.mono) {
             self.prune_at = Some(now.mono.plus_ms(self.config.prune_interval_ms));
             self.delete_topics(now, is_deleted);

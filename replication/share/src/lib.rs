@@ -14,12 +14,14 @@
 mod coordinator;
 mod record;
 pub mod records;
+mod rewind;
 mod sessions;
 mod state;
 mod window;
 mod wire;
 
 pub use coordinator::{CoordinatorConfig, Effect, ShareCoordinator};
+pub use rewind::{Rewind, Rewound};
 pub use sessions::{ClosedSession, ConnectionId, Member, Session, Sessions, TopicPartition};
 pub use state::{
     DeliveryState, ShareError, ShareKey, ShareState, StateBatch, StateOperation, StateRequest,

@@ -18,6 +18,14 @@ pub const MANAGED: &str = "millrace.tier.";
 pub const STORE_ID: &str = "millrace.tier.store.id";
 /// The prefix of the cluster-wide settings that name deleted data, until the store has none of it.
 pub const DELETED: &str = "millrace.tier.deleted.";
+/// The cluster-wide setting that holds the [history](super::history).
+pub const HISTORY: &str = "millrace.tier.history";
+/// The cluster-wide setting with which the operator chooses the metadata over the newest backup.
+pub const SUPERSEDED: &str = "millrace.tier.superseded.backup";
+/// The cluster-wide setting that marks a rehearsal.
+pub const REHEARSAL: &str = "millrace.tier.rehearsal";
+/// The cluster-wide setting with the periods whose offset commits restores have discarded.
+pub const DISCARDED_COMMITS: &str = "millrace.tier.discarded.commits";
 /// The hidden topic setting that gets a new value whenever tiering is enabled. Data from before
 /// tiering was disabled can therefore never be taken for current data.
 const TIER_ID: &str = "millrace.tier.id";

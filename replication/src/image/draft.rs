@@ -347,8 +347,9 @@ impl ImageDraft {
             .ok_or(ReplayError::UnknownResourceType(record.resource_type))?;
         let resource = ConfigResource { kind, name: record.resource_name.clone() };
         self.touched.configs.insert(resource.clone());
-        self.touched.has_broker_setting |=
-            kind == ResourceType::Broker && !record.name.starts_with(tier::DELETED);
+        self.touched.has_broker_setting |= kind == ResourceType::Broker
+            && !record.name.starts_with(tier::DELETED)
+            && record.name != tier::HISTORY;
 
         set_nested(&mut self.image.configs, resource, &record.name, record.value.clone());
         Ok(())

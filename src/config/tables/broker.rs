@@ -484,10 +484,18 @@ pub const BROKER: &[ConfigKey] = keys! {
         "When new connections are offered the client telemetry APIs. auto offers them while a client metrics subscription exists.";
     "millrace.telemetry.series.max" Int Some("50000"), AtLeast(0), ClusterWide, Used,
         "Maximum number of series that all clients together add to /metrics. Further ones are dropped and counted.";
+    "millrace.tier.backup.retention.ms" Long Some("2592000000"), AtLeast(0), ReadOnly, Used,
+        "Time for which older backups of the metadata are kept, in milliseconds. The last ten and the last of each generation always stay.";
     "millrace.tier.cache.bytes" Long Some("1073741824"), AtLeast(1), ReadOnly, Used,
         "Disk space for data that was read from tiered storage, in bytes. The shards share it equally.";
+    "millrace.tier.discarded.commits" String None, Any, ReadOnly, InternalUsed,
+        "Periods whose offset commits a restore has discarded. The restore sets it.";
+    "millrace.tier.history" String None, Any, ClusterWide, InternalUsed,
+        "Changes of the metadata by controller, which are compared with the object store's backup. Only the controller sets it.";
     "millrace.tier.object.bytes" Long Some("134217728"), Between(1_048_576, 1_073_741_824), ReadOnly, Used,
         "Size of a remote segment, in bytes. An upload starts when this much data is waiting, even in the active segment.";
+    "millrace.tier.rehearsal" Boolean None, Any, ReadOnly, InternalUsed,
+        "Marks the metadata of a rehearsal, whose node only reads the object store. The restore sets it, and it has no effect in a file.";
     "millrace.tier.s3.access.key.id" String None, Any, ReadOnly, Used,
         "Access key for S3. Without it, the credentials come from the same sources as in the AWS SDKs.";
     "millrace.tier.s3.addressing" String Some("auto"), OneOf(&["auto", "path", "virtual"]), ReadOnly, Used,
@@ -510,6 +518,8 @@ pub const BROKER: &[ConfigKey] = keys! {
         "Secret of millrace.tier.s3.access.key.id.";
     "millrace.tier.store.id" String None, Any, ClusterWide, InternalUsed,
         "Id of the cluster's object store. The controller sets it. Delete it to start again with an empty store.";
+    "millrace.tier.superseded.backup" String None, Any, ClusterWide, InternalUsed,
+        "Id of the object store's newest backup, if the cluster is to continue without that backup's changes. Set it for all brokers at run time.";
     "millrace.tier.sweep.delay.ms" Long Some("600000"), AtLeast(100), ReadOnly, Used,
         "Delay before the store is searched a second time for objects of interrupted uploads, in milliseconds.";
     "millrace.tier.upload.interval.ms" Long Some("300000"), AtLeast(0), ReadOnly, Used,

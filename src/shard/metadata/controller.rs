@@ -161,6 +161,8 @@ pub(crate) struct Controller {
     reserved_names: millrace_mirror::ReservedNames,
     change: Change,
     random: Random,
+    /// The random id under which this controller's changes appear in the cluster's history.
+    history_id: u64,
     actions: Vec<ControllerAction>,
     /// The id of the directory that holds the metadata log.
     directory: Uuid,
@@ -191,6 +193,7 @@ impl Controller {
             reserved_names: millrace_mirror::ReservedNames::default(),
             change: Change::None,
             random: Random::new(seed),
+            history_id: Random::new(!seed).u64(),
             actions: Vec::new(),
             directory: Uuid::ZERO,
             unregistered: None,
@@ -468,8 +471,13 @@ impl Controller {
             AdminRequest::Brokers(request) => self.decide_for_brokers(now, request)?,
             AdminRequest::ProducerIds => self.own_producer_ids()?,
         };
-        controller::tier::annotate(&self.image, &mut records, &mut self.random);
+        self.annotate_for_store(&mut records);
         Ok((records.into(), response))
+    }
+
+    fn annotate_for_store(&mut self, records: &mut Vec<Record>) {
+        controller::tier::annotate(&self.image, records, &mut self.random);
+        controller::history::annotate(&self.image, records, self.history_id);
     }
 
     fn own_producer_ids(&self) -> Result<Planned, Refusal> {

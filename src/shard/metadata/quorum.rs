@@ -650,6 +650,7 @@ fn quorum_config(setup: &Setup, own: Voter) -> Config {
         request_timeout_ms: time("controller.quorum.request.timeout.ms"),
         retry_backoff_ms: time("controller.quorum.retry.backoff.ms"),
         introduction_ms: INTRODUCTION_MS,
+        awaits_metadata: setup.discovery.awaits_metadata,
         ..Config::new(own)
     }
 }

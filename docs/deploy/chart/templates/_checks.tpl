@@ -11,6 +11,9 @@
 {{- if eq $replicas 2 }}
   {{- fail "replicas must be 1 or at least 3: two nodes cannot survive the loss of the first" }}
 {{- end }}
+{{- if and (.Values.restore).enabled (not .Values.persistence.enabled) }}
+  {{- fail "restore.enabled needs persistence.enabled, because pod 0 starts on the restored volume" }}
+{{- end }}
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
   {{- range untilStep $replicas (int .spec.replicas) 1 }}
     {{- if not (has (toString .) (toStrings $.Values.drained)) }}

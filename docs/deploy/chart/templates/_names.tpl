@@ -34,3 +34,21 @@ labels:
 {{- include "millrace.name" (first .) }}-{{ last . }}.{{ $external.domain }}
 {{- end }}
 {{- end }}
+
+{{- define "millrace.image" -}}
+{{- with .Values.image -}}
+image: {{ print .repository (empty .digest | ternary ":" "@") (coalesce .digest .tag $.Chart.AppVersion) | quote }}
+imagePullPolicy: {{ .pullPolicy }}
+{{- end }}
+{{- end }}
+
+{{/* The specification of a data volume's claim. */}}
+{{- define "millrace.claim" -}}
+accessModes: [ReadWriteOnce]
+{{- with .Values.persistence.storageClass }}
+storageClassName: {{ trimPrefix "-" . | quote }}
+{{- end }}
+resources:
+  requests:
+    storage: {{ .Values.persistence.size }}
+{{- end }}

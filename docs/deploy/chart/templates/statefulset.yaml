@@ -18,7 +18,7 @@ metadata:
   name: {{ $name }}
   {{- include "millrace.metadata" . | nindent 2 }}
 spec:
-  replicas: {{ .Values.replicas }}
+  replicas: {{ if (.Values.restore).enabled }}0{{ else }}{{ .Values.replicas }}{{ end }}
   serviceName: {{ $name }}-headless
   # No node of a cluster becomes ready alone, so an ordered start would never finish.
   podManagementPolicy: Parallel
@@ -57,10 +57,7 @@ spec:
       {{- end }}
       containers:
         - name: millrace
-          {{- with .Values.image }}
-          image: {{ print .repository (empty .digest | ternary ":" "@") (coalesce .digest .tag $.Chart.AppVersion) | quote }}
-          imagePullPolicy: {{ .pullPolicy }}
-          {{- end }}
+          {{- include "millrace.image" . | nindent 10 }}
           args:
             - --config=/etc/millrace/server.properties
             - --set=node.id={{ printf $own "id" }}
@@ -144,11 +141,5 @@ spec:
       metadata:
         name: data
       spec:
-        accessModes: [ReadWriteOnce]
-        {{- with .Values.persistence.storageClass }}
-        storageClassName: {{ trimPrefix "-" . | quote }}
-        {{- end }}
-        resources:
-          requests:
-            storage: {{ .Values.persistence.size }}
+        {{- include "millrace.claim" . | nindent 8 }}
   {{- end }}

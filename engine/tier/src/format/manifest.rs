@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use millrace_engine::{EpochEntry, LeaderEpoch, LeaderEpochs, Offset};
+use millrace_io::WallMs;
 use millrace_wire::{Reader, WireError, Writer};
 
 use super::{
@@ -191,6 +192,25 @@ impl Manifest {
         // The records of a later leader cannot be in this manifest.
         let later = local.entries().iter().find(|entry| entry.epoch > self.leader_epoch);
         end.min(later.map_or(log_end, |entry| entry.start_offset.min(log_end)))
+    }
+
+    /// Returns the end of the first entries that are older than `retention_ms` or fit into
+    /// `excess_bytes`.
+    pub(crate) fn expired_end(
+        &self,
+        now: WallMs,
+        retention_ms: Option<u64>,
+        mut excess_bytes: u64,
+    ) -> Offset {
+        let expired = self.entries().take_while(|entry| {
+            let newest_ms =
+                if entry.max_timestamp < 0 { entry.uploaded_ms } else { entry.max_timestamp };
+            let age_ms = now.0.saturating_sub(newest_ms).max(0).unsigned_abs();
+            let is_excess = excess_bytes >= u64::from(entry.bytes).max(1);
+            excess_bytes = excess_bytes.saturating_sub(entry.bytes.into());
+            is_excess || retention_ms.is_some_and(|ms| age_ms > ms)
+        });
+        expired.last().map_or(self.start, |entry| entry.end)
     }
 
     /// Advances the log start, and the end too if it lies before that.

@@ -286,7 +286,7 @@ impl Partition {
         let from =
             if rewrites { leader.staged.as_ref().map_or(start, |it| it.end) } else { current.end };
         let backlog = log.backlog(env.now, from);
-        let end = backlog.segment_end.min(log.last_stable_offset());
+        let end = backlog.segment_end.min(log.last_stable_offset()).min(self.upload_limit);
         let is_due = |(since, _): (Mono, Offset)| {
             backlog.later_segments > 0 && end == backlog.segment_end
                 || backlog.segment_bytes >= settings.object_bytes
@@ -365,16 +365,11 @@ fn retention_start(env: &Env, log: &Log, manifest: &Manifest) -> Offset {
     let config = &log.spec().config;
     // Local bytes count only if the tier certainly lacks them, so no byte counts twice.
     let total = manifest.size().1 + log.backlog(env.now, manifest.end).later_bytes;
-    let mut excess = config.retention_bytes.map_or(0, |limit| total.saturating_sub(limit));
-    let expired = manifest.entries().take_while(|entry| {
-        let newest_ms =
-            if entry.max_timestamp < 0 { entry.uploaded_ms } else { entry.max_timestamp };
-        let is_old = config.retention_ms.is_some_and(|ms| age_ms(env, newest_ms) > ms);
-        let is_excess = excess >= u64::from(entry.bytes).max(1);
-        excess = excess.saturating_sub(entry.bytes.into());
-        config.cleanup_delete && (is_old || is_excess)
-    });
-    expired.last().map_or(manifest.start, |entry| entry.end)
+    let excess = config.retention_bytes.map_or(0, |limit| total.saturating_sub(limit));
+    if !config.cleanup_delete {
+        return manifest.start;
+    }
+    manifest.expired_end(env.now.wall, config.retention_ms, excess)
 }
 
 fn age_ms(env: &Env, since_ms: i64) -> u64 {

@@ -1,63 +1,175 @@
-//! Moves committed offsets back to the end of their restored log. The lost offsets are assigned
-//! again, and a group that is past them would skip the new records.
+//! Moves groups back to the restored data, so that they repeat records and skip none.
+//!
+//! A group returns to its last commit before the cutoff, or to the start of the log if it has none.
+//! It never stays beyond the end, because the lost offsets are assigned again.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use bytes::Bytes;
-use millrace_coordinator::{GroupRecord, OffsetKey, OffsetValue};
-use millrace_engine::{AbortedTxn, BatchBuilder, BatchIter, BatchSpec, Offset, OpenBatch};
+use millrace_coordinator::{COPIED_EPOCH, GroupRecord, OffsetKey, OffsetValue};
+use millrace_engine::{AbortedTxn, BatchBuilder, BatchIter, BatchSpec, OpenBatch, ProducerId};
 use millrace_io::WallMs;
+use millrace_replication::Image;
+use millrace_share::{Rewind, SHARE_STATE_TOPIC};
+
+use super::cutoff::Discarded;
+use crate::PartitionKey;
 
 /// The largest decompressed batch that is read.
 const BATCH_BYTES_MAX: usize = 256 << 20;
 
-/// The last commit for each group and partition in one partition of `__consumer_offsets`.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Commits(BTreeMap<(String, (String, i32)), Option<OffsetValue>>);
+/// A group's position that a restore has moved back.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MovedOffset {
+    /// The group's id.
+    pub group: String,
+    /// The topic's name.
+    pub topic: String,
+    /// The partition's index.
+    pub partition: i32,
+    /// The last offset that the store has for the group.
+    pub from: i64,
+    /// The offset at which the group continues.
+    pub to: i64,
+}
 
-impl Commits {
-    /// Applies the next batches of a log. Those of other topics are ignored.
+#[derive(Clone, Debug)]
+struct Commit {
+    latest: OffsetValue,
+    /// The last commit that is not discarded.
+    kept: Option<OffsetValue>,
+}
+
+/// The groups in one partition of `__consumer_offsets` or `__share_group_state`.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Groups {
+    discarded: Discarded,
+    /// The commits by group, topic and partition.
+    commits: BTreeMap<(String, String, i32), Commit>,
+    /// The commits of open transactions. A transaction may write records until its marker.
+    pending: BTreeMap<ProducerId, Vec<(OffsetKey, OffsetValue)>>,
+    shares: Rewind,
+}
+
+impl Groups {
+    pub(super) fn new(discarded: Discarded) -> Self {
+        Self { discarded, ..Self::default() }
+    }
+
+    /// Applies the next batches of the log.
     pub(super) fn replay(&mut self, topic: &str, batches: &[u8], aborted: &[AbortedTxn]) {
-        for batch in BatchIter::new(batches).take_while(|_| topic == "__consumer_offsets") {
+        for batch in BatchIter::new(batches) {
             let header = batch.header;
-            let is_aborted = |txn: &AbortedTxn| {
+            let is_kept = !self.discarded.contains(header.max_timestamp);
+            let is_aborted = aborted.iter().any(|txn| {
                 txn.producer_id == header.producer_id
                     && (txn.first_offset..txn.last_offset).contains(&header.base_offset)
-            };
-            if header.is_control() || aborted.iter().any(is_aborted) {
+            });
+            if header.is_control() {
+                self.end_transaction(header.producer_id, header.max_timestamp);
+            }
+            if header.is_control() || is_aborted {
                 continue;
             }
+
+            // The coordinator reports what cannot be decoded.
             let Ok(open) = OpenBatch::open(&batch, BATCH_BYTES_MAX) else { continue };
-            for it in open.records().map_while(Result::ok) {
-                let record =
-                    GroupRecord::decode(it.record.key.unwrap_or_default(), it.record.value);
-                if let Ok(Some(GroupRecord::Offset(key, value))) = record {
-                    self.0.insert((key.group, (key.topic, key.partition)), value);
+            for record in open.records().map_while(Result::ok).map(|it| it.record) {
+                let key = record.key.unwrap_or_default();
+                if topic == SHARE_STATE_TOPIC {
+                    self.shares.replay(key, record.value, is_kept);
+                } else if let Ok(Some(GroupRecord::Offset(key, value))) =
+                    GroupRecord::decode(key, record.value)
+                {
+                    if let Some(value) = value.as_ref().filter(|_| header.is_transactional()) {
+                        let pending = self.pending.entry(header.producer_id).or_default();
+                        pending.push((key.clone(), value.clone()));
+                    }
+                    self.commit(key, value, is_kept && !header.is_transactional());
                 }
             }
         }
     }
 
-    /// Returns a batch with a new commit for each one that lies beyond its log's end.
-    pub(super) fn clamp(self, ends: &BTreeMap<(String, i32), Offset>, now: WallMs) -> Vec<Bytes> {
-        let batches = self.0.into_iter().filter_map(|((group, partition), value)| {
-            let end = ends.get(&partition)?.0;
-            let value = OffsetValue {
-                offset: end,
-                leader_epoch: -1,
-                ..value.filter(|it| it.offset > end)?
-            };
-            let key = OffsetKey { group, topic: partition.0, partition: partition.1 };
-            let record = GroupRecord::Offset(key, Some(value));
-            let mut builder = BatchBuilder::new(BatchSpec::default());
-            builder.append(
-                now.0,
-                Some(&record.encode_key()),
-                record.encode_value().as_deref(),
-                &[],
-            );
-            builder.build().ok()
-        });
-        batches.collect()
+    fn commit(&mut self, key: OffsetKey, value: Option<OffsetValue>, is_kept: bool) {
+        let key = (key.group, key.topic, key.partition);
+        let previous = self.commits.remove(&key).and_then(|commit| commit.kept);
+        let Some(latest) = value else { return };
+
+        // A reset to an earlier offset skips nothing.
+        let is_reset = previous.as_ref().is_some_and(|kept| latest.offset <= kept.offset);
+        let kept = if is_kept || is_reset { Some(latest.clone()) } else { previous };
+        self.commits.insert(key, Commit { latest, kept });
     }
+
+    /// Keeps the commits of a producer's transaction, unless it ended at a discarded time.
+    pub(super) fn end_transaction(&mut self, producer: ProducerId, time_ms: i64) {
+        for (key, value) in self.pending.remove(&producer).unwrap_or_default() {
+            if let Some(commit) = self.commits.get_mut(&(key.group, key.topic, key.partition))
+                && !self.discarded.contains(time_ms)
+                && commit.kept.as_ref().is_none_or(|kept| kept.offset < value.offset)
+            {
+                commit.kept = Some(value);
+            }
+        }
+    }
+
+    /// Returns the batches that move groups back. `logs` has the offsets of the restored logs.
+    pub(super) fn move_back(
+        self,
+        image: &Image,
+        logs: &BTreeMap<PartitionKey, Range<i64>>,
+        now: WallMs,
+    ) -> Vec<(MovedOffset, Bytes)> {
+        let commits = self.commits.into_iter().filter_map(|((group, topic, partition), commit)| {
+            let log = logs.get(&(image.topic(&topic)?.id, partition))?;
+            let from = commit.latest.offset;
+            let value = commit.moved_into(log)?;
+            let key = OffsetKey { group: group.clone(), topic: topic.clone(), partition };
+            let moved = MovedOffset { group, topic, partition, from, to: value.offset };
+            let record = GroupRecord::Offset(key, Some(value));
+            Some((moved, batch(&record.encode_key(), record.encode_value().as_deref(), now)))
+        });
+
+        let shares = self.shares.finish(|it| logs.get(&(it.topic, it.partition)).cloned(), now);
+        let shares = shares.into_iter().map(|rewound| {
+            let topic = image.topic_by_id(rewound.share.topic).expect("its log is restored");
+            let moved = MovedOffset {
+                group: rewound.share.group.to_string(),
+                topic: topic.name.to_string(),
+                partition: rewound.share.partition,
+                from: rewound.from,
+                to: rewound.to,
+            };
+            (moved, batch(&rewound.key, rewound.value.as_deref(), now))
+        });
+        commits.chain(shares).collect()
+    }
+}
+
+impl Commit {
+    /// Returns the commit that replaces the latest one, if that is too new.
+    fn moved_into(self, log: &Range<i64>) -> Option<OffsetValue> {
+        let Self { latest, kept } = self;
+        // An offset below the start would make a consumer apply `auto.offset.reset`.
+        let offset =
+            kept.as_ref().map_or(log.start, |kept| kept.offset.max(log.start)).min(log.end);
+        // A mirror updates only the offsets that it has copied.
+        let leader_epoch = if latest.leader_epoch == COPIED_EPOCH { COPIED_EPOCH } else { -1 };
+        let commit_timestamp = latest.commit_timestamp;
+
+        (offset < latest.offset).then(|| OffsetValue {
+            offset,
+            leader_epoch,
+            commit_timestamp,
+            ..kept.unwrap_or(latest)
+        })
+    }
+}
+
+fn batch(key: &[u8], value: Option<&[u8]>, now: WallMs) -> Bytes {
+    let mut builder = BatchBuilder::new(BatchSpec::default());
+    builder.append(now.0, Some(key), value, &[]);
+    builder.build().expect("an uncompressed batch always builds")
 }

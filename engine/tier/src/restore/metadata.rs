@@ -1,70 +1,47 @@
-//! Builds the metadata log of a restored cluster from the backup.
-//!
-//! The restored node leads every partition. The other replicas are assigned to the ids that joining
-//! nodes will get, so replication resumes by itself.
+//! Builds the metadata of a restored cluster from the backup.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use millrace_engine::{BatchBuilder, BatchSpec, LeaderEpoch, Offset};
 use millrace_io::WallMs;
-use millrace_replication::controller::METADATA_VERSION;
-use millrace_replication::image::SNAPSHOT_BATCH_RECORDS_MAX;
-use millrace_replication::record::{PartitionRecord, ProducerIdsRecord};
-use millrace_replication::{BrokerId, Record, ResourceType, directory};
+use millrace_replication::controller::tier::{DISCARDED_COMMITS, REHEARSAL, SUPERSEDED};
+use millrace_replication::record::{ConfigRecord, ProducerIdsRecord};
+use millrace_replication::{BrokerId, Image, Record, ResourceType};
 
-use super::{NODE_ID, Restored};
-use crate::inspect::Catalog;
+use super::{Mode, Plan, Restored};
 
 /// Producer ids skip this many values, which the old cluster may have assigned after its backup.
 const PRODUCER_ID_MARGIN: i64 = 1_000_000;
+/// These cluster-wide settings describe the old cluster's nodes and history.
+const DROPPED: [&str; 3] = ["millrace.drained.nodes", SUPERSEDED, DISCARDED_COMMITS];
 
-/// Returns the first segment of the log.
-pub(super) fn log(
-    catalog: &Catalog,
-    partitions: &[Restored],
-    nodes: usize,
-    now: WallMs,
-) -> Vec<u8> {
-    let version = catalog.image.feature_level(METADATA_VERSION);
-    let (mut log, mut base_offset) = (Vec::new(), Offset(0));
-    for group in records(catalog, partitions, nodes).chunks(SNAPSHOT_BATCH_RECORDS_MAX) {
-        let mut builder = BatchBuilder::new(BatchSpec {
-            base_offset,
-            leader_epoch: LeaderEpoch(1),
-            ..BatchSpec::default()
-        });
-        for record in group {
-            builder.append(now.0, None, Some(&record.encode(version)), &[]);
-            base_offset = base_offset.next();
-        }
-        log.extend(builder.build().expect("an uncompressed batch always builds"));
-    }
-    log
-}
-
+/// Returns the metadata. Its partitions are still on the old brokers.
 #[expect(clippy::wildcard_enum_match_arm, reason = "all other records are kept unchanged")]
-fn records(catalog: &Catalog, partitions: &[Restored], nodes: usize) -> Vec<Record> {
-    let image = &catalog.image;
-    let restored: BTreeMap<_, _> =
-        partitions.iter().enumerate().map(|it| (it.1.manifest.prefix.partition, it)).collect();
+pub(super) fn image(plan: &Plan, partitions: &[Restored], now: WallMs) -> Arc<Image> {
+    let image = &plan.catalog.image;
+    let epochs: BTreeMap<_, _> =
+        partitions.iter().map(|it| (it.manifest.prefix.partition, it.leader_epoch)).collect();
     let has_topic =
-        |name: &str| image.topic(name).is_some_and(|it| restored.contains_key(&(it.id, 0)));
+        |name: &str| image.topic(name).is_some_and(|it| epochs.contains_key(&(it.id, 0)));
+
     let mut records = image.snapshot().expect("a backup has no open transaction");
     records.retain_mut(|record| match record {
         Record::RegisterBroker(_) | Record::RegisterController(_) | Record::ProducerIds(_) => false,
-        Record::Topic(it) => has_topic(&it.name),
-        Record::Config(it) if it.resource_type == ResourceType::Topic.id() => {
-            has_topic(&it.resource_name)
+        Record::Topic(topic) => has_topic(&topic.name),
+        Record::Config(setting) if setting.resource_type == ResourceType::Topic.id() => {
+            has_topic(&setting.resource_name)
         }
-        Record::Config(it) if it.resource_type == ResourceType::Broker.id() => {
-            it.resource_name.is_empty()
+        Record::Config(setting) if setting.resource_type == ResourceType::Broker.id() => {
+            setting.resource_name.is_empty() && !DROPPED.contains(&setting.name.as_str())
         }
-        Record::Partition(it) => {
-            let found = restored.get(&(it.topic_id, it.partition_id));
-            found.inspect(|(number, found)| place(it, found.leader_epoch, *number, nodes)).is_some()
+        Record::Partition(partition) => {
+            let epoch = epochs.get(&(partition.topic_id, partition.partition_id));
+            epoch.inspect(|epoch| partition.leader_epoch = epoch.0).is_some()
         }
         _ => true,
     });
+    records.extend(added_settings(plan, now));
+
     let used =
         partitions.iter().map(|it| it.producer_id_max).fold(image.next_producer_id(), i64::max);
     // Clients can invent producer ids, and must not be able to exhaust them.
@@ -74,30 +51,30 @@ fn records(catalog: &Catalog, partitions: &[Restored], nodes: usize) -> Vec<Reco
         broker_epoch: -1,
         next_producer_id,
     }));
-    records
+    Image::restore(0, &records).expect("whole topics were removed from a valid image")
 }
 
-/// Assigns the replicas of the `number`th partition, and spreads the preferred leaders evenly.
-fn place(record: &mut PartitionRecord, epoch: LeaderEpoch, number: usize, nodes: usize) {
-    let factor = (record.replicas.len() - record.removing_replicas.len()).min(nodes).max(1);
-    let others =
-        (NODE_ID + 1..).take(nodes.saturating_sub(1)).cycle().skip(number / factor % nodes.max(1));
-    let mut replicas: Vec<BrokerId> =
-        [NODE_ID].into_iter().chain(others).take(factor).map(BrokerId).collect();
-    replicas.rotate_left(number % factor);
-    *record = PartitionRecord {
-        partition_id: record.partition_id,
-        topic_id: record.topic_id,
-        directories: vec![directory::UNASSIGNED; factor],
-        replicas,
-        isr: vec![BrokerId(NODE_ID)],
-        removing_replicas: Vec::new(),
-        adding_replicas: Vec::new(),
-        leader: BrokerId(NODE_ID),
-        leader_epoch: epoch.0,
-        partition_epoch: 0,
-        leader_recovery_state: 0,
-        eligible_leader_replicas: None,
-        last_known_elr: None,
-    };
+fn added_settings(plan: &Plan, now: WallMs) -> Vec<Record> {
+    let mut cluster = plan.settings.cluster.clone();
+    if plan.options.mode == Mode::Rehearsal {
+        cluster.insert(REHEARSAL.to_owned(), "true".to_owned());
+    }
+    let discarded = plan.discarded.with(plan.cutoff.unwrap_or(now).0..now.0).to_string();
+    if !discarded.is_empty() {
+        cluster.insert(DISCARDED_COMMITS.to_owned(), discarded);
+    }
+
+    let topics = plan.settings.topics.iter().map(|(name, own)| (ResourceType::Topic, &**name, own));
+    let mut records = Vec::new();
+    for (kind, resource, settings) in topics.chain([(ResourceType::Broker, "", &cluster)]) {
+        records.extend(settings.iter().map(|(name, value)| {
+            Record::Config(ConfigRecord {
+                resource_type: kind.id(),
+                resource_name: resource.to_owned(),
+                name: name.clone(),
+                value: Some(value.clone()),
+            })
+        }));
+    }
+    records
 }

@@ -85,7 +85,7 @@ const CERTIFICATE: Check = warning(
 );
 const MIRROR_REMEDY: &str = "Run `millrace mirror status NAME` for the cause.";
 /// Each of these metrics of the admin port shows a problem if it is above zero.
-const METRICS: [(&str, Check); 11] = [
+const METRICS: [(&str, Check); 12] = [
     (
         "millrace_log_dirs_stalled",
         error(
@@ -126,6 +126,14 @@ const METRICS: [(&str, Check); 11] = [
             "compaction-failed",
             "The compaction of a partition has failed, so it keeps growing.",
             "Fix the cause in the node's log, and restart the node.",
+        ),
+    ),
+    (
+        "millrace_tier_replaced",
+        error(
+            "cluster-replaced",
+            "Another cluster was restored from this cluster's object store.",
+            "Move the clients to the restored cluster, and stop this one.",
         ),
     ),
     (

@@ -13,8 +13,12 @@ use proptest::prelude::*;
 
 use crate::state;
 
-const CONFIG: CoordinatorConfig =
-    CoordinatorConfig { updates_per_snapshot: 2, write_timeout_ms: 5, prune_interval_ms: 100 };
+const CONFIG: CoordinatorConfig = CoordinatorConfig {
+    updates_per_snapshot: 2,
+    write_timeout_ms: 5,
+    prune_interval_ms: 100,
+    history_ms: 0,
+};
 const INITIALIZE: StateOperation = StateOperation::Initialize { state_epoch: 0, start_offset: 0 };
 const READ: StateOperation = StateOperation::Read { leader_epoch: 0 };
 

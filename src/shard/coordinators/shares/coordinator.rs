@@ -82,6 +82,12 @@ impl CoordinatorsMut<'_> {
                 .unsigned("share.coordinator.snapshot.update.records.per.snapshot"),
             write_timeout_ms: view.unsigned("share.coordinator.write.timeout.ms"),
             prune_interval_ms: view.unsigned("share.coordinator.state.topic.prune.interval.ms"),
+            history_ms: self
+                .cx
+                .setup
+                .tier
+                .as_ref()
+                .map_or(0, millrace_tier::Settings::group_history_ms),
         };
         self.state.shares.coordinators.host(id, ShareCoordinator::new(config));
     }

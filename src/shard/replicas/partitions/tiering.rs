@@ -1,6 +1,7 @@
 //! Hosts the shard's [`Tier`]: it assigns the partitions, lends their logs and acts on the events.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use millrace_engine::{
     LeaderEpoch, Offset, ReadError, ReadOutcome, ReadRequest, TierEnd, TimestampOutcome,
@@ -16,7 +17,7 @@ use millrace_tier::{Assignment, ClusterView, Event, Found, Lookup, PartitionKey,
 use tracing::{info, warn};
 
 use super::Partition;
-use crate::config::tier::is_secret;
+use crate::config::tier::{broker_defaults, is_secret};
 use crate::logging::target;
 use crate::shard::context::tokens::TIER_OWNER;
 use crate::shard::context::{Context, Control, MessageBatch, OwnerResponse, PartitionId};
@@ -85,6 +86,7 @@ impl Partition {
             epoch: LeaderEpoch(known.leader_epoch),
             role,
             allows_loss: is_unclean || info.allows_unclean_election,
+            has_group_state: millrace_tier::has_group_state(&self.topic),
             metadata_offset: cx.image.offset(),
         })
     }
@@ -94,6 +96,7 @@ impl Replicas {
     pub(crate) fn begin_tiering(&mut self, cx: &Context) {
         let Some(tiering) = &mut self.tiering else { return };
         tiering.check_at = Some(cx.now.mono);
+        tiering.update_defaults(cx);
         set_quotas(cx);
         self.schedule_tiering(cx);
     }
@@ -133,6 +136,9 @@ impl Replicas {
     pub(crate) fn apply_delta_to_tier(&mut self, cx: &Context, delta: &ImageDelta) {
         if let Some(tiering) = self.tiering.as_mut().filter(|_| !delta.is_empty()) {
             tiering.tier.on_metadata_changed(cx.image.offset());
+            if delta.brokers_changed || delta.broker_settings_changed {
+                tiering.update_defaults(cx);
+            }
             set_quotas(cx);
         }
     }
@@ -161,9 +167,17 @@ impl Replicas {
     pub(crate) fn on_tier_due(&mut self, cx: &mut Context) {
         let (Some(tiering), Some(settings)) = (&mut self.tiering, &cx.setup.tier) else { return };
         tiering.wake_at = None;
-        let is_controller = cx.id == ShardId(0) && cx.control != Control::Elsewhere;
-        let view =
-            ClusterView { cluster_id: &cx.cluster_id, image: &cx.image, is_controller, is_secret };
+        let cluster_id = Arc::clone(&cx.cluster_id);
+        let image = Arc::clone(&cx.image);
+        let view = ClusterView {
+            cluster_id: &cluster_id,
+            image: &image,
+            node: BrokerId(cx.setup.node_id),
+            shard: cx.id.0,
+            shards: cx.setup.shards,
+            is_controller: cx.id == ShardId(0) && cx.control != Control::Elsewhere,
+            is_secret,
+        };
         if tiering.check_at <= Some(cx.now.mono) {
             tiering.check_at = Some(cx.now.mono.plus_ms(settings.check_interval_ms()));
             tiering.tier.check(cx.now, view, self.partitions.full > 0);
@@ -180,6 +194,9 @@ impl Replicas {
             }
             self.update_tier_wait(cx, id_of(key));
             self.handle_tier_events(cx);
+        }
+        if let Some(tiering) = &mut self.tiering {
+            tiering.tier.report_progress(view);
         }
         self.schedule_tiering(cx);
     }
@@ -307,6 +324,12 @@ impl Replicas {
 }
 
 impl Tiering {
+    fn update_defaults(&mut self, cx: &Context) {
+        if cx.id == ShardId(0) {
+            self.tier.set_defaults(broker_defaults(&cx.setup, &cx.image));
+        }
+    }
+
     fn publish(&mut self, cx: &Context) {
         self.checks = self.checks.saturating_add(1);
         if self.checks == UNINITIALIZED_CHECKS
@@ -326,6 +349,7 @@ impl Tiering {
         counters.tier_downloaded_bytes.set(gauges.traffic.bytes_read);
         counters.tier_corruptions.set(gauges.corruptions);
         counters.tier_failing.set(gauges.failing);
+        counters.tier_replaced.set(gauges.is_replaced.into());
         counters.tier_segments.set(gauges.segments);
         counters.tier_bytes.set(gauges.bytes);
         counters.tier_manifest_bytes.set(gauges.memory_bytes);

@@ -4,6 +4,7 @@
 //! log (`model.rs`). Meanwhile the nodes upload and delete, and `store.rs` checks the store after
 //! every change. [`play`] picks the steps from a seed, and tests use [`Run`] to script them.
 
+pub mod backups;
 pub mod boundaries;
 mod client;
 mod disasters;
@@ -47,6 +48,7 @@ pub(super) fn settings(rng: &mut Rng) -> Settings {
         task_interval_ms: 200,
         backoff_ms: (50, 400),
         sweep_delay_ms: SWEEP_DELAY_MS,
+        backup_retention_ms: 86_400_000,
         lookup_timeout_ms: 5_000,
         upload_quota: Quota::default(),
         fetch_quota: Quota::default(),

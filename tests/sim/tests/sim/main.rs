@@ -1,5 +1,6 @@
 //! Directed tests and fixed seeds of the simulator, and the contract suite of the drivers.
 
+mod backup;
 mod boundaries;
 mod cluster;
 mod contract;

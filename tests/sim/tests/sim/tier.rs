@@ -8,21 +8,21 @@ use millrace_sim::cluster::tier::{COMPACTED, Checked, Run, TIERED, play};
 use millrace_tier::format::{INDEX, LOG, Manifest, ObjectId};
 
 /// The time at which the simulation begins.
-const NOW_MS: i64 = 1_767_225_600_000;
+pub(crate) const NOW_MS: i64 = 1_767_225_600_000;
 
-fn started(nodes: usize) -> Checked<Run> {
+pub(crate) fn started(nodes: usize) -> Checked<Run> {
     let mut run = Run::new(0, nodes, false);
     run.begin(nodes).map(|()| run)
 }
 
 /// Returns a cluster whose log is mostly in the tier.
-fn filled(nodes: usize) -> Checked<Run> {
+pub(crate) fn filled(nodes: usize) -> Checked<Run> {
     let mut run = started(nodes)?;
     run.produce(60)?;
     run.settle().map(|()| run)
 }
 
-fn manifest(run: &Run) -> Manifest {
+pub(crate) fn manifest(run: &Run) -> Manifest {
     run.manifest().expect("something is uploaded").clone()
 }
 

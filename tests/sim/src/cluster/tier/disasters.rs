@@ -1,12 +1,9 @@
 //! Events that lose records on purpose, and the limits of what each may lose.
 
-use std::path::Path;
-
 use millrace_net::messages::delete_topics::DeleteTopicsRequest;
 use millrace_net::messages::elect_leaders::ElectLeadersRequest;
 use millrace_replication::controller::tier::Deletion;
-use millrace_tier::inspect::Catalog;
-use millrace_tier::restore;
+use millrace_tier::restore::{self, Options};
 
 use super::model::latest_values;
 use super::{COMPACTED, Checked, Run, TIERED};
@@ -92,16 +89,8 @@ impl Run {
 
     /// Runs `millrace tier restore`, and leaves the old cluster as it is.
     pub fn take_over(&mut self) -> Checked {
-        let nodes = self.cluster.terms.nodes;
-        self.command(|io| async move {
-            let catalog = restore::take_over(&io, &Catalog::read(&io).await?).await?;
-            let mut restored = Vec::new();
-            for partition in catalog.partitions() {
-                restored
-                    .push(restore::partition(&io, &catalog, partition, Path::new(LOG_DIR)).await?);
-            }
-            restore::finish(&io, &catalog, &mut restored, nodes, Path::new(LOG_DIR)).await
-        })?;
+        let options = Options { nodes: Some(self.cluster.terms.nodes), ..Options::new(LOG_DIR) };
+        self.command(|io| async move { restore::run(&io, &options).await })?;
         self.check_store()
     }
 

@@ -13,7 +13,7 @@ use millrace_io::{Completion, Now, Op};
 use millrace_replication::controller::tier::tier_id;
 use millrace_tier::format::{INDEX, LOG, Manifest, PAGE, Prefix};
 use millrace_tier::task::{Io, Tasks};
-use millrace_tier::{inspect, manifest};
+use millrace_tier::{has_group_state, inspect, manifest};
 
 use super::{CACHE_BYTES, COMPACTED, Checked, Run, TIERED};
 
@@ -127,7 +127,9 @@ impl Run {
 
     pub(super) fn check_content(&mut self) -> Checked {
         let mut named = Vec::new();
-        for manifest in self.seen.manifests.clone().into_iter().flatten() {
+        let surveys = self.plan_restore()?.partitions.into_iter();
+        let groups = surveys.filter(|it| has_group_state(&it.topic)).map(|survey| survey.manifest);
+        for manifest in self.seen.manifests.clone().into_iter().flatten().chain(groups) {
             named.extend(keys_of(&manifest).chain([manifest.prefix.manifest()]));
             let damage =
                 self.command(|io| async move { inspect::verify(&io, &manifest).await })?.damage;

@@ -1,0 +1,41 @@
+//! A leader that must not write to the store. It still serves the records that are there.
+
+use millrace_engine::Log;
+use millrace_io::Op;
+
+use super::{Partition, RELOAD_MS};
+use crate::access::Access;
+use crate::control::Control;
+use crate::service::Env;
+
+impl Partition {
+    pub(super) fn lead_without_writing<M>(
+        &mut self,
+        env: &mut Env,
+        control: &Control,
+        log: &mut Log,
+        ops: &mut Vec<Op<M>>,
+    ) {
+        let prefix = self.assignment.prefix;
+        env.end_upload(prefix.partition);
+
+        // The cluster that owns the store applies its retention meanwhile.
+        if let Some(manifest) = &self.manifest
+            && control.access() == Access::Rehearsal
+        {
+            let start = manifest.start.min(log.local_start_offset());
+            if start > log.log_start_offset() {
+                let _ = log.advance_log_start(env.now, start, ops);
+            }
+        }
+
+        let due = self.loaded_at.map_or(env.now.mono, |at| at.plus_ms(RELOAD_MS));
+        if prefix.tier.is_none() || self.manifest.is_some() && !self.is_outdated {
+            self.failures = 0;
+        } else if due <= env.now.mono {
+            self.load(env, control);
+        } else {
+            env.visit_at(due, prefix.partition);
+        }
+    }
+}

@@ -1,0 +1,284 @@
+//! Tells a restore up to which time the store has all records, so that it can discard the group
+//! offsets that were committed later.
+//!
+//! Each shard of a cluster with groups keeps one [`Report`] in the store. With several brokers, it
+//! renews the report regularly, because any of them may fall silent while the others upload commits.
+//! A single broker writes only while records wait. A commit is uploaded after the reports that
+//! cover it were due, so it is normally kept.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use millrace_engine::{Log, Offset};
+use millrace_io::{Mono, WallMs};
+use millrace_replication::BrokerId;
+
+use crate::control::ClusterView;
+use crate::format::{Manifest, decode, encode};
+use crate::partition::Partition;
+use crate::service::{Env, Output};
+use crate::task::Io;
+use crate::{Assignment, OFFSETS_TOPIC, PartitionKey, Result, Role};
+
+/// The time that stands for "no record is waiting".
+pub(crate) const NEVER: WallMs = WallMs(i64::MAX);
+/// The most samples of one log's end.
+const SAMPLES_MAX: usize = 16;
+/// How long a report's renewal may be late.
+const GRACE_MS: u64 = 5_000;
+
+/// Returns the time between two reports, in whole check intervals.
+fn renewal_ms(env: &Env) -> u64 {
+    let ms = (env.settings.upload_interval_ms / 5).min(60_000);
+    ms - ms % env.settings.check_interval_ms()
+}
+
+/// The state of the partitions that one shard leads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Report {
+    pub broker_epoch: i64,
+    /// The number of the broker's shards.
+    pub shards: u32,
+    /// A shard that has not renewed a report with a limit by then is down or cannot reach the store.
+    pub expires_at: WallMs,
+    /// The store has all records that were appended before this time.
+    pub complete_until: WallMs,
+}
+
+impl Report {
+    pub(crate) fn key(generation: i32, broker: BrokerId, shard: u32) -> String {
+        format!("progress/{generation:010}-{broker}-{shard}")
+    }
+
+    /// Returns `None` if the object is missing or corrupt.
+    pub(crate) async fn read(io: &Io, key: &str) -> Result<Option<Self>> {
+        let Some((bytes, _)) = io.find(key).await? else { return Ok(None) };
+        let report = decode(key, &bytes, |reader| {
+            Ok(Self {
+                broker_epoch: reader.i64()?,
+                shards: reader.u32()?,
+                expires_at: WallMs(reader.i64()?),
+                complete_until: WallMs(reader.i64()?),
+            })
+        });
+        Ok(report.ok())
+    }
+
+    /// The write is conditional, so that a delayed one cannot replace a later report.
+    async fn write(self, io: &Io, key: &str, mut version: Option<String>) -> Result<Written> {
+        if version.is_none() {
+            version = io.find(key).await?.map(|(_, version)| version);
+        }
+        let body = encode(key, |writer| {
+            writer.i64(self.broker_epoch);
+            writer.u32(self.shards);
+            writer.i64(self.expires_at.0);
+            writer.i64(self.complete_until.0);
+            writer.i64(io.random().cast_signed());
+        });
+        let version = io.swap(key, version, body).await?;
+        Ok(Written { report: self, key: key.to_owned(), version, at: io.now().mono })
+    }
+}
+
+/// A report that is in the store.
+pub(crate) struct Written {
+    report: Report,
+    key: String,
+    version: String,
+    at: Mono,
+}
+
+/// Derives the time up to which one log is uploaded from samples of its end.
+struct Samples {
+    waiting: VecDeque<(WallMs, Offset)>,
+    /// The time of the last sample that was uploaded.
+    uploaded_until: Option<WallMs>,
+    /// The log's entry in [`Progress::incomplete`].
+    complete_until: Option<WallMs>,
+}
+
+impl Samples {
+    /// Returns the time up to which the log is uploaded, or `None` until its manifest is read.
+    fn update(&mut self, env: &Env, partition: &Partition, log: &Log) -> Option<WallMs> {
+        let now = env.now.wall;
+        let uploaded = partition.common_end(log).unwrap_or_default().max(log.local_start_offset());
+        if uploaded >= log.log_end_offset() || log.spec().config.is_copy_disabled {
+            self.waiting.clear();
+            self.uploaded_until = Some(now);
+            return Some(NEVER);
+        }
+
+        while let Some(&(time, _)) = self.waiting.front().filter(|(_, end)| *end <= uploaded) {
+            self.uploaded_until = Some(time);
+            self.waiting.pop_front();
+        }
+        let step_ms = env.settings.upload_interval_ms / 8;
+        let is_due = self.waiting.back().is_none_or(|(time, _)| now.0.abs_diff(time.0) > step_ms);
+        if is_due {
+            self.waiting.truncate(SAMPLES_MAX - 1);
+            self.waiting.push_back((now, log.log_end_offset()));
+        }
+
+        let inherited = match &partition.manifest {
+            Some(manifest) => Some(last_record_time(manifest)),
+            None => (partition.failures > 0).then_some(WallMs(0)),
+        };
+        self.uploaded_until.or(inherited)
+    }
+}
+
+/// The records that an earlier leader has left are younger than the last uploaded one.
+pub(crate) fn last_record_time(manifest: &Manifest) -> WallMs {
+    let last = manifest.entries().next_back();
+    WallMs(last.map_or(0, |entry| entry.max_timestamp.min(entry.uploaded_ms).max(0)))
+}
+
+/// Keeps one shard's report current.
+#[derive(Default)]
+pub(crate) struct Progress {
+    logs: BTreeMap<PartitionKey, Samples>,
+    /// The time up to which each log is uploaded, unless it is complete. Unknown times come first.
+    incomplete: BTreeSet<(Option<WallMs>, PartitionKey)>,
+    /// For each log with the state of groups, an offset and the time when it may be uploaded.
+    held: BTreeMap<PartitionKey, (Offset, Mono)>,
+    written: Option<Written>,
+    has_other_brokers: bool,
+    is_busy: bool,
+    retry_at: Mono,
+    /// The number of writes in a row that have failed.
+    pub failures: u32,
+}
+
+impl Progress {
+    /// Starts to track a replica, before its first append.
+    pub(crate) fn add(&mut self, env: &Env, assignment: Assignment, log: &Log) {
+        if assignment.role == Role::Follower || assignment.has_group_state {
+            return;
+        }
+        let key = assignment.prefix.partition;
+        let waiting = VecDeque::from([(env.now.wall, log.log_end_offset())]);
+        self.logs.insert(key, Samples { waiting, uploaded_until: None, complete_until: None });
+        self.incomplete.insert((None, key));
+    }
+
+    pub(crate) fn remove(&mut self, key: PartitionKey) {
+        self.held.remove(&key);
+        if let Some(samples) = self.logs.remove(&key) {
+            self.incomplete.remove(&(samples.complete_until, key));
+        }
+    }
+
+    /// Samples a log, or raises its upload limit if it has the state of groups.
+    pub(crate) fn observe(&mut self, env: &mut Env, partition: &mut Partition, log: &Log) {
+        let key = partition.assignment.prefix.partition;
+        if let Some(samples) = self.logs.get_mut(&key) {
+            self.incomplete.remove(&(samples.complete_until, key));
+            samples.complete_until = samples.update(env, partition, log);
+            if samples.complete_until != Some(NEVER) {
+                self.incomplete.insert((samples.complete_until, key));
+            }
+        } else if partition.leader.is_some() {
+            self.hold_back(env, partition, log);
+        }
+    }
+
+    fn hold_back(&mut self, env: &mut Env, partition: &mut Partition, log: &Log) {
+        let key = partition.assignment.prefix.partition;
+        let now = env.now.mono;
+        let is_reported = self
+            .written
+            .as_ref()
+            .is_some_and(|written| written.report.complete_until <= self.known_complete_until());
+        if let Some(&(end, _)) = self.held.get(&key).filter(|(_, at)| *at <= now && is_reported) {
+            partition.upload_limit = end;
+            self.held.remove(&key);
+        }
+
+        // A transactional commit counts from its marker on.
+        let end = log.last_stable_offset();
+        if end > partition.upload_limit {
+            let check_ms = env.settings.check_interval_ms();
+            let others_ms = if self.has_other_brokers { renewal_ms(env) + check_ms } else { 0 };
+            let hold_ms = others_ms + check_ms * 5 / 4;
+            let (_, at) = *self.held.entry(key).or_insert((end, now.plus_ms(hold_ms)));
+            if at > now {
+                env.visit_at(at, key);
+            }
+        }
+    }
+
+    fn known_complete_until(&self) -> WallMs {
+        let first_known = (Some(WallMs(i64::MIN)), (millrace_wire::Uuid::ZERO, 0));
+        self.incomplete.range(first_known..).next().and_then(|(time, _)| *time).unwrap_or(NEVER)
+    }
+
+    /// Starts to write the report if that is due. The store must be writable.
+    pub(crate) fn advance(&mut self, env: &mut Env, view: ClusterView<'_>, generation: i32) {
+        let now = env.now;
+        if self.is_busy || now.mono < self.retry_at || view.image.topic(OFFSETS_TOPIC).is_none() {
+            return;
+        }
+        // A dedicated controller has no records.
+        let Some(broker) = view.image.broker(view.node) else { return };
+
+        let mut complete_until = self.known_complete_until();
+        if self.incomplete.first().is_some_and(|(time, _)| time.is_none()) {
+            // The previous report stands for the logs whose manifests are being read.
+            let Some(written) = &self.written else { return };
+            complete_until = complete_until.min(written.report.complete_until);
+        }
+
+        let check_ms = env.settings.check_interval_ms();
+        self.has_other_brokers = view.image.brokers().nth(1).is_some();
+        if self.has_other_brokers {
+            // The samples are up to one check old.
+            complete_until = complete_until.min(WallMs(now.wall.0 - check_ms.cast_signed()));
+        }
+
+        let is_due = self.written.as_ref().is_none_or(|Written { report, at, .. }| {
+            let is_old = at.plus_ms(renewal_ms(env).max(check_ms) - check_ms / 2) <= now.mono;
+            let is_renewed = report.complete_until != NEVER && (is_old || complete_until == NEVER);
+            is_renewed
+                || complete_until < report.complete_until
+                || broker.epoch != report.broker_epoch
+        });
+        if !is_due {
+            return;
+        }
+
+        let report = Report {
+            broker_epoch: broker.epoch,
+            shards: view.shards.into(),
+            expires_at: WallMs(now.wall.0 + (renewal_ms(env) + GRACE_MS).cast_signed()),
+            complete_until,
+        };
+        let key = Report::key(generation, view.node, view.shard.into());
+        let previous = self.written.as_ref().filter(|written| written.key == key);
+        let version = previous.map(|written| written.version.clone());
+        self.is_busy = true;
+        env.spawn(|io| async move { report.write(&io, &key, version).await }, Output::Reported);
+    }
+
+    /// Makes the next report due, because the store may get a new generation.
+    pub(crate) fn suspend(&mut self) {
+        self.written = None;
+    }
+
+    pub(crate) fn on_written(&mut self, env: &mut Env, result: Result<Written>) {
+        self.is_busy = false;
+        match result {
+            Ok(written) => {
+                self.written = Some(written);
+                self.failures = 0;
+            }
+            Err(error) => {
+                // There is no backoff, so that the report precedes the commits after an outage.
+                self.retry_at = env.now.mono.plus_ms(env.settings.check_interval_ms() / 2);
+                self.written = None;
+                if self.failures == 0 {
+                    env.on_failure(None, &mut self.failures, error);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,222 @@
+//! Finds out what the store really has of a partition.
+//!
+//! A copy of a live bucket is not of one instant: a manifest may name objects that were not copied,
+//! or be older than its objects. The survey takes every complete entry that continues the log,
+//! whether or not the manifest names it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use millrace_engine::{BatchIter, EpochEntry, Offset};
+
+use crate::format::{Entry, INDEX, LOG, Manifest, ObjectId, PAGE, Page, Prefix};
+use crate::inspect::Catalog;
+use crate::task::Io;
+use crate::{Error, Result, manifest, read};
+
+/// What a restore brings back of one partition.
+#[derive(Clone, Debug)]
+pub struct Survey {
+    /// The topic's name.
+    pub topic: Arc<str>,
+    /// The restored entries, with the version of the stored manifest. Later records are lost.
+    pub manifest: Manifest,
+    /// How that differs from the stored manifest.
+    pub(super) findings: Vec<String>,
+    /// The first offset of the entries that the stored manifest does not name.
+    pub(super) unnamed_from: Option<Offset>,
+    /// Whether the log ends before records that had been uploaded.
+    pub(super) is_shortened: bool,
+    /// Whether complete entries lie beyond a gap, and would be deleted.
+    pub(super) discards_entries: bool,
+}
+
+impl Survey {
+    pub(super) async fn read(
+        io: &Io,
+        catalog: &Catalog,
+        topic: Arc<str>,
+        prefix: Prefix,
+    ) -> Result<Self> {
+        const ATTEMPTS: usize = 3;
+
+        let mut survey = Self {
+            topic,
+            manifest: Manifest::absent(prefix),
+            findings: Vec::new(),
+            unnamed_from: None,
+            is_shortened: false,
+            discards_entries: false,
+        };
+        if !catalog.has_records(prefix) {
+            return Ok(survey);
+        }
+
+        // A leader that is still running may commit between the two reads.
+        let mut keys = BTreeSet::new();
+        for _ in 0..ATTEMPTS {
+            survey.manifest = load_what_exists(io, prefix).await?;
+            keys = io.list(&prefix.to_string()).await?.into_iter().collect();
+            if is_consistent(&survey.manifest, &keys) {
+                return Ok(survey);
+            }
+        }
+
+        survey.rebuild(io, &keys).await?;
+        Ok(survey)
+    }
+
+    pub(super) fn name(&self) -> String {
+        format!("{}-{}", self.topic, self.manifest.prefix.partition.1)
+    }
+
+    async fn rebuild(&mut self, io: &Io, keys: &BTreeSet<String>) -> Result<()> {
+        let stored = self.manifest.clone();
+        let prefix = stored.prefix;
+        let ids: BTreeSet<ObjectId> = keys.iter().filter_map(|key| ObjectId::of_key(key)).collect();
+        let named: BTreeMap<Offset, Entry> =
+            stored.entries().map(|entry| (entry.id.base.max(stored.start), *entry)).collect();
+
+        let first_object = ids.first().filter(|_| stored.version.is_none());
+        self.manifest.reset(first_object.map_or(stored.start, |id| id.base));
+        self.manifest.sequence = ids.iter().map(|id| id.sequence).fold(stored.sequence, i64::max);
+
+        loop {
+            let end = self.manifest.end;
+            let mut later = named.range(end..).map(|(base, entry)| (*base, *entry));
+            let complete = later.find(|(_, entry)| exists(prefix, entry, keys));
+            if let Some((_, entry)) = complete.filter(|(base, _)| *base == end) {
+                self.push(entry);
+                continue;
+            }
+            if self.push_unnamed(io, &ids).await? {
+                continue;
+            }
+            let Some((resumed, _)) = complete else { break };
+            if !self.bridge_gap(named.get(&end), resumed) {
+                self.discards_entries = true;
+                break;
+            }
+        }
+
+        let end = self.manifest.end;
+        self.manifest.epochs.truncate_from_end(end);
+        self.is_shortened = end < stored.end || ids.last().is_some_and(|id| id.base > end);
+        if self.is_shortened {
+            self.report(&format!("uploaded offsets from {end} on are lost: objects are missing"));
+        }
+        if let Some(from) = self.unnamed_from {
+            self.report(&format!(
+                "its manifest is rebuilt from the objects, from offset {from} on"
+            ));
+        }
+        Ok(())
+    }
+
+    fn push(&mut self, entry: Entry) {
+        self.manifest.recent.push(entry);
+        self.manifest.end = entry.end;
+    }
+
+    /// Continues with the newest intact object that has the next offset. Returns false if there is
+    /// none.
+    async fn push_unnamed(&mut self, io: &Io, ids: &BTreeSet<ObjectId>) -> Result<bool> {
+        let base = self.manifest.end;
+        let at_or_before =
+            ids.range(..=ObjectId { base, sequence: i64::MAX, nonce: u64::MAX }).rev();
+        // Only the first entry may begin below the log start.
+        let is_first = self.manifest.recent.is_empty();
+        let candidates: Vec<ObjectId> =
+            at_or_before.take_while(|id| id.base == base || is_first).copied().collect();
+
+        for id in candidates {
+            let mut entry =
+                Entry { id, end: base, bytes: 0, max_timestamp: -1, uploaded_ms: io.now().wall.0 };
+            let (index, batches) = match read::entry(io, self.manifest.prefix, entry).await {
+                Err(error) if error.is_damage() => continue,
+                result => result?,
+            };
+            let Some(last) = index.chunks.last().filter(|chunk| chunk.end > base) else { continue };
+
+            entry.end = last.end;
+            entry.bytes = last.position.saturating_add(last.length);
+            entry.max_timestamp = index.chunks.iter().map(|it| it.max_timestamp).fold(-1, i64::max);
+            self.record_epochs(&batches);
+            self.unnamed_from.get_or_insert(base);
+            self.push(entry);
+            return Ok(true);
+        }
+        Ok(false)
+    }
+
+    fn record_epochs(&mut self, batches: &[u8]) {
+        let Manifest { epochs, leader_epoch, .. } = &mut self.manifest;
+        for batch in BatchIter::new(batches) {
+            let epoch = batch.header.leader_epoch;
+            if epoch.0 >= 0 && epochs.latest().is_none_or(|latest| latest.epoch < epoch) {
+                epochs.assign(EpochEntry { epoch, start_offset: batch.header.base_offset });
+                *leader_epoch = epoch.max(*leader_epoch);
+            }
+        }
+    }
+
+    /// Continues a tiered log across missing objects. A downloaded log cannot have a gap.
+    fn bridge_gap(&mut self, missing: Option<&Entry>, resumed: Offset) -> bool {
+        let first = self.manifest.end;
+        if self.manifest.prefix.tier.is_none() {
+            return false;
+        }
+
+        if self.manifest.recent.is_empty() {
+            // Retention deletes the oldest objects while a bucket is copied.
+            self.manifest.reset(resumed);
+            let last = resumed.0 - 1;
+            self.report(&format!("the offsets {first} to {last} are lost: objects are missing"));
+        } else if let Some(entry) = missing {
+            self.push(*entry);
+            let last = entry.end.0 - 1;
+            self.report(&format!(
+                "reads of the offsets {first} to {last} fail until their objects are put back"
+            ));
+        }
+        self.manifest.end > first
+    }
+
+    fn report(&mut self, finding: &str) {
+        self.findings.push(format!("{}: {finding}", self.name()));
+    }
+}
+
+/// Reads a manifest without the pages that are missing.
+async fn load_what_exists(io: &Io, prefix: Prefix) -> Result<Manifest> {
+    let error = match manifest::load(io, prefix, &[]).await {
+        Err(error) if error.is_damage() => error,
+        result => return result,
+    };
+
+    let (bytes, version) = io.find(&prefix.manifest()).await?.ok_or(error)?;
+    let mut manifest = Manifest::decode(prefix, &bytes, version)?;
+    for Page { id, .. } in std::mem::take(&mut manifest.pages) {
+        let key = prefix.object(id, PAGE);
+        let found = io.find(&key).await?;
+        manifest.pages.extend(found.and_then(|(bytes, _)| Page::decode(id, &key, &bytes).ok()));
+    }
+
+    if !manifest.is_ordered() {
+        return Err(Error::corrupt(&prefix.manifest(), "its offsets are out of order"));
+    }
+    Ok(manifest)
+}
+
+fn exists(prefix: Prefix, entry: &Entry, keys: &BTreeSet<String>) -> bool {
+    [LOG, INDEX].iter().all(|suffix| keys.contains(&prefix.object(entry.id, suffix)))
+}
+
+/// Returns whether every offset of a manifest has its objects, and no object proves it outdated.
+fn is_consistent(manifest: &Manifest, keys: &BTreeSet<String>) -> bool {
+    let end = manifest.entries().try_fold(manifest.start, |end, entry| {
+        (entry.id.base <= end && exists(manifest.prefix, entry, keys)).then_some(entry.end)
+    });
+    let mut ids = keys.iter().filter_map(|key| ObjectId::of_key(key));
+    end == Some(manifest.end) && ids.all(|id| id.sequence <= manifest.sequence + 1)
+}

@@ -1,0 +1,126 @@
+//! The operator's steps around a restore, and a group whose offset it brings back.
+
+use millrace_net::messages::find_coordinator::FindCoordinatorRequest;
+use millrace_net::messages::incremental_alter_configs::{
+    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
+};
+use millrace_net::messages::offset_commit::{
+    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
+use millrace_replication::controller::tier::SUPERSEDED;
+use millrace_tier::restore::{self, Mode, Options, Outcome, Plan};
+
+use super::{Checked, Run, TIERED};
+use crate::cluster::node::Node;
+use crate::cluster::rules::Rules;
+use crate::setup::LOG_DIR;
+
+/// The paths and the contents of a disk's files.
+pub type Files = Vec<(String, Vec<u8>)>;
+
+const GROUP: &str = "application";
+
+impl Run {
+    /// Returns the options of a restore onto a node's disk.
+    pub fn restore_options(mode: Mode) -> Options {
+        Options { mode, ..Options::new(LOG_DIR) }
+    }
+
+    /// Returns what a restore would bring back now.
+    pub fn plan_restore(&mut self) -> Checked<Plan> {
+        self.command(|io| async move { Plan::read(&io, &Options::new(LOG_DIR)).await })
+    }
+
+    /// Runs a restore, and returns its files instead of starting a node on them.
+    pub fn run_restore(&mut self, options: Options) -> Checked<(Outcome, Files)> {
+        let outcome = self.command(|io| async move { restore::run(&io, &options).await })?;
+        let files = std::mem::take(&mut self.seen.files).into_iter();
+        Ok((
+            outcome,
+            files.map(|(path, bytes)| (path.display().to_string(), bytes.into())).collect(),
+        ))
+    }
+
+    /// Copies the disk of a single node.
+    pub fn copy_disk(&self) -> Files {
+        self.cluster.nodes[0].copy_disk()
+    }
+
+    /// Restarts a single node on these files.
+    pub fn start_on(&mut self, files: &Files) -> Checked {
+        self.without(0, |run| run.cluster.nodes[0].restore_disk(files));
+        self.cluster.rules = Rules::default();
+        self.wait("the node serves", |run| run.cluster.nodes[0].is_serving())
+    }
+
+    /// Makes the checks expect a restore that has shortened the tiered topic.
+    pub fn expect_end(&mut self, outcome: &Outcome) {
+        let restored =
+            outcome.partitions.iter().find(|it| &*it.topic == TIERED).expect("it exists");
+        self.model.truncate(restored.manifest.end.0);
+        self.seen.manifests[0] = Some(restored.manifest.clone());
+    }
+
+    /// Takes the store from one node.
+    pub fn disconnect_from_store(&mut self, node: usize) {
+        let unreachable = millrace_world::Store::default();
+        unreachable.lock().faults.unavailable = 1_000;
+        self.cluster.nodes[node].world.set_store(unreachable);
+    }
+
+    /// Returns whether a node reports that it cannot use the store.
+    pub fn is_failing(&self) -> bool {
+        self.cluster.nodes.iter().flat_map(Node::counters).any(|it| it.tier_failing.get() > 0)
+    }
+
+    /// Returns whether every node reports that its cluster was replaced.
+    pub fn is_replaced(&self) -> bool {
+        self.cluster.nodes.iter().all(|node| node.counters().any(|it| it.tier_replaced.get() > 0))
+    }
+
+    /// Chooses the cluster's metadata over the newest backup.
+    pub fn supersede_backup(&mut self) -> Checked {
+        let newest = self.plan_restore()?.catalog.backup;
+        self.configure_broker("", SUPERSEDED, &newest.to_string())
+    }
+
+    /// Sets a dynamic setting of the broker with this id, or of all if it is empty.
+    pub fn configure_broker(&mut self, id: &str, name: &str, value: &str) -> Checked {
+        let value = Some(value.to_owned());
+        let configs = vec![AlterableConfig { name: name.to_owned(), config_operation: 0, value }];
+        let resource = AlterConfigsResource { resource_type: 4, resource_name: id.into(), configs };
+        let request =
+            IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: false };
+        self.retry(TIERED, &request, 1, |it| (it.responses[0].error_code == 0).then_some(()))
+    }
+
+    /// Commits an offset of the tiered topic, and waits until the store has the commit.
+    pub fn commit_and_upload(&mut self, committed_offset: i64) -> Checked {
+        let find = FindCoordinatorRequest { key: GROUP.to_owned(), ..Default::default() };
+        let id = self.retry(TIERED, &find, 3, |it| usize::try_from(it.node_id).ok())?;
+        let before = self.uploaded_commits()?;
+
+        let partitions =
+            vec![OffsetCommitRequestPartition { committed_offset, ..Default::default() }];
+        let topic =
+            OffsetCommitRequestTopic { name: TIERED.into(), partitions, ..Default::default() };
+        let request = OffsetCommitRequest {
+            group_id: GROUP.into(),
+            topics: vec![topic],
+            ..Default::default()
+        };
+        self.until("the offset is committed", |run| {
+            let response = run.call(id - 1, &request, 8)?;
+            Ok(response.filter(|it| it.topics[0].partitions[0].error_code == 0))
+        })?;
+        self.until("the commit is uploaded", |run| {
+            Ok((run.uploaded_commits()? > before).then_some(()))
+        })
+    }
+
+    fn uploaded_commits(&mut self) -> Checked<i64> {
+        let partitions = self.plan_restore()?.partitions.into_iter();
+        let groups = partitions.filter(|it| millrace_tier::has_group_state(&it.topic));
+        Ok(groups.map(|survey| survey.manifest.end.0).sum())
+    }
+}

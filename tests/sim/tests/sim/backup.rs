@@ -1,0 +1,290 @@
+//! Backups outlive the mistakes after a disaster, and restores neither destroy nor skip records.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use millrace_sim::cluster::tier::{COMPACTED, Checked, Run, TIERED};
+use millrace_tier::format::{Entry, ObjectId};
+use millrace_tier::restore::{Mode, Options, Outcome};
+
+use crate::tier::{NOW_MS, filled, manifest};
+
+fn objects(run: &Run) -> BTreeMap<String, (Bytes, u64)> {
+    run.store.lock().objects.clone()
+}
+
+fn remove_objects(run: &Run, id: ObjectId) {
+    run.store.lock().objects.retain(|key, _| ObjectId::of_key(key) != Some(id));
+}
+
+fn has_warning(run: &mut Run, words: &str) -> Checked<bool> {
+    Ok(run.plan_restore()?.warnings.iter().any(|warning| warning.contains(words)))
+}
+
+/// Restores a single node, and starts it.
+fn restore(run: &mut Run, options: Options) -> Checked<Outcome> {
+    let (outcome, files) = run.without(0, |run| run.run_restore(options))?;
+    run.expect_end(&outcome);
+    run.start_on(&files).map(|()| outcome)
+}
+
+fn take_over() -> Options {
+    Run::restore_options(Mode::TakeOver)
+}
+
+/// Returns the offset to which a restore would move the group back.
+fn moved_to(run: &mut Run) -> Checked<Option<i64>> {
+    let (outcome, _) = run.run_restore(Run::restore_options(Mode::Rehearsal))?;
+    Ok(outcome.moved.first().map(|moved| moved.to))
+}
+
+/// Returns a node whose records are older than the default retention, and stay by its own setting.
+fn with_old_records() -> Checked<Run> {
+    let mut run = crate::tier::started(1)?;
+    run.configure_broker("1", "log.retention.ms", "-1")?;
+    (0..20).try_for_each(|_| run.produce_batch(0, NOW_MS - 30 * 86_400_000))?;
+    run.produce_batch(0, NOW_MS)?;
+    run.settle().map(|()| run)
+}
+
+#[test]
+fn restored_topic_keeps_its_retention_even_if_that_is_unknown() -> Checked {
+    for is_known in [true, false] {
+        let mut run = with_old_records()?;
+        run.store.lock().objects.retain(|key, _| is_known || !key.starts_with("defaults/"));
+        assert_eq!(has_warning(&mut run, "retention.ms is unknown")?, !is_known);
+
+        restore(&mut run, take_over())?;
+        run.settle()?;
+        assert_eq!(run.list_offset(TIERED, -2)?, 0);
+    }
+    Ok(())
+}
+
+#[test]
+fn records_that_expired_during_the_outage_are_listed_and_can_be_kept() -> Checked {
+    let mut run = crate::tier::started(1)?;
+    run.configure(&[("retention.ms", "60000")])?;
+    run.produce_batch(0, NOW_MS)?;
+    run.settle()?;
+    assert!(!has_warning(&mut run, "--keep-expired")?);
+
+    run.without(0, |run| run.pass(70_000))?;
+    run.store.lock().faults.unavailable = 1_000;
+    run.allow_deletion(run.end());
+    run.pass(100)?;
+    assert!(has_warning(&mut run, "--keep-expired")?);
+    restore(&mut run, Options { keeps_expired: true, ..take_over() })?;
+    run.settle()?;
+    assert_eq!(run.list_offset(TIERED, -2)?, 0);
+    Ok(())
+}
+
+#[test]
+fn node_on_an_old_disk_writes_only_after_the_operator_has_chosen_it() -> Checked {
+    let mut run = filled(1)?;
+    let old_disk = run.copy_disk();
+    run.configure(&[("retention.ms", "-1")])?;
+    run.settle()?;
+    let before = objects(&run);
+    let newest = run.plan_restore()?.catalog.backup;
+
+    // The node's metadata offset overtakes the backup's.
+    run.start_on(&old_disk)?;
+    for bytes in 100_000..100_012 {
+        run.configure(&[("max.message.bytes", &bytes.to_string())])?;
+    }
+    run.kill(0)?;
+    run.produce(10)?;
+    run.read_all()?;
+    run.pass(3_000)?;
+    assert!(run.is_failing() && objects(&run) == before);
+
+    run.supersede_backup()?;
+    run.settle()?;
+    assert!(!run.is_failing());
+    for bytes in 200_000..200_015 {
+        run.configure(&[("max.message.bytes", &bytes.to_string())])?;
+        run.pass(500)?;
+    }
+    assert_eq!(objects(&run).keys().filter(|key| key.starts_with("metadata/")).count(), 11);
+
+    let plan = restore(&mut run, Options { backup: Some(newest), ..take_over() })?.plan;
+    assert_eq!(plan.catalog.image.topic_config(TIERED).unwrap()["retention.ms"], "-1");
+    assert!(plan.warnings.iter().any(|warning| warning.contains("has other settings")));
+    run.produce(5)?;
+    run.settle()?;
+    run.read_all()
+}
+
+#[test]
+fn old_disk_that_lacks_no_change_keeps_its_backups_current() -> Checked {
+    let mut run = filled(1)?;
+    let old_disk = run.copy_disk();
+    (0..8).try_for_each(|_| run.kill(0).and_then(|()| run.pass(1_000)))?;
+
+    run.start_on(&old_disk)?;
+    run.configure(&[("retention.ms", "-1")])?;
+    run.settle()?;
+    assert_eq!(
+        run.plan_restore()?.catalog.image.topic_config(TIERED).unwrap()["retention.ms"],
+        "-1"
+    );
+    Ok(())
+}
+
+#[test]
+fn empty_node_with_the_clusters_id_changes_nothing_in_the_store() -> Checked {
+    for is_restored in [false, true] {
+        let mut run = filled(1)?;
+        let mut disk = if is_restored { run.run_restore(take_over())?.1 } else { run.copy_disk() };
+        disk.retain(|(path, _)| path.ends_with("meta.properties"));
+        let before = objects(&run);
+
+        run.start_on(&disk)?;
+        run.configure_broker("", "log.retention.ms", "1")?;
+        run.pass(3_000)?;
+        assert!(run.is_failing() && objects(&run) == before);
+    }
+    Ok(())
+}
+
+#[test]
+fn idle_cluster_and_earlier_restore_report_that_they_were_replaced() -> Checked {
+    let mut run = filled(1)?;
+    assert!(!run.is_replaced());
+    let (_, first) = run.run_restore(take_over())?;
+    run.wait("the old cluster notices", Run::is_replaced)?;
+
+    run.run_restore(take_over())?;
+    let before = objects(&run);
+    run.start_on(&first)?;
+    run.wait("the first restored cluster notices", Run::is_replaced)?;
+    assert_eq!(objects(&run), before);
+    Ok(())
+}
+
+#[test]
+fn rehearsal_serves_the_records_and_changes_nothing() -> Checked {
+    let mut run = filled(1)?;
+    run.produce_keyed(5)?;
+    run.settle()?;
+    let before = objects(&run);
+
+    restore(&mut run, Run::restore_options(Mode::Rehearsal))?;
+    run.read_all()?;
+    run.look_up(0)?;
+    assert_eq!(run.list_offset(COMPACTED, -1)?, 5);
+    run.produce(10)?;
+    run.delete_records(run.end())?;
+    run.configure(&[("remote.storage.enable", "false"), ("remote.log.delete.on.disable", "true")])?;
+    run.pass(5_000)?;
+    assert!(!run.is_failing() && objects(&run) == before);
+    Ok(())
+}
+
+/// Returns a node with several pages of entries and no transactions.
+fn with_many_entries() -> Checked<Run> {
+    let mut run = crate::tier::started(1)?;
+    (0..100).try_for_each(|_| run.produce_batch(0, NOW_MS))?;
+    run.settle().map(|()| run)
+}
+
+#[test]
+fn copy_without_the_newest_objects_restores_up_to_the_last_complete_entry() -> Checked {
+    for mode in [Mode::TakeOver, Mode::Rehearsal] {
+        let mut run = with_many_entries()?;
+        let last: Entry = *manifest(&run).entries().next_back().unwrap();
+        remove_objects(&run, last.id);
+        assert!(has_warning(&mut run, &format!("from {} on are lost", last.id.base))?);
+
+        restore(&mut run, Run::restore_options(mode))?;
+        assert_eq!(run.list_offset(TIERED, -1)?, last.id.base.0);
+        run.read_all()?;
+    }
+    Ok(())
+}
+
+#[test]
+fn copy_with_an_outdated_manifest_or_without_a_page_restores_everything() -> Checked {
+    for lacks_page in [false, true] {
+        let mut run = with_many_entries()?;
+        let key = manifest(&run).prefix.manifest();
+        let outdated = objects(&run)[&key].clone();
+        (0..40).try_for_each(|_| run.produce_batch(0, NOW_MS))?;
+        run.settle()?;
+        let end = run.end();
+        if lacks_page {
+            remove_objects(&run, manifest(&run).pages[1].id);
+        } else {
+            run.store.lock().objects.insert(key, outdated);
+        }
+
+        restore(&mut run, take_over())?;
+        assert_eq!(run.end(), end);
+        run.produce_batch(0, NOW_MS)?;
+        run.settle()?;
+        run.read_all()?;
+    }
+    Ok(())
+}
+
+#[test]
+fn missing_object_never_costs_the_later_ones_without_consent() -> Checked {
+    let mut run = with_many_entries()?;
+    run.configure_topic(COMPACTED, &[("min.compaction.lag.ms", "86400000000000")])?;
+    run.produce_keyed(30)?;
+    run.settle()?;
+    for survey in run.plan_restore()?.partitions {
+        survey.manifest.entries().nth(1).inspect(|entry| remove_objects(&run, entry.id));
+    }
+
+    let before = objects(&run);
+    assert!(run.run_restore(take_over()).is_err_and(|why| why.contains("--discard-after-gap")));
+    assert_eq!(objects(&run), before);
+    assert!(has_warning(&mut run, "until their objects are put back")?);
+
+    let (outcome, _) = run.run_restore(Options { discards_after_gap: true, ..take_over() })?;
+    assert!(outcome.partitions.iter().any(|it| it.manifest.end.0 == run.end()));
+    Ok(())
+}
+
+#[test]
+fn group_returns_to_its_last_commit_before_the_lost_records() -> Checked {
+    let mut run = filled(1)?;
+    run.commit_and_upload(10)?;
+    assert_eq!(moved_to(&mut run)?, None);
+
+    // An open transaction keeps the application's output from being uploaded.
+    run.produce_batch(1, NOW_MS)?;
+    run.commit_and_upload(20)?;
+    assert_eq!(moved_to(&mut run)?, Some(10));
+    run.settle()?;
+    assert_eq!(moved_to(&mut run)?, None);
+
+    // The restored cluster is lost before it has uploaded the corrected offset.
+    run.produce_batch(1, NOW_MS)?;
+    run.commit_and_upload(30)?;
+    let uploaded = objects(&run);
+    restore(&mut run, take_over())?;
+    run.settle()?;
+    let mut mixed = objects(&run);
+    mixed.retain(|key, _| !key.starts_with("topics/"));
+    mixed.extend(uploaded.into_iter().filter(|(key, _)| key.starts_with("topics/")));
+    run.store.lock().objects = mixed;
+    assert_eq!(moved_to(&mut run)?, Some(20));
+    Ok(())
+}
+
+#[test]
+fn group_returns_to_the_last_report_of_a_broker_that_has_lost_the_store() -> Checked {
+    let mut run = filled(3)?;
+    run.commit_and_upload(10)?;
+    assert_eq!(moved_to(&mut run)?, None);
+
+    run.disconnect_from_store(run.leader(TIERED));
+    run.produce_batch(0, NOW_MS)?;
+    run.commit_and_upload(20)?;
+    assert_eq!(moved_to(&mut run)?, Some(10));
+    Ok(())
+}

@@ -21,7 +21,7 @@ pub(crate) mod queue;
 pub(crate) mod space;
 
 use bytes::{Buf as _, Bytes};
-use millrace_io::{Now, Op, OpenMode, Token, WallMs, recycle};
+use millrace_io::{Now, Op, OpenMode, Token, recycle};
 
 use crate::Offset;
 use crate::append::queue::{Ack, AppendOutcome, Queued, Storage, Tip};
@@ -76,10 +76,8 @@ impl Log {
             return Ok(self.respond_to_duplicate(original, ticket));
         }
         let base_offset = self.log_end;
-        let time = WallMs(self.appender.last_append_ms.max(now.wall.0));
-        let stamped = batch.stamp(base_offset, self.spec.leader_epoch, time);
-        let log_append_time_ms = batch.log_append_time(time).0;
-        self.appender.last_append_ms = self.appender.last_append_ms.max(log_append_time_ms);
+        let stamped = batch.stamp(base_offset, self.spec.leader_epoch, now.wall);
+        let log_append_time_ms = batch.log_append_time(now.wall).0;
         let header = stamped.header;
         let rolls = self.must_roll(now, &header);
         self.advance_tip(now, &header, rolls);

@@ -104,8 +104,6 @@ pub(crate) struct Appender {
     pub(crate) is_directory_missing: bool,
     /// When the directory was first seen without a `partition.metadata` file naming its topic.
     pub(crate) directory_unclaimed_since: Option<Mono>,
-    /// The latest append time. LogAppendTime never decreases, even if the clock does.
-    pub(crate) last_append_ms: i64,
     /// The vector of write chunks, kept for reuse.
     pub(crate) pieces: Vec<Bytes>,
     /// The boxes of [`Before`] states that are no longer needed, kept for reuse.
@@ -133,7 +131,6 @@ impl Appender {
             storage: Storage::Healthy,
             is_directory_missing: false,
             directory_unclaimed_since: None,
-            last_append_ms: -1,
             pieces: Vec::new(),
             spare_entries: Vec::new(),
             writeback_from: 0,

@@ -4,7 +4,7 @@
 //! ```text
 //!  0        8         12        16               24      28
 //!  ┌────────┬─────────┬─────────┬────────────────┬───────┬──────────────────────────────┐
-//!  │ magic  │ version │ 0       │ archive bytes  │ CRC   │ rkyv archive                 │
+//!  │ magic  │ version │ extra   │ archive bytes  │ CRC   │ rkyv archive                 │
 //!  │ 8 B    │ u32     │ u32     │ u64            │ u32   │ (little endian, unaligned)   │
 //!  └────────┴─────────┴─────────┴────────────────┴───────┴──────────────────────────────┘
 //! ```
@@ -14,9 +14,13 @@
 //! unknown version, a wrong length or CRC, or an invalid archive is ignored, and the partitions are
 //! recovered from their directories. A checkpoint only speeds up startup and is never required.
 //!
+//! An archive is read from its end, so readers ignore bytes that precede it. The first `extra` bytes
+//! are a second archive with the fields that were added to version 2.
+//!
 //! Version 1 was stored only in the first log directory, covered the logs of all directories, and
 //! identified them by path.
 
+use rkyv::with::Skip;
 use rkyv::{Archive, Deserialize, Serialize, rancor};
 
 use crate::segment::{IndexBytes, MaxTimestamp, Segment};
@@ -52,6 +56,9 @@ pub struct SegmentCheckpoint {
     pub first_timestamp: i64,
     /// The modification time in Unix milliseconds.
     pub touched_ms: i64,
+    /// The least number of entries that the `.txnindex` file must have.
+    #[rkyv(with = Skip)]
+    pub abort_count: u32,
 }
 
 /// The checkpointed state of one partition's log.
@@ -74,6 +81,9 @@ pub struct PartitionCheckpoint {
     pub producers_offset: i64,
     /// The producer state, in the format of a `.snapshot` file.
     pub producers: Vec<u8>,
+    /// Whether the log has not been opened since a reboot, and may lack unsynced data.
+    #[rkyv(with = Skip)]
+    pub is_from_earlier_boot: bool,
 }
 
 /// The checkpoint of one shard's partitions in one log directory.
@@ -88,6 +98,15 @@ pub struct ShardCheckpoint {
     /// Each partition's directory name (`<topic>-<partition>`, a path in version 1), topic ID and
     /// state.
     pub partitions: Vec<(String, u128, PartitionCheckpoint)>,
+}
+
+/// The added fields of a partition. They are stored only if one differs from its default.
+#[derive(Archive, Serialize, Deserialize)]
+struct Extra {
+    /// The position in [`ShardCheckpoint::partitions`].
+    index: u32,
+    is_from_earlier_boot: bool,
+    abort_counts: Vec<u32>,
 }
 
 /// The content of a version 1 checkpoint.
@@ -115,7 +134,39 @@ impl ShardCheckpoint {
     pub fn encode(&self) -> Vec<u8> {
         let archive =
             rkyv::to_bytes::<rancor::Error>(self).expect("plain values in memory always archive");
-        with_front(SHARD_CHECKPOINT_VERSION, &archive)
+        with_front(SHARD_CHECKPOINT_VERSION, &self.encode_extra(), &archive)
+    }
+
+    fn encode_extra(&self) -> Vec<u8> {
+        let mut extras = Vec::new();
+        for ((.., partition), index) in self.partitions.iter().zip(0..) {
+            let counts = partition.segments.iter().map(|segment| segment.abort_count);
+            let is_from_earlier_boot = partition.is_from_earlier_boot;
+            if is_from_earlier_boot || counts.clone().any(|count| count > 0) {
+                extras.push(Extra { index, is_from_earlier_boot, abort_counts: counts.collect() });
+            }
+        }
+
+        if extras.is_empty() {
+            return Vec::new();
+        }
+        rkyv::to_bytes::<rancor::Error>(&extras).expect("plain values always archive").to_vec()
+    }
+
+    /// Applies the added fields. Returns `None` if they are invalid.
+    fn decode_extra(&mut self, bytes: &[u8]) -> Option<()> {
+        if bytes.is_empty() {
+            return Some(());
+        }
+
+        for extra in rkyv::from_bytes::<Vec<Extra>, rancor::Error>(bytes).ok()? {
+            let (.., partition) = self.partitions.get_mut(extra.index as usize)?;
+            partition.is_from_earlier_boot = extra.is_from_earlier_boot;
+            for (segment, count) in partition.segments.iter_mut().zip(extra.abort_counts) {
+                segment.abort_count = count;
+            }
+        }
+        Some(())
     }
 
     /// Decodes file content. It checks the header, the CRC and the archive, in that order.
@@ -138,7 +189,10 @@ impl ShardCheckpoint {
             return Err(CheckpointError::Crc);
         }
         let read = if version == VERSION_BY_PATH { Self::read_by_path } else { Self::read };
-        read(archive).map_err(|_| CheckpointError::Archive)
+        let mut checkpoint = read(archive).map_err(|_| CheckpointError::Archive)?;
+        let extra = archive.get(..u32_at(front, 12) as usize).ok_or(CheckpointError::Front)?;
+        checkpoint.decode_extra(extra).ok_or(CheckpointError::Archive)?;
+        Ok(checkpoint)
     }
 
     fn read(archive: &[u8]) -> Result<Self, rancor::Error> {
@@ -153,11 +207,20 @@ impl ShardCheckpoint {
     }
 }
 
-fn with_front(version: u32, archive: &[u8]) -> Vec<u8> {
+fn with_front(version: u32, extra: &[u8], archive: &[u8]) -> Vec<u8> {
+    let extra_bytes = u32::try_from(extra.len()).expect("an archive has 32-bit offsets");
+    let joined;
+    let archive = if extra.is_empty() {
+        archive
+    } else {
+        joined = [extra, archive].concat();
+        &joined
+    };
+
     let mut bytes = Vec::with_capacity(SHARD_CHECKPOINT_FRONT_BYTES + archive.len());
     bytes.extend_from_slice(&SHARD_CHECKPOINT_MAGIC);
     bytes.extend_from_slice(&version.to_le_bytes());
-    bytes.extend_from_slice(&0_u32.to_le_bytes());
+    bytes.extend_from_slice(&extra_bytes.to_le_bytes());
     bytes.extend_from_slice(&(archive.len() as u64).to_le_bytes());
     bytes.extend_from_slice(&crc::crc32c(archive).to_le_bytes());
     bytes.extend_from_slice(archive);
@@ -172,7 +235,7 @@ fn u32_at(front: &[u8; SHARD_CHECKPOINT_FRONT_BYTES], at: usize) -> u32 {
 const UNKNOWN: i64 = i64::MIN;
 
 impl SegmentCheckpoint {
-    pub(crate) fn of(segment: &Segment) -> Self {
+    pub(crate) fn of(segment: &Segment, abort_count: u32) -> Self {
         let max = segment.max_timestamp;
         Self {
             base_offset: segment.base_offset.0,
@@ -184,6 +247,7 @@ impl SegmentCheckpoint {
             max_timestamp_offset: max.map_or(-1, |max| max.offset.0),
             first_timestamp: segment.first_timestamp.unwrap_or(UNKNOWN),
             touched_ms: segment.touched_ms,
+            abort_count,
         }
     }
 
@@ -208,6 +272,7 @@ impl SegmentCheckpoint {
         segment.synced_bytes = self.synced_bytes.min(self.bytes);
         segment.max_timestamp = self.max();
         segment.first_timestamp = self.first();
+        segment.abort_count = self.abort_count;
         // A clean shutdown wrote the largest timestamp to the index. See `Log::close`.
         segment.time_indexed = segment.max_timestamp.map_or(-1, |max| max.timestamp);
         segment
@@ -229,6 +294,7 @@ mod tests {
             max_timestamp_offset: 9,
             first_timestamp: UNKNOWN,
             touched_ms: 5,
+            abort_count: 0,
         };
         let partition = PartitionCheckpoint {
             segments: vec![segment],
@@ -239,6 +305,7 @@ mod tests {
             epochs: vec![(0, 0), (3, 8)],
             producers_offset: 10,
             producers: vec![1, 2, 3],
+            is_from_earlier_boot: false,
         };
         let partitions = vec![("logs-0".to_owned(), 1, partition)];
         ShardCheckpoint { cache_id: 99, broker_epoch: Some(12), partitions }
@@ -250,14 +317,26 @@ mod tests {
     }
 
     #[test]
+    fn extra_fields_read_back_and_are_invisible_to_a_reader_without_them() {
+        let mut checkpoint = sample();
+        checkpoint.partitions[0].2.is_from_earlier_boot = true;
+        checkpoint.partitions[0].2.segments[0].abort_count = 3;
+        let mut bytes = checkpoint.encode();
+        assert_eq!(ShardCheckpoint::decode(&bytes), Ok(checkpoint));
+
+        bytes[12..16].fill(0);
+        assert_eq!(ShardCheckpoint::decode(&bytes), Ok(sample()));
+    }
+
+    #[test]
     fn version_1_is_read() {
         let ShardCheckpoint { partitions, .. } = sample();
         let old = CheckpointByPath { boot_id: 99, partitions: partitions.clone() };
         let archive = rkyv::to_bytes::<rancor::Error>(&old).expect("plain values");
-        let read = ShardCheckpoint::decode(&with_front(1, &archive));
+        let read = ShardCheckpoint::decode(&with_front(1, &[], &archive));
         assert_eq!(read, Ok(ShardCheckpoint { cache_id: 99, broker_epoch: None, partitions }));
         for version in [0, 3] {
-            let read = ShardCheckpoint::decode(&with_front(version, &archive));
+            let read = ShardCheckpoint::decode(&with_front(version, &[], &archive));
             assert_eq!(read, Err(CheckpointError::Version(version)));
         }
     }
@@ -267,7 +346,7 @@ mod tests {
         let bytes = sample().encode();
         for at in 0..bytes.len() {
             assert!(ShardCheckpoint::decode(&bytes[..at]).is_err(), "cut at {at}");
-            // Bytes 12 to 16 are reserved.
+            // The CRC does not cover the length of the extra fields.
             if !(12..16).contains(&at) {
                 let mut flipped = bytes.clone();
                 flipped[at] ^= 0x41;

@@ -101,7 +101,7 @@ impl Log {
         self.appender.shrink();
         self.cover.held = LazyHeld::default();
         self.reader.shrink();
-        self.aborted.shrink();
+        self.unload_aborted();
         self.events.shrink_to_fit();
     }
 

@@ -49,7 +49,7 @@ use crate::leader_epoch::LeaderEpochs;
 use crate::producer_state::ProducerState;
 use crate::read::jobs::Reader;
 use crate::recovery::state::Cutting;
-use crate::recovery::state::{Opening, Recovery};
+use crate::recovery::state::{Opening, Previous, Recovery};
 use crate::retention::janitor::Janitor;
 use crate::segment::{LazyFile, Segment};
 use crate::sync::pass::{Cover, SyncPass};
@@ -133,6 +133,8 @@ pub struct Log {
     pub(crate) last_activity: Mono,
     /// A counter of reads, used to find the least recently used segment.
     pub(crate) ticks: u32,
+    /// How often the log was reopened, which may put other bytes at the same positions.
+    pub(crate) generation: u32,
 }
 
 /// The lifecycle phase of a log. The module documentation shows the transitions.
@@ -192,7 +194,8 @@ impl Log {
     /// Otherwise the end of the log is recovered from its files (see `recovery.rs`).
     pub fn open<M>(spec: LogSpec, opening: Opening, now: Now, ops: &mut Vec<Op<M>>) -> Self {
         let mut log = Self::bare(spec, now);
-        log.begin_recovery(opening, ops);
+        let previous = Previous { inventory: opening.inventory(), ..Previous::default() };
+        log.begin_recovery(opening, previous, ops);
         log
     }
 
@@ -233,6 +236,7 @@ impl Log {
             is_touched: false,
             last_activity: now.mono,
             ticks: 0,
+            generation: 0,
             spec,
         }
     }

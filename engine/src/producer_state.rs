@@ -504,6 +504,24 @@ impl ProducerState {
         before - self.producers.len()
     }
 
+    /// Returns what this state knows about the batches below `end`.
+    pub(crate) fn before(&self, end: Offset) -> Self {
+        let mut earlier = Self::default();
+        for (id, entry) in &self.producers {
+            let mut entry = *entry;
+            entry.batch_count = entry.batches().partition_point(|batch| batch.last_offset < end);
+            entry.txn_first_offset = entry.txn_first_offset.filter(|first| *first < end);
+            if !(Offset(0)..end).contains(&entry.last_seen) {
+                let Some(last) = entry.last_batch() else { continue };
+                entry.last_seen = last.last_offset;
+            }
+
+            earlier.ongoing.extend(entry.txn_first_offset.map(|first| (first, *id)));
+            earlier.producers.insert(*id, entry);
+        }
+        earlier
+    }
+
     /// Removes all producers and transactions.
     pub fn clear(&mut self) {
         self.producers.clear();

@@ -9,8 +9,9 @@
 //! A fetch at the tail finds its batch in the ring of recent batches and needs no I/O. Any other
 //! read becomes a job that waits for files, indexes and batch headers, and ends with one event.
 //!
-//! An invalid header means corruption below the recovery point. The segment is quarantined from
-//! that position, [`LogEvent::Corrupt`] reports it, and the read fails.
+//! An invalid header means corruption below the recovery point. The segment is quarantined at
+//! that position, and [`LogEvent::Corrupt`] reports it. Reads fail from there to the next indexed
+//! batch.
 
 mod boundaries;
 pub(crate) mod jobs;
@@ -71,7 +72,9 @@ impl Log {
         if segment.quarantined_from.is_some() {
             return None;
         }
-        if request.skips_aborted && !self.aborted.is_loaded() {
+        if request.skips_aborted
+            && !(self.aborted.is_loaded() && self.aborted.is_known_at(request.offset))
+        {
             return None;
         }
         let end = self.read_end(index, request, found)?;
@@ -120,7 +123,15 @@ impl Log {
         }
         self.reader.next_job = self.reader.next_job.wrapping_add(1);
         let id = self.reader.next_job;
-        let mut job = Job { id, ticket, goal, walk: None, is_waiting: false, warmed: None };
+        let mut job = Job {
+            id,
+            ticket,
+            goal,
+            walk: None,
+            is_waiting: false,
+            has_skipped: false,
+            warmed: None,
+        };
         match self.drive(&mut job, ops) {
             Step::Wait => {
                 self.reader.jobs.push(job);
@@ -183,13 +194,19 @@ impl Log {
         if request.skips_aborted && !self.load_aborted(ops) {
             return Step::Wait;
         }
+        if request.skips_aborted && !self.aborted.is_known_at(request.offset) {
+            return job.goal.failed(ReadError::Corrupt);
+        }
         let index = self.segment_index_of(request.offset);
         if self.file_of(index, ops).is_none() {
             return Step::Wait;
         }
         let segment = &self.segments[index];
         let is_active = index + 1 == self.segments.len();
-        if is_active && let Some(found) = self.reader.recent_batch(segment, request.offset) {
+        if is_active
+            && segment.quarantined_from.is_none()
+            && let Some(found) = self.reader.recent_batch(segment, request.offset)
+        {
             let base = segment.base_offset;
             return self.end_read(job, request, base, found, ops);
         }
@@ -229,7 +246,7 @@ impl Log {
             return Step::Wait;
         };
         let segment = &self.segments[index];
-        let readable = segment.readable_bytes();
+        let readable = segment.readable_end(walk.start());
         if walk.position >= readable {
             return self.walk_beyond(job, walk, index, ops);
         }
@@ -252,10 +269,10 @@ impl Log {
     ) -> Step {
         let segment = &self.segments[index];
         if let (Goal::Read(request), Some(found)) = (job.goal, walk.found) {
-            return self.plan(job, request, index, found, segment.readable_bytes(), ops);
+            return self.plan(job, request, index, found, segment.readable_end(found.0), ops);
         }
-        if segment.quarantined_from.is_some() {
-            return job.goal.failed(ReadError::Corrupt);
+        if segment.quarantined_from.is_some_and(|from| from >= walk.position) || job.has_skipped {
+            return self.skip_corrupt_data(job, walk, ops);
         }
         match self.segments.get(index + 1) {
             Some(next) => {
@@ -264,6 +281,20 @@ impl Log {
             }
             None => job.goal.gone(),
         }
+    }
+
+    /// Continues a scan that has met corrupt data at the next indexed batch, or fails the job.
+    fn skip_corrupt_data<M>(&mut self, job: &mut Job, walk: Walk, ops: &mut Vec<Op<M>>) -> Step {
+        let segment = &self.segments[self.segment_index_of(walk.segment)];
+        let may_skip = matches!(job.goal, Goal::Read(_))
+            && walk.found.is_none()
+            && !job.has_skipped
+            && segment.is_indexed();
+        if may_skip && let Some(entry) = segment.offsets.entry_from(walk.position + 1) {
+            job.has_skipped = true;
+            return self.walk_on(job, Walk { position: entry.position.into(), ..walk }, ops);
+        }
+        job.goal.failed(ReadError::Corrupt)
     }
 
     pub(crate) fn on_job_read<M>(
@@ -310,12 +341,14 @@ impl Log {
             if is_header_truncated(rest) {
                 break;
             }
-            let header = match self.header_at(walk.segment, walk.position, rest) {
-                Ok(header) => header,
-                Err(error) => return job.goal.failed(error),
+            let Ok(header) = self.header_at(walk.segment, walk.position, rest) else {
+                return self.skip_corrupt_data(job, walk, ops);
             };
             let total = header.bytes_total();
             match walk.found {
+                None if job.has_skipped && header.base_offset > request.offset => {
+                    return job.goal.failed(ReadError::Corrupt);
+                }
                 None if header.next_offset() > request.offset => {
                     let found = (walk.position, header.base_offset, total as u64);
                     walk.found = Some(found);
@@ -367,23 +400,6 @@ impl Log {
         Err(self.quarantine(base, position, reason))
     }
 
-    /// Stops serving a segment from `position` on.
-    pub(crate) fn quarantine(
-        &mut self,
-        base: Offset,
-        position: u64,
-        reason: &'static str,
-    ) -> ReadError {
-        if let Some(segment) = self.segment_mut(base) {
-            let from = segment.quarantined_from.map_or(position, |from| from.min(position));
-            if segment.quarantined_from != Some(from) {
-                segment.quarantined_from = Some(from);
-                self.events.push(LogEvent::Corrupt { segment: base, position, reason });
-            }
-        }
-        ReadError::Corrupt
-    }
-
     /// Finishes a job after the prefetch of its range has succeeded or failed.
     pub(crate) fn on_job_warm(&mut self, id: u32, result: Result<(), IoError>) {
         let Some(index) = self.reader.jobs.iter().position(|job| job.id == id) else {
@@ -425,20 +441,21 @@ impl Log {
 
     /// Fails the jobs that need a segment that could not be opened for lack of file descriptors.
     pub(crate) fn fail_jobs_of(&mut self, base: Offset) {
+        let error = IoError { kind: millrace_io::IoErrorKind::Exhausted, errno: 0 };
+        self.fail_jobs_with(base, ReadError::Io(error));
+    }
+
+    /// Fails the jobs that need a segment.
+    pub(crate) fn fail_jobs_with(&mut self, base: Offset, error: ReadError) {
         let index = self.segment_index_of(base);
         let end = self.segment_end(index);
-        let error = IoError { kind: millrace_io::IoErrorKind::Exhausted, errno: 0 };
         for job in std::mem::take(&mut self.reader.jobs) {
             let needs = match (job.goal, job.walk) {
                 (_, Some(walk)) => walk.segment == base,
                 (Goal::Read(request), None) => request.offset >= base && request.offset < end,
                 (Goal::Timestamp(_), None) => true,
             };
-            let step = if needs && !job.is_waiting {
-                job.goal.failed(ReadError::Io(error))
-            } else {
-                Step::Wait
-            };
+            let step = if needs && !job.is_waiting { job.goal.failed(error) } else { Step::Wait };
             self.end_step(job, step);
         }
     }

@@ -27,6 +27,7 @@ pub(crate) mod damage;
 pub(crate) mod doubt;
 pub(crate) mod finish;
 pub(crate) mod listing;
+mod lost;
 mod rebase;
 pub(crate) mod removed;
 mod replaying;
@@ -45,10 +46,11 @@ use crate::append::space::SPACE_RETRY_MS;
 use crate::checkpoint::{PartitionCheckpoint, SegmentCheckpoint};
 use crate::checkpoint_file::read_epochs;
 use crate::event::{AppendError, LogEvent};
+use crate::inventory::Inventory;
 use crate::leader_epoch::LeaderEpochs;
 use crate::log::{Log, Phase};
 use crate::producer_state::ProducerState;
-use crate::recovery::state::{Failure, Opening, Progress, Recovery, Step};
+use crate::recovery::state::{Failure, Opening, Previous, Progress, Recovery, Step};
 use crate::segment::{LOG_SUFFIX, SNAPSHOT_SUFFIX, file_name, log_name};
 use crate::sync::pass::SyncPass;
 use crate::txn_index::AbortedTxns;
@@ -73,13 +75,19 @@ const INDEXED_FROM_BYTES: u64 = 16 << 10;
 
 impl Log {
     /// Starts recovery by listing the directory, whose content determines all further steps.
-    pub(crate) fn begin_recovery<M>(&mut self, opening: Opening, ops: &mut Vec<Op<M>>) {
+    pub(crate) fn begin_recovery<M>(
+        &mut self,
+        opening: Opening,
+        previous: Previous,
+        ops: &mut Vec<Op<M>>,
+    ) {
         self.cleaned_to = opening.cleaned_to;
         self.aborted = AbortedTxns::unloaded();
         let may_be_as_left = opening.is_clean
             && opening.checkpoint.as_ref().is_some_and(|known| !known.segments.is_empty());
         let is_tiered = self.spec.config.tier.is_some();
-        let recovery = Recovery { is_tiered, ..Recovery::new(opening, self.appender.contract) };
+        let recovery =
+            Recovery { previous, is_tiered, ..Recovery::new(opening, self.appender.contract) };
         self.phase = Phase::Opening(Box::new(recovery));
         if may_be_as_left {
             let (path, details) = (self.spec.dir.clone(), Details::Ending(LOG_SUFFIX));
@@ -127,7 +135,22 @@ impl Log {
         self.reader.rebuilds.clear();
         self.appender.next = None;
         self.cover.forget_offsets();
-        self.begin_recovery(opening, ops);
+        self.generation = self.generation.wrapping_add(1);
+
+        let mut previous = Previous::default();
+        if opening.rebase.is_none() {
+            previous.inventory = Inventory {
+                segments: self.segment_checkpoints(),
+                log_start: opening.log_start,
+                end: self.written,
+                safe_end: opening.truncated_at.unwrap_or(self.written),
+                // A compaction may have been interrupted.
+                is_exact: self.is_uncompacted(),
+                has_all_writes: false,
+            };
+            previous.producers = Some(self.producers.clone());
+        }
+        self.begin_recovery(opening, previous, ops);
     }
 
     /// Opens the log from the checkpoint of a clean shutdown, if the directory still matches it.
@@ -235,6 +258,7 @@ impl Log {
             && self.open_as_left(now, &mut recovery, entries)
         {
             self.remove_leftovers(entries, ops);
+            self.remove_stale_markers(&recovery, entries, ops);
             return;
         }
         let result = match step {
@@ -312,6 +336,7 @@ impl Log {
         }
         let report = std::mem::take(&mut recovery.report);
         let opening = std::mem::take(&mut recovery.opening);
+        let previous = std::mem::take(&mut recovery.previous);
         let start = Offset(0);
         (self.log_start, self.high_watermark, self.written) = (start, start, start);
         (self.log_end, self.durable, self.producers_stored) = (start, start, start);
@@ -321,7 +346,7 @@ impl Log {
         // Changes to directory entries by the previous attempt are not durable yet.
         self.sync = SyncPass::default();
         self.sync.is_directory_dirty = true;
-        self.begin_recovery(opening, ops);
+        self.begin_recovery(opening, previous, ops);
         if let Phase::Opening(recovery) = &mut self.phase {
             // Keep the report, because the new attempt will not see what was already removed.
             recovery.report = report;
@@ -412,7 +437,24 @@ impl Log {
             if recovery.opening.is_clean { self.segments.last() } else { self.segments.first() };
         let base = segment.map_or(Offset(0), |segment| segment.base_offset);
         recovery.producers_from = base.min(limit);
+        self.salvage_producers(recovery, ops);
         self.begin_scan(recovery, ops)
+    }
+
+    /// Replaces the first segment's producer snapshot, which could not be written, with what a
+    /// later state knows about the deleted segments. The later snapshots are about to be removed.
+    fn salvage_producers<M>(&mut self, recovery: &Recovery, ops: &mut Vec<Op<M>>) {
+        let first = self.segments[0].base_offset;
+        let keeps_start = first.max(self.log_start) <= recovery.producers_limit;
+        let later = recovery.previous.producers.as_ref().filter(|_| keeps_start);
+        self.producers = later.map(|state| state.before(first)).unwrap_or_default();
+
+        if !self.producers.is_empty() {
+            let path = self.spec.dir.join(file_name(first, SNAPSHOT_SUFFIX));
+            let content = Bytes::from(producer_snapshot::encode(&self.producers));
+            let token = self.wires.token(Pending::SnapshotWritten { offset: first });
+            ops.push(Op::WriteWhole { token, path, content });
+        }
     }
 
     fn on_snapshot_read<M>(

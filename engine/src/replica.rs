@@ -168,6 +168,7 @@ impl Log {
             high_watermark: self.high_watermark,
             cleaned_to: self.cleaned_to.min(end),
             truncated_at: Some(end),
+            guards_start: true,
             ..Opening::default()
         };
         self.open_again(opening, ops);

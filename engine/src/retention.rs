@@ -348,8 +348,17 @@ impl Log {
     }
 
     /// Ends the log like [`Self::delete`], but keeps its directory as `<name>.<unique>-stray`.
-    pub fn set_aside<M>(&mut self, unique: u128, ops: &mut Vec<Op<M>>) {
-        self.leave_as(&format!(".{unique:032x}{STRAY_SUFFIX}"), ops);
+    /// Returns that path.
+    pub fn set_aside<M>(&mut self, unique: u128, ops: &mut Vec<Op<M>>) -> PathBuf {
+        let suffix = format!(".{unique:032x}{STRAY_SUFFIX}");
+        self.leave_as(&suffix, ops);
+        self.renamed_directory(&suffix)
+    }
+
+    fn renamed_directory(&self, suffix: &str) -> PathBuf {
+        let name = self.spec.dir.file_name().unwrap_or_default().to_string_lossy();
+        let kept: String = name.chars().take(FILE_NAME_BYTES_MAX - suffix.len()).collect();
+        self.spec.dir.with_file_name(format!("{kept}{suffix}"))
     }
 
     fn leave_as<M>(&mut self, suffix: &str, ops: &mut Vec<Op<M>>) {
@@ -364,13 +373,7 @@ impl Log {
         for segment in &mut self.segments {
             segment.file = LazyFile::Closed;
         }
-        let name = self
-            .spec
-            .dir
-            .file_name()
-            .map_or_else(String::new, |name| name.to_string_lossy().into_owned());
-        let kept: String = name.chars().take(FILE_NAME_BYTES_MAX - suffix.len()).collect();
-        self.janitor.removed_as = Some(self.spec.dir.with_file_name(format!("{kept}{suffix}")));
+        self.janitor.removed_as = Some(self.renamed_directory(suffix));
         self.maybe_leave_directory(ops);
         self.maybe_deleted();
     }

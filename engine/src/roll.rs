@@ -54,7 +54,7 @@ impl Log {
         let bytes = header.bytes_total() as u64;
         let is_full = tip.bytes + bytes > u64::from(config.segment_bytes);
         let is_far = header.last_offset().0 - tip.base.0 > i64::from(i32::MAX);
-        // Batches appended after corrupt data in the same segment would never be served.
+        // Batches after corrupt data in the same segment are not served until one is indexed.
         let active = self.active();
         let is_bad = active.base_offset == tip.base && active.quarantined_from.is_some();
         is_full || is_far || is_bad || self.is_old(now, header) || self.is_index_full()
@@ -313,6 +313,8 @@ impl Log {
         ops: &mut Vec<Op<M>>,
     ) {
         let is_active = self.segments.last().is_some_and(|active| active.base_offset == base);
+        // Clients or replicas know the log's end, so its offsets must not be assigned again.
+        let is_end_known = self.is_touched || self.is_elected;
         let dir = self.spec.dir.display().to_string();
         let Some(segment) = self.segment_mut(base) else {
             return;
@@ -326,15 +328,21 @@ impl Log {
                 // Syncing before the first record arrives lets that record use the write-ahead log.
                 self.sync.is_wanted |= is_active && length == 0 && self.wants_wal();
             }
-            Ok((file, length)) if !is_active => {
+            Ok((file, length)) if !is_active || is_end_known && length < segment.bytes => {
                 // Extra data after the batches is never read, and missing data is not served.
                 let bytes = segment.bytes;
                 segment.file = LazyFile::Open(file);
                 if length < bytes {
-                    self.quarantine(base, length, "the file is shorter than at the last shutdown");
+                    self.quarantine(base, length, "the file was shortened");
                 }
             }
             Ok((_, length)) => self.recover_again(length, ops),
+            Err(error)
+                if error.kind == IoErrorKind::NotFound
+                    && (!is_active || is_end_known && segment.bytes > 0) =>
+            {
+                self.on_file_missing(base, ops);
+            }
             // The directory was removed since the last shutdown.
             Err(error) if is_active && error.kind == IoErrorKind::NotFound => {
                 self.recover_again(0, ops);

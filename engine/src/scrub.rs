@@ -1,11 +1,10 @@
-//! Finds corrupt batches in a sealed segment, and computes a repair from another replica's batches.
+//! Finds corrupt batches in a segment, and computes a repair from another replica's batches.
 //!
 //! Both are pure functions over chunks of the file, and the caller does the I/O. A repair
 //! overwrites the corrupt bytes in place, so every batch keeps its position and the indexes stay
 //! valid. A crash during a repair leaves the same range corrupt, and the next scrub finds it again.
 
 use bytes::Bytes;
-use millrace_io::Op;
 
 use crate::Offset;
 use crate::batch::HEADER_BYTES;
@@ -18,15 +17,21 @@ const PIECE_BYTES: u32 = 512 << 10;
 /// A batch length above this is treated as corrupt and not read.
 const BATCH_BYTES_MAX: u32 = 256 << 20;
 
-/// A segment that is no longer written to. Compaction and truncation change this description.
+/// The reason for a batch whose header is intact, so that clients can detect and skip it.
+pub const CRC_MISMATCH: &str = "a CRC mismatch";
+
+/// The written part of a segment. Compaction and truncation change this description.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SealedSegment {
+pub struct SegmentExtent {
     /// The segment's base offset.
     pub base: Offset,
-    /// The base offset of the next segment.
+    /// The base offset of the next segment, or the written end of the log.
     pub end: Offset,
     /// The segment's length in bytes.
     pub bytes: u64,
+    /// Whether the log appends to the segment.
+    pub is_active: bool,
+    generation: u32,
 }
 
 /// A boundary between batches.
@@ -50,7 +55,7 @@ pub struct Damage {
 /// The progress of verifying one segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Scrub {
-    segment: SealedSegment,
+    segment: SegmentExtent,
     next: Boundary,
     /// The start of the last batch, if it skipped offsets. No checksum covers a base offset, so
     /// only the following batch shows whether compaction left the gap.
@@ -60,17 +65,17 @@ pub struct Scrub {
 
 impl Scrub {
     /// Starts at the segment's first byte.
-    pub const fn new(segment: SealedSegment) -> Self {
+    pub const fn new(segment: SegmentExtent) -> Self {
         Self::at(segment, Boundary { position: 0, offset: segment.base })
     }
 
     /// Starts at a boundary within the segment.
-    pub const fn at(segment: SealedSegment, next: Boundary) -> Self {
+    pub const fn at(segment: SegmentExtent, next: Boundary) -> Self {
         Self { segment, next, gap: None, piece_bytes: PIECE_BYTES }
     }
 
     /// The segment that is verified.
-    pub const fn segment(&self) -> SealedSegment {
+    pub const fn segment(&self) -> SegmentExtent {
         self.segment
     }
 
@@ -94,7 +99,7 @@ impl Scrub {
         for view in &mut batches {
             let header = &view.header;
             if !view.is_crc_right() {
-                return Err(Damage { from: self.next, reason: "a CRC mismatch" });
+                return Err(Damage { from: self.next, reason: CRC_MISMATCH });
             }
             let is_in_order = header.base_offset >= self.next.offset
                 && header.base_offset < self.segment.end
@@ -110,6 +115,9 @@ impl Scrub {
         if batches.position() > 0 {
             // If the rest is corrupt, the next piece starts with it.
             return Ok(Self { piece_bytes: PIECE_BYTES, ..self });
+        }
+        if piece.is_empty() {
+            return Err(Damage { from: self.next, reason: "the file ends early" });
         }
         let Some(BatchEnd::Torn { batch_bytes: Some(bytes), .. }) = batches.end() else {
             return Err(Damage { from: self.next, reason: "an invalid batch header" });
@@ -128,7 +136,7 @@ impl Scrub {
 #[derive(Debug)]
 pub struct Repair {
     /// The corrupt segment.
-    pub segment: SealedSegment,
+    pub segment: SegmentExtent,
     /// Where the corruption starts.
     pub from: Boundary,
     /// What a fetch at `from.offset` returned.
@@ -186,19 +194,33 @@ impl Repair {
 }
 
 impl Log {
-    /// The first sealed segment that ends after `offset`.
-    pub fn sealed_segment_from(&self, offset: Offset) -> Option<SealedSegment> {
-        if !self.is_running() || self.is_being_truncated() {
+    /// Returns the written part of the first segment that ends after `offset`.
+    pub fn extent_from(&self, offset: Offset) -> Option<SegmentExtent> {
+        if !self.is_running() || self.is_being_truncated() || offset >= self.written {
             return None;
         }
-        let pairs = self.segments.get(self.segment_index_of(offset)..)?.windows(2);
+
         // The file of a pinned segment does not have its final name yet.
-        let mut sealed = pairs.filter(|pair| !pair[0].is_pinned).map(|pair| SealedSegment {
-            base: pair[0].base_offset,
-            end: pair[1].base_offset,
-            bytes: pair[0].bytes,
-        });
-        sealed.next()
+        let mut indexes = self.segment_index_of(offset)..self.segments.len();
+        let index = indexes.find(|index| !self.segments[*index].is_pinned)?;
+        let segment = &self.segments[index];
+        let is_active = index + 1 == self.segments.len();
+        let held_bytes = if is_active { self.cover.held.written_bytes as u64 } else { 0 };
+        Some(SegmentExtent {
+            base: segment.base_offset,
+            end: self.segment_end(index),
+            bytes: segment.bytes - held_bytes,
+            is_active,
+            generation: self.generation,
+        })
+    }
+
+    /// Whether the log still has the bytes that `extent` describes. The active segment may grow.
+    pub fn has_extent(&self, extent: SegmentExtent) -> bool {
+        self.extent_from(extent.base).is_some_and(|current| {
+            let earlier = SegmentExtent { end: extent.end, bytes: extent.bytes, ..current };
+            extent == if current.is_active { earlier } else { current }
+        })
     }
 
     /// Whether `offset` is below the active segment.
@@ -209,14 +231,6 @@ impl Log {
     /// Whether no compaction is known to have changed the log.
     pub fn is_uncompacted(&self) -> bool {
         !self.spec.config.cleanup_compact && self.cleaned_to == Offset(0)
-    }
-
-    /// Lifts the quarantine of a segment that has been repaired and verified to its end.
-    pub fn lift_quarantine<M>(&mut self, base: Offset, ops: &mut Vec<Op<M>>) {
-        if self.segment_mut(base).and_then(|segment| segment.quarantined_from.take()).is_some() {
-            // The indexes may have been rebuilt from the readable part only.
-            self.rebuild_indexes(base, ops);
-        }
     }
 }
 
@@ -236,8 +250,14 @@ mod tests {
         specs.iter().flat_map(build).collect()
     }
 
-    fn segment_of(file: &[u8]) -> SealedSegment {
-        SealedSegment { base: Offset(0), end: Offset(4), bytes: file.len() as u64 }
+    fn segment_of(file: &[u8]) -> SegmentExtent {
+        SegmentExtent {
+            base: Offset(0),
+            end: Offset(4),
+            bytes: file.len() as u64,
+            is_active: false,
+            generation: 0,
+        }
     }
 
     fn scrub(file: &[u8]) -> Result<(), Damage> {

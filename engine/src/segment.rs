@@ -58,6 +58,11 @@ pub const CLEANED_SUFFIX: &str = ".cleaned";
 /// The extra suffix of complete compaction output that is about to replace other files.
 pub const SWAP_SUFFIX: &str = ".swap";
 
+/// The suffix of an empty file that marks a segment as lacking records.
+pub const LOST_SUFFIX: &str = ".lost";
+/// The suffix of an empty file with which the operator gives up the records that a segment lacks.
+pub const SKIP_SUFFIX: &str = ".skip";
+
 /// The files a segment may have.
 pub(crate) const SEGMENT_SUFFIXES: [&str; 5] =
     [LOG_SUFFIX, OFFSET_INDEX_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX, SNAPSHOT_SUFFIX];
@@ -143,10 +148,12 @@ pub(crate) struct Segment {
     /// Whether the files lack their final names, so that the open file and the in-memory indexes
     /// must not be released.
     pub(crate) is_pinned: bool,
-    /// The position from which the data was found corrupt and is not served.
+    /// The first position at which data was found corrupt or missing. No read crosses it.
     pub(crate) quarantined_from: Option<u64>,
     /// The log's read counter when the segment was last read, used to close idle segments.
     pub(crate) last_use: u32,
+    /// The least number of entries that the segment's `.txnindex` must have.
+    pub(crate) abort_count: u32,
 }
 
 impl Segment {
@@ -175,6 +182,7 @@ impl Segment {
             is_pinned: false,
             quarantined_from: None,
             last_use: 0,
+            abort_count: 0,
         }
     }
 
@@ -258,9 +266,11 @@ impl Segment {
         self.is_truncated || self.synced_bytes < self.bytes
     }
 
-    /// Returns the number of bytes that may be served, which excludes quarantined data.
-    pub(crate) fn readable_bytes(&self) -> u64 {
-        self.quarantined_from.map_or(self.bytes, |from| from.min(self.bytes))
+    /// Returns the position at which a read that starts at `position` must end.
+    pub(crate) fn readable_end(&self, position: u64) -> u64 {
+        self.quarantined_from
+            .filter(|from| *from >= position)
+            .map_or(self.bytes, |from| from.min(self.bytes))
     }
 }
 

@@ -85,12 +85,15 @@ impl Log {
             return None;
         }
         let index = self.segment_index_of(from);
+        if self.segments[index].quarantined_from.is_some() {
+            return None;
+        }
         let file = self.file_of(index, ops)?;
         if !self.segments[index].is_indexed() {
             self.load_indexes(index, ops);
             return None;
         }
-        if !self.load_aborted(ops) {
+        if !self.load_aborted(ops) || !self.aborted.is_known_at(from) {
             return None;
         }
         let segment = &self.segments[index];

@@ -12,9 +12,13 @@
 //! marker is written. If the marker never reaches the log, the entry is removed before its offset
 //! is reused. A crash at any point therefore loses no entry, whichever range recovery scans.
 //!
+//! The log remembers how many entries each file has, and rebuilds those that are missing
+//! (`rebuild.rs`).
+//!
 //! Source: Kafka's `TransactionIndex` and `AbortedTxn`.
 
 pub(crate) mod files;
+mod rebuild;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -23,8 +27,12 @@ use bytes::Bytes;
 use millrace_io::{DirEntry, FileRef};
 
 use crate::Offset;
+use crate::batch::BatchHeader;
+use crate::batch::walk::BatchView;
+use crate::control::end_txn_of;
 use crate::ids::ProducerId;
-use crate::producer_state::{CompletedTxn, TxnOutcome};
+use crate::producer_state::{CompletedTxn, ProducerState, TxnOutcome};
+use crate::recovery::scan::Scanner;
 use crate::segment::{TXN_INDEX_SUFFIX, parse_file_name};
 
 /// The size of an index entry in bytes.
@@ -100,6 +108,8 @@ pub(crate) enum TxnIndexStep {
         from: Offset,
     },
     Fixed,
+    /// A segment was opened or read to rebuild missing entries.
+    Scanned,
 }
 
 /// How much of the index is in memory.
@@ -118,6 +128,56 @@ struct Loading {
     left: Vec<Offset>,
     /// The file contents, kept if they must be compared with the expected entries.
     read: BTreeMap<Offset, Bytes>,
+    rebuild: Option<Rebuild>,
+}
+
+/// The progress of finding missing entries in the segments.
+#[derive(Debug, Default)]
+struct Rebuild {
+    /// The offset ranges of the segments whose files lack entries.
+    incomplete: Vec<Range<Offset>>,
+    /// The base offset of the segment that is being read.
+    segment: Offset,
+    /// The offsets that this segment contributes.
+    offsets: Range<Offset>,
+    source: Option<(FileRef, Scanner)>,
+    finder: AbortFinder,
+    found: Vec<AbortedTxn>,
+}
+
+/// Derives the aborted transactions from a log's batches.
+#[derive(Debug, Default)]
+pub struct AbortFinder {
+    /// The first offset of each open transaction.
+    open: BTreeMap<ProducerId, Offset>,
+}
+
+impl AbortFinder {
+    /// Starts with the transactions that are open in `producers`.
+    pub(crate) fn after(producers: &ProducerState) -> Self {
+        let open = producers.iter().filter_map(|(id, entry)| Some((id, entry.txn_first_offset?)));
+        Self { open: open.collect() }
+    }
+
+    /// Takes the next batch, and returns the transaction that it aborts. A marker needs its `bytes`.
+    pub fn take(&mut self, header: &BatchHeader, bytes: &[u8]) -> Option<AbortedTxn> {
+        let producer_id = header.producer_id;
+        if !header.is_control() {
+            if header.is_transactional() && header.record_count > 0 {
+                self.open.entry(producer_id).or_insert(header.base_offset);
+            }
+            return None;
+        }
+
+        let marker = end_txn_of(&BatchView::first(bytes).ok()?).ok()??;
+        let first_offset = self.open.remove(&producer_id)?;
+        (marker.outcome == TxnOutcome::Aborted).then(|| AbortedTxn {
+            producer_id,
+            first_offset,
+            last_offset: header.last_offset(),
+            last_stable_offset: self.open.values().min().copied().unwrap_or(header.next_offset()),
+        })
+    }
 }
 
 /// An index file whose length is known, so that entries can be appended to it.
@@ -153,6 +213,8 @@ pub(crate) struct Known {
     growing: Option<Growing>,
     /// Whether a crash may have left files with missing or extra entries.
     is_doubtful: bool,
+    /// Entries below this offset are missing, and corrupt segments keep them from being rebuilt.
+    unknown_below: Offset,
 }
 
 impl Known {
@@ -166,12 +228,25 @@ impl Known {
             tail: None,
             growing: None,
             is_doubtful: false,
+            unknown_below: Offset(0),
         }
     }
 
     /// Returns whether all entries are in memory.
     pub(crate) const fn is_loaded(&self) -> bool {
         matches!(self.presence, Presence::Loaded)
+    }
+
+    /// Returns whether the loaded entries are complete for a read from `offset`.
+    pub(crate) fn is_known_at(&self, offset: Offset) -> bool {
+        offset >= self.unknown_below
+    }
+
+    fn count_within(&self, range: Range<Offset>) -> u32 {
+        if range.is_empty() {
+            return 0;
+        }
+        u32::try_from(self.entries.range(range).count()).expect("a segment has 31-bit offsets")
     }
 
     /// Returns whether all known entries are stored in the files.
@@ -274,6 +349,13 @@ impl AbortedTxns {
             *self = Self::none();
         } else if !self.entries.is_empty() || !is_clean {
             self.is_doubtful = true;
+        }
+    }
+
+    /// Makes the next use search for missing entries again, after a segment was repaired or deleted.
+    pub(crate) fn retry_unknown(&mut self) {
+        if !self.is_known_at(Offset(0)) && self.is_loaded() {
+            self.presence = Presence::Unloaded;
         }
     }
 

@@ -26,6 +26,8 @@ mod held;
 mod legacy;
 #[path = "log/life.rs"]
 mod life;
+#[path = "log/lost.rs"]
+mod lost;
 #[path = "log/model.rs"]
 mod model;
 #[path = "log/namesakes.rs"]

@@ -20,6 +20,10 @@ pub enum Condition {
     Unwritable = 2,
     /// The partition has no leader, and this replica is empty because the broker's disks were replaced.
     Wiped = 3,
+    /// The replica lacks records that another one has, and asks to leave the ISR until it has them.
+    Incomplete = 4,
+    /// The replica has corrupt or missing records, so no other can be rebuilt from it.
+    Damaged = 5,
 }
 
 impl Condition {
@@ -30,6 +34,8 @@ impl Condition {
             1 => Some(Self::AheadOfLeader),
             2 => Some(Self::Unwritable),
             3 => Some(Self::Wiped),
+            4 => Some(Self::Incomplete),
+            5 => Some(Self::Damaged),
             _ => None,
         }
     }

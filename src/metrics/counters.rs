@@ -263,11 +263,11 @@ counters! {
     Counter exhausted,
     /// Corrupt ranges that were found and quarantined.
     Counter corruptions,
-    /// Bytes of sealed segments that the background scrub has read.
+    /// Bytes of segments that the background scrub has read.
     Counter scrub_bytes,
-    /// Completed scrub passes over all sealed segments of a shard.
+    /// Completed scrub passes over all segments of a shard.
     Counter scrub_passes,
-    /// Segments that the scrub found corrupt and has not repaired.
+    /// Segments with corrupt or missing records that have not been repaired.
     Gauge segments_corrupt,
     /// Corrupt ranges of segments that were repaired from another replica.
     Counter segment_repairs,
@@ -314,6 +314,8 @@ counters! {
     Gauge replicas_ahead_of_leader,
     /// Replicas whose directory was renamed to `*-stray` because the leader replaced committed records.
     Counter replicas_set_aside,
+    /// Replicas that started again empty because they were damaged or too far behind compaction.
+    Counter replica_rebuilds,
     /// Fetches from a leader that began with a corrupt batch.
     Counter replica_corrupt_fetches,
     /// Mirrored partitions that this broker leads.

@@ -13,6 +13,7 @@ mod moves;
 mod open_files;
 mod opening;
 mod partitions;
+mod rebuild;
 mod repair;
 mod reports;
 mod shortage;
@@ -51,6 +52,7 @@ use crate::shard::replicas::moves::Moves;
 use crate::shard::replicas::open_files::OpenFiles;
 use crate::shard::replicas::partitions::Partitions;
 use crate::shard::replicas::partitions::tiering::Tiering;
+use crate::shard::replicas::rebuild::Rebuilds;
 use crate::shard::replicas::reports::Reports;
 use crate::shard::replicas::shortage::Shortage;
 use crate::shard::replicas::throttles::Throttles;
@@ -157,6 +159,7 @@ pub(crate) struct Replicas {
     throttles: Throttles,
     tiering: Option<Box<Tiering>>,
     reports: Reports,
+    rebuilds: Rebuilds,
     compactions: Compactions,
     moves: Moves,
     open_files: OpenFiles,
@@ -180,6 +183,7 @@ impl Replicas {
             throttles: Throttles::default(),
             tiering: Tiering::new(cx),
             reports: Reports::default(),
+            rebuilds: Rebuilds::default(),
             compactions: Compactions::new((cx.random.u64(), cx.random.u64())),
             moves: Moves::default(),
             open_files: OpenFiles::default(),

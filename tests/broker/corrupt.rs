@@ -63,6 +63,8 @@ fn look(connection: &mut Connection, topic: &str) -> Vec<(i16, Option<bool>)> {
 }
 
 const GOOD: (i16, Option<bool>) = (0, Some(true));
+/// CORRUPT_MESSAGE, nothing else.
+const CORRUPT: (i16, Option<bool>) = (2, None);
 /// KAFKA_STORAGE_ERROR, nothing else.
 const REFUSED: (i16, Option<bool>) = (56, None);
 
@@ -92,10 +94,9 @@ fn a_corrupt_header_is_reported_and_not_served_on_each_driver() {
         corrupt(&file, 2 * batch_bytes + 16);
         let broker = Broker::start(dir.path(), &["--io-backend", backend]);
         let mut connection = Connection::open(broker.address).expect("the broker is up");
-        let segment_end = base + 10;
         for (found, offset) in look(&mut connection, "t").into_iter().zip(0..) {
-            let is_behind = (base + 2..segment_end).contains(&offset);
-            assert_eq!(found, if is_behind { REFUSED } else { GOOD }, "{backend}: offset {offset}");
+            let expected = if offset == base + 2 { CORRUPT } else { GOOD };
+            assert_eq!(found, expected, "{backend}: offset {offset}");
         }
         wait_until("the broker says which segment is damaged", || {
             let said = broker.said().join("\n");
@@ -170,6 +171,32 @@ fn removing_old_segments_by_hand_only_moves_the_log_start_on_each_driver() {
     }
 }
 
+#[test]
+fn a_missing_segment_fails_log_verify_and_reads_until_the_operator_gives_it_up() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (base, file) = old_segment(&fill(dir.path(), "auto", "t"));
+    let verify = || {
+        let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_millrace"));
+        command.args(["log", "verify"]).arg(dir.path()).output().expect("it runs").status.code()
+    };
+    assert_eq!(verify(), Some(0));
+    std::fs::remove_file(&file).expect("the segment");
+    assert_eq!(verify(), Some(4));
+
+    let broker = Broker::start(dir.path(), &["--admin", "127.0.0.1:0"]);
+    let mut connection = Connection::open(broker.address).expect("the broker is up");
+    for (found, offset) in look(&mut connection, "t").into_iter().zip(0..) {
+        let expected = if (base..base + 10).contains(&offset) { CORRUPT } else { GOOD };
+        assert_eq!(found, expected, "offset {offset}");
+    }
+    wait_until("the loss is reported", || broker.metric("millrace_segments_corrupt") == 1);
+    assert!(broker.stop());
+    assert_eq!(verify(), Some(4));
+
+    std::fs::rename(&file, file.with_extension("skip")).expect("the empty segment");
+    assert_eq!(verify(), Some(0));
+}
+
 /// The active segment.
 fn last_segment(directory: &Path) -> PathBuf {
     let bases = std::fs::read_dir(directory)
@@ -238,7 +265,7 @@ fn corrupt_segments_of_a_leader_and_a_follower_are_repaired_from_each_other() {
     }
     let files = dirs.each_ref().map(|dir| old_segment(&dir.path().join("t-0")).1);
     let intact = std::fs::read(&files[0]).expect("the segment");
-    // The magic byte of the leader's third batch is corrupted. Reading it quarantines the rest of the segment.
+    // The magic byte of the leader's third batch is corrupted. Reading it quarantines the segment.
     corrupt(&files[0], intact.len() as u64 / 10 * 2 + 16);
     look(&mut connection, "t");
     leader.wait_for_log("is intact again");

@@ -56,6 +56,9 @@ impl Log {
         if !is_wanted || self.compaction.is_some() || self.moving != Moving::No {
             return None;
         }
+        if self.quarantined_segments().next().is_some() {
+            return None;
+        }
         let first_dirty = self.first_dirty_offset();
         let stable = self.last_stable_offset();
         let (mut clean_bytes, mut dirty_bytes) = (0, 0);

@@ -275,6 +275,9 @@ impl Log {
             if !self.load_aborted(ops) {
                 return Ok(Next::Wait);
             }
+            if !self.aborted.is_known_at(Offset(0)) {
+                return Err(Trouble::Gone);
+            }
             let aborted = Aborted::of(self.aborted.within(Offset(0)..run.end).into_iter());
             run.fates = Fates::new(aborted.clone());
             run.aborted = Some(aborted);

@@ -131,7 +131,7 @@ impl Log {
         let Some(segment) = self.segment_mut(base) else {
             return;
         };
-        let scanner = Scanner::new(0, segment.readable_bytes(), base);
+        let scanner = Scanner::new(0, segment.readable_end(0), base);
         let built = Segment::empty(base, segment.touched_ms);
         self.reader.rebuilds.push((base, Rebuild { scanner, built }));
         self.pursue_rebuilds(ops);
@@ -157,7 +157,7 @@ impl Log {
                 self.open_segment(index, ops);
                 continue;
             };
-            let end = self.segments[index].readable_bytes();
+            let end = self.segments[index].readable_end(0);
             let rebuild = self.reader.rebuilds.iter_mut().find(|(other, _)| *other == base);
             let want = rebuild.map(|(_, rebuild)| {
                 // The active segment may have grown meanwhile.

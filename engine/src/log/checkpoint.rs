@@ -8,13 +8,18 @@ impl Log {
     pub fn checkpoint(&self) -> PartitionCheckpoint {
         PartitionCheckpoint::of(self)
     }
+
+    pub(crate) fn segment_checkpoints(&self) -> Vec<SegmentCheckpoint> {
+        let segments = if self.appender.is_directory_missing { &[] } else { &self.segments[..] };
+        let describe = |(index, segment)| SegmentCheckpoint::of(segment, self.abort_count(index));
+        segments.iter().enumerate().map(describe).collect()
+    }
 }
 
 impl PartitionCheckpoint {
     pub(crate) fn of(log: &Log) -> Self {
-        let segments = if log.appender.is_directory_missing { &[] } else { &log.segments[..] };
         Self {
-            segments: segments.iter().map(SegmentCheckpoint::of).collect(),
+            segments: log.segment_checkpoints(),
             log_start: log.log_start.0,
             high_watermark: log.high_watermark.0,
             written: log.written.0,
@@ -23,6 +28,7 @@ impl PartitionCheckpoint {
             // This excludes unwritten batches, which may fail and have their offsets reused.
             producers_offset: log.written.0,
             producers: log.written_producers(),
+            is_from_earlier_boot: false,
         }
     }
 }

@@ -111,6 +111,7 @@ impl Log {
         if let Some(first) = self.segments.first() {
             self.aborted.drop_below(first.base_offset);
         }
+        self.aborted.retry_unknown();
     }
 
     /// Checks a batch against its producer's state before it is appended.

@@ -47,6 +47,8 @@ pub(crate) struct Job {
     pub(crate) walk: Option<Walk>,
     /// Whether the job has its own operation in flight, so other completions do not advance it.
     pub(crate) is_waiting: bool,
+    /// Whether the header scan has jumped over corrupt data.
+    pub(crate) has_skipped: bool,
     /// The result to return once the prefetch of its range has finished.
     pub(crate) warmed: Option<ReadPlan>,
 }
@@ -63,6 +65,13 @@ pub(crate) struct Walk {
     pub(crate) position: u64,
     /// For a read, the first batch's position, base offset and length, once it is found.
     pub(crate) found: Option<(u64, Offset, u64)>,
+}
+
+impl Walk {
+    /// Returns the position of the first batch that the scan can return.
+    pub(crate) fn start(&self) -> u64 {
+        self.found.map_or(self.position, |(position, ..)| position)
+    }
 }
 
 /// The result of advancing a job.

@@ -31,16 +31,16 @@ impl Log {
         let segment = &self.segments[index];
         let is_active = index + 1 == self.segments.len();
         if request.limit >= self.segment_end(index) {
-            return Some(segment.readable_bytes());
+            return Some(segment.readable_end(position));
         }
         if is_active && let Some(end) = self.reader.recent_end(segment, request.limit) {
-            return Some(end.min(segment.readable_bytes()));
+            return Some(end.min(segment.readable_end(position)));
         }
         // The batch at this position ends at or before the limit, so all earlier data is below it.
         let relative = segment.relative(request.limit).saturating_sub(1);
         let below = u64::from(segment.offsets.position_before(relative));
         let wanted = position + u64::from(request.bytes_max).max(first_bytes);
-        (segment.is_indexed() && below >= wanted).then(|| below.min(segment.readable_bytes()))
+        (segment.is_indexed() && below >= wanted).then(|| below.min(segment.readable_end(position)))
     }
 
     /// Completes a read whose first batch was found, or scans on if its end is not known yet.
@@ -82,7 +82,7 @@ impl Log {
         };
         let found = (position, base_offset, first_bytes);
         let Some(length) = self.bound(request, index, found, end) else {
-            let readable = self.segments[index].readable_bytes();
+            let readable = self.segments[index].readable_end(position);
             return Step::Read(if position + first_bytes > readable {
                 ReadOutcome::Failed(ReadError::Corrupt)
             } else {

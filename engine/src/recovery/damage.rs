@@ -9,7 +9,7 @@
 //! | any damage to durable data | another segment | quarantined |
 //! | any damage to durable data | nothing | the log is not opened |
 //!
-//! Clients detect a kept batch by its CRC. A quarantined segment is not served from the damage on,
+//! Clients detect a kept batch by its CRC. A quarantined segment is not served at the damage,
 //! and the log continues after it. A log that is not opened is left unchanged.
 //!
 //! The remains of a power loss or a crash are thus truncated, while later corruption never causes
@@ -106,7 +106,7 @@ impl Log {
         Ok(Verdict::Keep)
     }
 
-    fn has_bytes_behind(&self, index: usize) -> bool {
+    pub(super) fn has_bytes_behind(&self, index: usize) -> bool {
         self.segments[index + 1..].iter().any(|segment| segment.bytes > 0)
     }
 }

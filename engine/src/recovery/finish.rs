@@ -97,6 +97,7 @@ impl Log {
         if recovery.producers_from > self.written {
             // The producer state covers batches that were lost, so retry with an older state.
             recovery.producers_limit = self.written;
+            recovery.previous.producers = Some(std::mem::take(&mut self.producers));
             for segment in &mut self.segments {
                 segment.file = LazyFile::Closed;
             }
@@ -109,7 +110,10 @@ impl Log {
             self.restart_at_log_start(recovery, ops);
         }
         self.log_end = self.written;
-        self.aborted.end_recovery(recovery.has_txn_indexes, recovery.opening.is_clean);
+        self.apply_inventory(recovery, ops);
+        let has_aborts = self.segments.iter().any(|segment| segment.abort_count > 0);
+        self.aborted
+            .end_recovery(recovery.has_txn_indexes || has_aborts, recovery.opening.is_clean);
         self.epochs.truncate_from_end(self.log_end);
         let epochs = Bytes::from(write_epochs(&self.epochs));
         self.is_epochs_dirty = recovery.epoch_file.as_ref() != Some(&epochs);
@@ -190,7 +194,7 @@ impl Log {
     }
 
     /// Removes a file that must not reappear. The directory is synced before the log opens.
-    fn remove_for_good<M>(&mut self, path: PathBuf, ops: &mut Vec<Op<M>>) {
+    pub(super) fn remove_for_good<M>(&mut self, path: PathBuf, ops: &mut Vec<Op<M>>) {
         self.sync.is_directory_dirty = true;
         self.recovery_op(Step::Ended, ops, |token| Op::Remove { token, path });
     }

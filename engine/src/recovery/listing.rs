@@ -45,6 +45,9 @@ impl Log {
         if self.skip_removed_offsets(now, recovery, &entries, ops) {
             return Ok(());
         }
+        if self.mark_losses(recovery, &entries, ops) {
+            return Ok(());
+        }
         recovery.report.orphan_files += self.remove_leftovers(&entries, ops);
         recovery.snapshots.extend(snapshots(&entries));
         recovery.snapshots_all.clone_from(&recovery.snapshots);
@@ -117,7 +120,10 @@ impl Log {
         let mut dropped = Vec::new();
         self.segments.retain(|segment| {
             let base = Some(segment.base_offset);
-            let is_kept = segment.bytes > 0 || (!has_bytes && base == last) || base == first;
+            let is_kept = segment.bytes > 0
+                || (!has_bytes && base == last)
+                || base == first
+                || recovery.is_lost(segment.base_offset);
             if !is_kept {
                 dropped.push(segment.path(&self.spec.dir, LOG_SUFFIX));
             }

@@ -1,6 +1,7 @@
 //! The result of opening a log, and the messages that describe it to the operator.
 
 use crate::Offset;
+use crate::inventory::Loss;
 use crate::recovery::scan::TruncationReason;
 use crate::wal::replay::Replayed;
 
@@ -25,6 +26,8 @@ pub struct RecoveryReport {
     pub missing_from: Option<Offset>,
     /// The segments with these offsets were removed. The log continues after them.
     pub skipped: Option<std::ops::Range<Offset>>,
+    /// The sealed segments that lack records, and are quarantined.
+    pub losses: Vec<Loss>,
     /// Whether the directory was missing, so that the log either was lost or never had data.
     pub is_directory_missing: bool,
     /// The number of batches with a CRC mismatch that were kept because valid batches follow them.
@@ -74,6 +77,12 @@ impl RecoveryReport {
             lines.push(format!(
                 "the last segments, from offset {start}, were removed; the log continues at offset \
                  {end}, so that no offset is assigned twice"
+            ));
+        }
+        for Loss { base, end, .. } in &self.losses {
+            lines.push(format!(
+                "records between offsets {base} and {end} are missing from the disk; reads fail \
+                 there until they are repaired or given up"
             ));
         }
         if let Some(truncation) = &self.truncation {

@@ -30,10 +30,11 @@ impl Log {
         if recovery.producers_from < first {
             // The records since the stored producer state are gone. Stale state would reject the
             // producers' next batches, whereas unknown producers can continue.
-            self.producers.clear();
+            self.salvage_producers(recovery, ops);
             recovery.producers_from = first;
         }
         self.producers_stored = recovery.producers_from;
+        recovery.abort_finder = None;
         let from = recovery.scan_from();
         recovery.index = self.segment_index_of(from);
         recovery.first_scanned = recovery.index;
@@ -218,6 +219,7 @@ impl Log {
             return;
         }
         recovery.report.scanned_batches += 1;
+        recovery.count_abort(found);
         // If later epochs stayed cached, this batch would be taken for the first of its epoch.
         self.epochs.truncate_from_end(header.base_offset.next());
         self.note_epoch(header.leader_epoch, header.base_offset);
@@ -244,11 +246,14 @@ impl Log {
             self.truncate_tail(recovery, position, TruncationReason::Requested, ops);
             return self.end_scan(recovery, ops);
         }
-        if let Some(reason) = truncation {
+        let base = self.segments[recovery.index].base_offset;
+        let is_lost = recovery.is_lost(base);
+        if let Some(reason) = truncation.filter(|_| !is_lost) {
             match self.judge_end(recovery, position, reason)? {
                 Verdict::ReadOn => return self.scan_on(recovery, ops),
                 Verdict::Remains => self.trim_sealed(recovery, position, ops),
                 Verdict::Keep => {}
+                Verdict::Truncation if self.mark_recent_loss(recovery, base, ops) => return Ok(()),
                 Verdict::Truncation => {
                     self.truncate_tail(recovery, position, reason, ops);
                     return self.end_scan(recovery, ops);
@@ -270,7 +275,11 @@ impl Log {
         if self.written < next
             && self.written >= recovery.point
             && !self.spec.config.cleanup_compact
+            && !is_lost
         {
+            if self.mark_recent_loss(recovery, self.written, ops) {
+                return Ok(());
+            }
             self.truncate_tail(recovery, position, TruncationReason::Gap, ops);
             return self.end_scan(recovery, ops);
         }

@@ -1,14 +1,19 @@
 //! The inputs and the state of a recovery.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use millrace_io::{FileRef, IoError, Mono};
 
 use crate::Offset;
 use crate::checkpoint::{PartitionCheckpoint, SegmentCheckpoint};
 use crate::config::Durability;
+use crate::inventory::Inventory;
 use crate::leader_epoch::LeaderEpochs;
+use crate::producer_state::ProducerState;
 use crate::recovery::report::RecoveryReport;
 use crate::recovery::scan::Scanner;
+use crate::txn_index::AbortFinder;
 use crate::wal::replay::{Replay, Tail};
 
 /// The information that the caller has about a log before opening it.
@@ -34,6 +39,8 @@ pub struct Opening {
     pub tails: Vec<Tail>,
     /// The state of the other replicas, which decides how a log with missing files is opened.
     pub other_replicas: OtherReplicas,
+    /// Whether missing first segments are a loss. Otherwise the log starts after them.
+    pub guards_start: bool,
     /// The state that replaces the log's files, because the tier is ahead of them.
     pub rebase: Option<Box<TierEnd>>,
 }
@@ -63,7 +70,27 @@ pub enum OtherReplicas {
     None,
 }
 
+/// What the log was like before this recovery. It is kept when the recovery starts again.
+#[derive(Debug, Default)]
+pub(crate) struct Previous {
+    pub(crate) inventory: Inventory,
+    /// A producer state from beyond the log's new end.
+    pub(crate) producers: Option<ProducerState>,
+    /// The last segment that an earlier attempt marked as lost.
+    pub(crate) last_marked: Option<Offset>,
+}
+
 impl Opening {
+    pub(crate) fn inventory(&self) -> Inventory {
+        let known = self.checkpoint.as_ref().map(|known| Inventory::new(known, self.is_clean));
+        let mut inventory = known.unwrap_or_default();
+        inventory.log_start = inventory.log_start.max(self.log_start);
+        inventory.safe_end = self.expected_end().max(self.recovery_point);
+        inventory.has_all_writes = self.is_same_boot
+            && self.checkpoint.as_ref().is_some_and(|known| !known.is_from_earlier_boot);
+        inventory
+    }
+
     /// Returns the offset up to which the checkpoint guarantees records, despite any crash since.
     /// It is 0 without a checkpoint.
     pub fn expected_end(&self) -> Offset {
@@ -93,6 +120,7 @@ impl Opening {
         let mut checkpoint = self.checkpoint.clone()?;
         if !self.is_same_boot {
             checkpoint.written = checkpoint.written.min(checkpoint.recovery_point);
+            checkpoint.is_from_earlier_boot = true;
         }
         Some(checkpoint)
     }
@@ -135,6 +163,7 @@ pub(crate) enum Step {
 #[derive(Debug)]
 pub(crate) struct Recovery {
     pub(crate) opening: Opening,
+    pub(crate) previous: Previous,
     pub(crate) report: RecoveryReport,
     /// Offsets of the snapshot files that may still be tried, ascending.
     pub(crate) snapshots: Vec<Offset>,
@@ -175,6 +204,9 @@ pub(crate) struct Recovery {
     pub(crate) has_metadata: bool,
     /// Whether the directory has transaction indexes.
     pub(crate) has_txn_indexes: bool,
+    /// The markers after the inventory's end that must be in those indexes, and their finder.
+    pub(crate) recent_aborts: BTreeSet<Offset>,
+    pub(crate) abort_finder: Option<AbortFinder>,
     pub(crate) is_finishing: bool,
     /// Whether a directory sync has been started, which makes all its current entries durable.
     pub(crate) is_directory_synced: bool,
@@ -203,6 +235,7 @@ impl Recovery {
         // Even a checkpoint from another boot may have been followed by a process on this one.
         let rewrites = contract != Durability::PageCache && !opening.is_clean;
         Self {
+            previous: Previous::default(),
             report: RecoveryReport::default(),
             snapshots: Vec::new(),
             snapshots_all: Vec::new(),
@@ -226,6 +259,8 @@ impl Recovery {
             scanner: None,
             has_metadata: false,
             has_txn_indexes: false,
+            recent_aborts: BTreeSet::new(),
+            abort_finder: None,
             is_finishing: false,
             is_directory_synced: false,
             swap: None,

@@ -17,8 +17,8 @@ use crate::log::Log;
 use crate::recovery::scan::{Scanner, Want};
 use crate::recovery::state::{Failure, Progress, Recovery, Step, Swap};
 use crate::segment::{
-    CLEANED_SUFFIX, LOG_SUFFIX, SEGMENT_SUFFIXES, SWAP_SUFFIX, TXN_INDEX_SUFFIX, file_name,
-    parse_file_name,
+    CLEANED_SUFFIX, LOG_SUFFIX, SEGMENT_SUFFIXES, SWAP_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX,
+    file_name, parse_file_name,
 };
 use crate::txn_index::files::FILE_BYTES_MAX;
 use crate::txn_index::{AbortedTxn, ENTRY_BYTES};
@@ -59,6 +59,15 @@ impl Log {
             swap.names.push(entry.name.clone());
         }
         if has_any {
+            // Indexes without their segment would later be taken for the remains of a lost one.
+            let first = swap.unread.first().map_or(Offset(i64::MAX), |(base, _)| base.next());
+            let replaced = first..swap.existing.last().copied().unwrap_or_default();
+            for (_, (base, suffix)) in parsed() {
+                let is_orphan = swap.existing.binary_search(&base).is_err();
+                if suffix == TIME_INDEX_SUFFIX && is_orphan && replaced.contains(&base) {
+                    swap.covered.push(base);
+                }
+            }
             recovery.swap = Some(Box::new(swap));
         }
         has_any

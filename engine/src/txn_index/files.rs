@@ -91,7 +91,16 @@ impl Log {
     ) -> Result<(), IoError> {
         match self.aborted.growing.take() {
             Some(Growing::Opening { position, entries }) => {
-                let (file, _) = outcome.opened()?;
+                let file = match outcome.opened() {
+                    Ok((file, length)) if length >= position => file,
+                    Err(error) if error.kind != IoErrorKind::NotFound => return Err(error),
+                    // The file was shortened or removed, so it is written whole.
+                    Ok(_) | Err(_) => {
+                        self.aborted.is_storing = false;
+                        self.store_aborted_again(from);
+                        return Ok(());
+                    }
+                };
                 self.aborted.growing = Some(Growing::Writing(file.clone()));
                 let token = self.wires.token(Pending::TxnIndex(TxnIndexStep::Grown { from }));
                 ops.push(Op::Write { token, file, position, chunks: vec![entries] });
@@ -115,12 +124,17 @@ impl Log {
     ) {
         self.aborted.is_storing = false;
         let Err(error) = result else { return };
-        self.aborted.tail = None;
-        let unstored = self.aborted.unstored_from.get_or_insert(from);
-        *unstored = from.min(*unstored);
+        self.store_aborted_again(from);
         if self.phase_takes_writes() {
             self.on_storage_error(now, error, "writing a .txnindex", ops);
         }
+    }
+
+    /// Has the active segment's file written whole before the batch at `from`.
+    pub(super) fn store_aborted_again(&mut self, from: Offset) {
+        self.aborted.tail = None;
+        let unstored = self.aborted.unstored_from.get_or_insert(from);
+        *unstored = from.min(*unstored);
     }
 
     /// Makes a recovered log's index files match its markers. Returns true once they do.
@@ -169,6 +183,10 @@ impl Log {
             TxnIndexStep::Stored { from } => {
                 self.on_txn_index_stored(now, from, outcome.done(), ops);
             }
+            TxnIndexStep::Scanned => match self.on_abort_scan(outcome) {
+                Ok(()) => self.read_txn_indexes(now, ops),
+                Err(error) => self.on_txn_index_lost(now, error, ops),
+            },
             // A file that could not be repaired is written again before the next append.
             TxnIndexStep::Fixed => {
                 if outcome.done().is_err() {
@@ -214,6 +232,11 @@ impl Log {
             ops.push(Op::ReadWhole { token, path, length_max: FILE_BYTES_MAX });
             return;
         }
+        if self.rebuild_aborted(ops) {
+            return;
+        }
+
+        let Presence::Loading(loading) = &mut self.aborted.presence else { return };
         let read = std::mem::take(&mut loading.read);
         self.aborted.presence = Presence::Loaded;
         if let Some(first) = self.segments.first() {
@@ -223,7 +246,10 @@ impl Log {
             self.aborted.unstored_from = None;
             self.write_what_differs(&read, ops);
         }
-        if !self.aborted.is_holding() && self.aborted.is_stored() {
+        if !self.aborted.is_holding()
+            && self.aborted.is_stored()
+            && self.aborted.is_known_at(Offset(0))
+        {
             self.aborted = AbortedTxns::none();
         }
         self.drive_jobs(ops);

@@ -10,12 +10,12 @@ use super::rig::{Rig, batch, produced, small};
 
 /// How the previous process ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum End {
+pub(crate) enum End {
     Stopped,
     Killed,
 }
 
-const ENDS: [End; 2] = [End::Stopped, End::Killed];
+pub(crate) const ENDS: [End; 2] = [End::Stopped, End::Killed];
 
 /// Writes 60 two-record batches in small segments, ends the process, and returns the next
 /// `Opening`.
@@ -28,7 +28,7 @@ fn ended(end: End) -> (Rig, Opening) {
     (rig, opening)
 }
 
-fn end_of(rig: &mut Rig, end: End) -> Opening {
+pub(crate) fn end_of(rig: &mut Rig, end: End) -> Opening {
     let checkpoint = match end {
         End::Stopped => rig.close(),
         End::Killed => rig.log.checkpoint(),
@@ -43,11 +43,11 @@ fn end_of(rig: &mut Rig, end: End) -> Opening {
     }
 }
 
-fn logs(rig: &Rig) -> Vec<String> {
+pub(crate) fn logs(rig: &Rig) -> Vec<String> {
     rig.names().into_iter().filter(|name| name.ends_with(".log")).collect()
 }
 
-fn base_of(name: &str) -> i64 {
+pub(crate) fn base_of(name: &str) -> i64 {
     name[..20].parse().unwrap()
 }
 
@@ -266,7 +266,7 @@ fn a_checkpoint_that_is_older_than_the_folder_is_no_change() {
     }
 }
 
-fn unreplicated(opening: Opening) -> Opening {
+pub(crate) fn unreplicated(opening: Opening) -> Opening {
     Opening { other_replicas: OtherReplicas::None, ..opening }
 }
 

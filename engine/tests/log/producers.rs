@@ -6,7 +6,8 @@ use millrace_engine::{
 };
 
 use super::T;
-use super::rig::{Rig, batch, produced};
+use super::changed::{base_of, logs};
+use super::rig::{Rig, batch, produced, small};
 
 fn of(id: i64, base_sequence: i32) -> ValidatedBatch {
     produced(1, 1, T, ProducerStamp { id: ProducerId(id), epoch: 0, base_sequence })
@@ -43,4 +44,26 @@ fn at_the_limit_only_new_producers_are_refused_until_others_expire() {
     assert_eq!(rig.log.expire_producers(rig.world.now()), 2);
     assert!(rig.append(&of(3, 1)).is_err(), "the refused batch must come first");
     assert_eq!(rig.append(&of(3, 0)), Ok(Offset(4)));
+}
+
+#[test]
+fn a_retry_is_a_duplicate_after_a_failed_snapshot_and_a_truncation_below_all_others() {
+    let mut rig = Rig::new(small());
+    rig.append(&of(1, 0)).unwrap();
+    for _ in 0..60 {
+        rig.append(&batch(1, 200, T)).unwrap();
+    }
+    rig.append(&of(1, 1)).unwrap();
+
+    let second = logs(&rig).remove(1);
+    rig.remove(&second.replace(".log", ".snapshot"));
+    rig.advance_log_start(base_of(&second)).unwrap();
+    let end = base_of(&second) + 2;
+    rig.truncate_to(end);
+    assert_eq!(rig.append(&of(1, 0)), Ok(Offset(0)));
+
+    rig.kill();
+    rig.reopen(Opening::default());
+    assert_eq!(rig.append(&of(1, 0)), Ok(Offset(0)));
+    assert_eq!(rig.append(&of(1, 1)), Ok(Offset(end)), "the truncated batch is new");
 }

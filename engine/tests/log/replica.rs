@@ -1,8 +1,10 @@
 //! Tests of a follower's log: appending the leader's batches, and truncation.
 
+use millrace_engine::catch_up::CatchUp;
 use millrace_engine::{
     BatchBuilder, BatchSpec, LeaderEpoch, LogConfig, Offset, Opening, ProducerRules, ValidatedBatch,
 };
+use millrace_io::WallMs;
 use millrace_world::Faults;
 
 use crate::rig::{Rig, batch, small};
@@ -153,4 +155,26 @@ fn a_leader_whose_disk_refuses_what_it_was_copying_begins_its_epoch_at_the_writt
         let latest = rig.log.epochs().latest().map(|it| (it.epoch.0, it.start_offset.0));
         assert_eq!(latest, Some(if is_elected { (3, 4) } else { (0, 0) }));
     }
+}
+
+#[test]
+fn a_compacted_copy_refuses_a_gap_only_after_falling_behind_the_delete_retention() {
+    let config = LogConfig { cleanup_compact: true, delete_retention_ms: 60_000, ..small() };
+    let mut rig = Rig::new(config);
+    let start = rig.world.now().wall.0;
+    let admits = |catch_up: &mut CatchUp, rig: &Rig, seconds: i64, base: i64| {
+        let now = WallMs(start + seconds * 1_000);
+        catch_up.admits(now, &rig.log, &stored(base, 2, 0).bytes, Offset(100))
+    };
+    let mut first_copy = CatchUp::default();
+    assert!(admits(&mut first_copy, &rig, 0, 0));
+    fill(&mut rig, 1);
+
+    let mut restarted = CatchUp::default();
+    assert!(admits(&mut restarted, &rig, 50, 9));
+    assert!(admits(&mut restarted, &rig, 100, 2), "nothing was compacted");
+    assert!(!admits(&mut restarted, &rig, 101, 9));
+
+    assert!(admits(&mut first_copy, &rig, 50, 9) && admits(&mut first_copy, &rig, 100, 9));
+    assert!(!admits(&mut first_copy, &rig, 200, 9), "it was interrupted");
 }

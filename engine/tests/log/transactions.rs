@@ -13,6 +13,7 @@ use millrace_io::WallMs;
 use millrace_world::{Faults, World, WorldConfig};
 
 use super::T;
+use super::changed::{End, end_of};
 use super::compaction::{Entry, entry_of};
 use super::rig::{Rig, small};
 
@@ -278,5 +279,27 @@ fn a_checkpoint_knows_nothing_of_what_is_on_its_way_and_forgets_nothing_for_it()
     for batch in batches.chain([2, 3].map(|id| marker(id, 1, TxnOutcome::Aborted))) {
         rig.queue(&batch).1.expect("queued");
         assert_eq!(rig.log.checkpoint().producers, before);
+    }
+}
+
+#[test]
+fn lost_transaction_indexes_are_rebuilt_before_a_committed_read() {
+    for end in [Some(End::Stopped), Some(End::Killed), None] {
+        let mut rig = kafkas(clean(), |_| true);
+        check_against_kafka(&mut rig);
+        rig.pass(200_000);
+        let opening = end.map(|end| end_of(&mut rig, end));
+
+        let names = ["00000000000000000018.txnindex", "00000000000000000036.txnindex"];
+        let lengths = names.map(|name| rig.file(name).len());
+        rig.remove(names[0]);
+        rig.write_whole(names[1], Vec::new());
+        if let Some(opening) = opening {
+            rig.reopen(opening);
+            rig.advance();
+        }
+
+        check_against_kafka(&mut rig);
+        assert_eq!(names.map(|name| rig.file(name).len()), lengths, "{end:?}");
     }
 }

@@ -4,6 +4,7 @@
 //! broker, whose last batch may then be incomplete.
 
 mod files;
+mod missing;
 mod segment;
 mod verify;
 
@@ -228,8 +229,11 @@ impl Verify {
                 wal.display()
             ));
         }
+        // One file alone says nothing about the other segments.
+        let first = directories.first().filter(|_| self.path.is_dir());
+        let checkpoints = first.map(|first| missing::Checkpoints::read(&first.path.join("..")));
         for directory in directories {
-            let report = verify::directory(&directory)?;
+            let report = verify::directory(&directory, checkpoints.as_ref())?;
             problem_count += report.problems.len();
             outlook.add(&report.outlook);
             if self.json {

@@ -7,6 +7,7 @@
 //!   cannot record that, so a controller that takes over before the broker is unfenced elects it at once.
 //! - A follower that has committed records which the leader lacks replaces that leader.
 //! - A replica that cannot write leaves the ISR, unless no other member can lead.
+//! - A replica that lacks records leaves the ISR and is not eligible, if a member without known damage can lead.
 //!
 //! Source: the unclean recovery that KIP-966 proposes.
 
@@ -177,11 +178,35 @@ fn plan_partition(
         plan.successor = successor;
         return plan.record();
     }
+    if let Some(incomplete) = replaceable_replica(state, topic, partition) {
+        return plan(Passing::Lost(incomplete)).record();
+    }
     let unwritable = state.reported(found, Condition::Unwritable);
     let (leaving, _) = unwritable.into_iter().find(|(id, _)| partition.isr.contains(id))?;
     let has_others =
         partition.isr.iter().any(|id| *id != leaving && state.can_lead(partition, *id));
     has_others.then(|| plan(Passing::Gone(leaving)).record())?
+}
+
+/// Returns a replica that counts as complete and reports that it is not, if another is intact.
+fn replaceable_replica(
+    state: &ClusterState,
+    topic: &Topic,
+    partition: &Partition,
+) -> Option<BrokerId> {
+    let reports = |id: BrokerId, condition| {
+        state.reported((topic, partition), condition).iter().any(|(broker, _)| *broker == id)
+    };
+    let is_intact = |id: &BrokerId| {
+        let troubles = [Condition::Incomplete, Condition::Damaged, Condition::Unwritable];
+        state.can_lead(partition, *id) && !troubles.into_iter().any(|it| reports(*id, it))
+    };
+
+    // Followers leave first, so that none of them succeeds the leader.
+    let members = partition.isr.iter().chain(&partition.eligible_leader_replicas).copied();
+    let incomplete = members.filter(|id| reports(*id, Condition::Incomplete));
+    let leaving = incomplete.min_by_key(|id| *id == partition.leader)?;
+    partition.isr.iter().any(is_intact).then_some(leaving)
 }
 
 fn elect_by_logs(

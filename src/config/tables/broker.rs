@@ -469,7 +469,7 @@ pub const BROKER: &[ConfigKey] = keys! {
     "millrace.producer.ids.max" Int Some("1000000"), Between(1, 4_000_000), ClusterWide, Used,
         "Maximum number of producer IDs that one partition tracks; each takes about 400 bytes. At the limit, new producers are rejected until others expire.";
     "millrace.scrub.bytes.per.second" Long Some("8388608"), AtLeast(0), ClusterWide, Used,
-        "Maximum rate at which the background scrub reads sealed segments to verify them, in bytes per second. 0 disables the scrub and its repairs.";
+        "Maximum rate at which the background scrub reads segments to verify them, in bytes per second. A repair is not limited. 0 disables the scrub and its repairs.";
     "millrace.scrub.interval.ms" Long Some("604800000"), AtLeast(100), ClusterWide, Used,
         "Minimum time between the starts of two scrub passes, in milliseconds; the first pass starts within a minute of the broker's start.";
     "millrace.shard.listeners" String Some(""), Any, ReadOnly, Used,

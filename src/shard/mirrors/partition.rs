@@ -14,7 +14,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use millrace_client::error_name;
 use millrace_engine::batch::{HEADER_BYTES, MAGIC, MAGIC_AT};
-use millrace_engine::{BatchEnd, BatchHeader, BatchIter, Log, ValidatedBatch};
+use millrace_engine::catch_up::CatchUp;
+use millrace_engine::{BatchEnd, BatchHeader, BatchIter, Log, Offset, ValidatedBatch};
 use millrace_io::slab::Key;
 use millrace_io::{Mono, Op, Token};
 use millrace_mirror::protocol::{Progress, Stage};
@@ -97,6 +98,7 @@ pub(super) struct Mirrored {
     pub error: Option<String>,
     pub seal: Seal,
     state: State,
+    catch_up: CatchUp,
     /// Whether the source has responded without an error since the verification.
     is_connected: bool,
     /// Whether the source's leader has returned its latest offset. Until it does, its high watermark
@@ -139,6 +141,7 @@ impl Mirrored {
             error: None,
             seal: Seal::default(),
             state: State::Unverified,
+            catch_up: CatchUp::default(),
             is_connected: false,
             is_source_settled: false,
             errors: 0,
@@ -161,9 +164,9 @@ impl Mirrored {
 
     /// Starts again, and keeps only what is known about the lag.
     pub(super) fn renew(&mut self, epoch: i32, now: Mono) {
-        let Self { source_end, gap_end, caught_up_at, seal, .. } = *self;
+        let Self { source_end, gap_end, caught_up_at, seal, catch_up, .. } = *self;
         let new = Self::new(self.id, Arc::clone(&self.topic), self.source_id, now);
-        *self = Self { epoch, seal, source_end, gap_end, caught_up_at, ..new };
+        *self = Self { epoch, seal, catch_up, source_end, gap_end, caught_up_at, ..new };
     }
 
     /// Returns the time by which the partition may be behind the source, if a bound is known.
@@ -393,6 +396,12 @@ impl Mirrored {
         if !log.takes(&first) {
             return self.fail(replaced(end.0 - 1));
         }
+        if !self.catch_up.admits(env.cx.now.wall, log, &data.records, Offset(data.high_watermark)) {
+            return self.fail(format!(
+                "it was behind for longer than delete.retention.ms, and the source may have \
+                 compacted away deletions or aborts after offset {end}"
+            ));
+        }
         // A segment's index cannot span such a gap.
         if log.size_bytes() == 0 && first.base_offset.0 - end.0 > i64::from(i32::MAX / 2) {
             return env.replicas.restart_mirrored(env.cx, self.id, first.base_offset.0);
@@ -531,6 +540,9 @@ impl Mirrored {
             (None, true) if lag == Some(0) && is_quiet && self.is_source_settled => Stage::Idle,
             (None, true) => Stage::Copying,
         };
+        if stage == Stage::Idle {
+            self.catch_up.on_caught_up(env.cx.now.wall);
+        }
         let is_blocked = self.blocked_since.is_some_and(|it| it.plus_ms(BLOCKED_MS_MAX) < now);
         let blocked = "its log in this cluster is offline, or lacks in-sync replicas";
         if lag == Some(0) {

@@ -348,7 +348,9 @@ impl Replicas {
             cx.counters.compaction_worker_restarts.add(1);
         }
         if let Some(partition) = self.partitions.at_mut(slot) {
-            self.compactions.uncleanable.insert(partition.id);
+            let id = partition.id;
+            self.compactions.uncleanable.insert(id);
+            self.suspect_log(cx, id);
         }
         let count = self.compactions.uncleanable.len() as u64;
         cx.counters.compaction_uncleanable_partitions.set(count);

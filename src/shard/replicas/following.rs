@@ -60,7 +60,7 @@ enum State {
     /// The log end offset is out of the leader's range. ListOffsets is sent with this timestamp,
     /// first for the leader's start offset and then for its end offset.
     Seeking(i64),
-    /// The disk is full or read-only, so only the leader's start offset is requested.
+    /// The replica cannot write or is incomplete, so only the leader's start offset is requested.
     Trimming,
     /// The partition backs off until this time.
     Resting(Mono),
@@ -195,7 +195,8 @@ impl Replicas {
             if matches!(*state, State::Resting(until) if until <= now) {
                 *state = State::Fetching;
             }
-            if *state == State::Fetching && self.reports.has_unwritable() && stays_out(id) {
+            let is_unwritable = self.reports.has_unwritable() && stays_out(id);
+            if *state == State::Fetching && (is_unwritable || self.rebuilds.is_withdrawn(id)) {
                 *state = State::Trimming;
             }
             match (*state, self.partitions.get(id).filter(|it| !it.has_failed)) {
@@ -324,13 +325,13 @@ impl Replicas {
             return;
         }
         if let Some((epoch, end)) = data.diverging {
-            let own = partition.log.epoch_end(LeaderEpoch(epoch));
-            let truncation = own.map_or(end, |own| {
-                if own.epoch.0 == epoch { own.end_offset.0.min(end) } else { own.end_offset.0 }
-            });
-            let offset = truncation.min(partition.log.log_end_offset().0);
+            let offset = shared_end(&partition.log, epoch, end);
             let leader_high_watermark = data.high_watermark;
             return self.truncate(cx, id, Divergence { offset, leader_high_watermark });
+        }
+        let is_compacted = partition.log.spec().config.cleanup_compact;
+        if is_compacted && !partition.may_continue(cx, data) {
+            return self.on_behind_compaction(cx, id);
         }
         let mut appended = 0;
         for batch in batches(&data.records) {
@@ -339,6 +340,9 @@ impl Replicas {
             let is_its = batch.header.leader_epoch <= partition.log.spec().leader_epoch;
             if !is_next || !is_its {
                 break;
+            }
+            if !is_compacted && batch.header.base_offset > partition.log.log_end_offset() {
+                self.rebuilds.on_gap_copied(id);
             }
             if partition.log.append_replica(cx.now, &batch, ticket.pack(), &mut cx.ops).is_err() {
                 *state = State::Resting(cx.now.mono.plus_ms(rest_ms));
@@ -571,6 +575,12 @@ impl Partition {
         matches!(role, Some(Role::Following { high_watermark, .. }) if *high_watermark > end)
     }
 
+    /// Whether a compacted log can take the leader's batches without having missed a deletion.
+    fn may_continue(&mut self, cx: &Context, data: &ReplicaData) -> bool {
+        let catch_up = &mut self.replica.as_mut().expect("a follower is a replica").catch_up;
+        catch_up.admits(cx.now.wall, &self.log, &data.records, Offset(data.high_watermark))
+    }
+
     /// Whether a truncation of the log is in progress or has failed partway.
     pub(crate) fn is_half_truncated(&self) -> bool {
         self.is_truncated && (self.log.is_being_truncated() || self.log.has_failed())
@@ -594,6 +604,14 @@ fn stays_out_of_isr(
     let known = || image.topic_by_id(id.topic)?.partition(id.index);
     partitions.get(id).is_some_and(|it| !it.has_failed && reports.is_unwritable(it))
         && known().is_some_and(|it| !it.isr.contains(&me))
+}
+
+/// Returns the offset up to which `log` can equal that of a leader whose `epoch` ends at `end`.
+fn shared_end(log: &Log, epoch: i32, end: i64) -> i64 {
+    let shared = log.epoch_end(LeaderEpoch(epoch)).map_or(end, |own| {
+        if own.epoch.0 == epoch { own.end_offset.0.min(end) } else { own.end_offset.0 }
+    });
+    shared.min(log.log_end_offset().0)
 }
 
 /// Returns the entry that fetches the records after the end of `log`.

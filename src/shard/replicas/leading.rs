@@ -6,6 +6,7 @@
 
 use std::collections::VecDeque;
 
+use millrace_engine::catch_up::CatchUp;
 use millrace_engine::{LeaderEpoch, Offset};
 use millrace_io::ticket::Ticket;
 use millrace_io::{Mono, ShardId};
@@ -67,6 +68,7 @@ pub(crate) struct Replica {
     /// The DeleteRecords requests that wait for the followers.
     pub(super) deletions: Vec<Deletion>,
     pub(super) held_sides: Held,
+    pub(super) catch_up: CatchUp,
     /// Whether the partition is in the list of those that the next periodic check examines.
     is_listed: bool,
 }
@@ -82,6 +84,7 @@ impl Replica {
             epoch_start: 0,
             deletions: Vec::new(),
             held_sides: Held::default(),
+            catch_up: CatchUp::default(),
             is_listed: false,
         }
     }
@@ -91,6 +94,14 @@ impl Replica {
     pub(super) fn leading(me: BrokerId, known: &Partition, end: i64, now_ms: u64) -> Self {
         let leading = Leading::new(me, known, end, now_ms);
         Self { role: Role::Leading(Box::new(leading)), is_settled: true, ..Self::new(1) }
+    }
+
+    /// Starts a leader epoch at the log end offset `end`.
+    fn lead(&mut self, leading: Leading, end: i64) {
+        self.role = Role::Leading(Box::new(leading));
+        self.is_settled = false;
+        self.epoch_start = end;
+        self.catch_up = CatchUp::default();
     }
 
     /// Checks that this replica may serve a read, and returns the preferred read replica, if any.
@@ -178,6 +189,7 @@ impl Replicas {
     /// metadata has changed.
     pub(super) fn take_role(&mut self, cx: &mut Context, network: &mut Network, id: PartitionId) {
         self.assign_to_tier(cx, id);
+        self.update_rebuild_stage(cx, id);
         let me = BrokerId(cx.setup.node_id);
         let (now_ms, _) = lag_time(cx);
         let image = std::sync::Arc::clone(&cx.image);
@@ -213,8 +225,7 @@ impl Replicas {
             }
             let end = partition.log.log_end_offset().0;
             partition.log.begin_epoch(LeaderEpoch(known.leader_epoch), &mut cx.ops);
-            replica.role = Role::Leading(Box::new(Leading::new(me, known, end, now_ms)));
-            (replica.is_settled, replica.epoch_start) = (false, end);
+            replica.lead(Leading::new(me, known, end, now_ms), end);
             cx.counters.leader_elections.add(1);
             cx.counters.unclean_leader_elections.add(u64::from(known.leader_recovery_state != 0));
 
@@ -323,6 +334,7 @@ impl Replicas {
     /// healthy, it skips the partitions whose followers have all records.
     pub(super) fn on_replicas_due(&mut self, cx: &mut Context) {
         self.reports.check_at = None;
+        self.check_rebuilds(cx);
         let is_full = self.reports.needs_full_check(cx);
         let mut ids = std::mem::take(&mut self.reports.lagging);
         if is_full {

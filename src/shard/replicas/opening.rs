@@ -225,6 +225,7 @@ impl Replicas {
         let dir: PathBuf = cx.setup.log_dirs[log_dir].path.join(&directory);
         let opening = known.map(|known| Opening {
             other_replicas: other_replicas(partition, BrokerId(cx.setup.node_id)),
+            guards_start: partition.replicas.len() > 1 || !info.log_config.cleanup_delete,
             ..known.opening(log_dir, &directory, (&topic.name, id))
         });
         let leader_epoch = LeaderEpoch(partition.leader_epoch);

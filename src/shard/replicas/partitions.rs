@@ -2,6 +2,7 @@
 //!
 //! The log itself is in `engine`, and client requests are decoded in `api/handlers`.
 
+pub(super) mod damage;
 pub(crate) mod events;
 mod reads;
 pub(crate) mod recovered;
@@ -11,6 +12,7 @@ pub(super) mod tiering;
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use millrace_coordinator::GroupRequest;
@@ -52,6 +54,7 @@ pub(crate) struct Partition {
     /// The bytes appended as the leader since the last tally, which resets them.
     pub(super) bytes_in: Cell<u64>,
     waiters: WaiterList,
+    repeated_read: damage::RepeatedRead,
     /// The reads that wait for the disk.
     reads: Vec<(Ticket, PartitionRead)>,
     /// The `read_committed` timestamp searches that wait for the disk.
@@ -118,6 +121,7 @@ pub(crate) struct Partitions {
     events: Vec<LogEvent>,
     recovered: recovered::Recovered,
     scrubber: scrub::Scrubber,
+    pub(super) damaged: damage::DamagedSegments,
 }
 
 impl Partitions {
@@ -143,6 +147,7 @@ impl Partitions {
             events: Vec::new(),
             recovered: recovered::Recovered::default(),
             scrubber: scrub::Scrubber::default(),
+            damaged: damage::DamagedSegments::default(),
         }
     }
 
@@ -251,6 +256,7 @@ impl Replicas {
             log,
             bytes_in: Cell::new(0),
             waiters: WaiterList::default(),
+            repeated_read: damage::RepeatedRead::default(),
             reads: Vec::new(),
             committed_searches: Vec::new(),
             touched: false,
@@ -304,15 +310,22 @@ impl Replicas {
     }
 
     /// Renames a replica's directory to `…-stray`. The replica then starts again with an empty log.
-    pub(super) fn set_partition_aside(&mut self, cx: &mut Context, id: PartitionId) {
-        self.remove_partition(cx, id, Log::set_aside);
+    /// Returns the new path.
+    pub(super) fn set_partition_aside(
+        &mut self,
+        cx: &mut Context,
+        id: PartitionId,
+    ) -> Option<PathBuf> {
+        let mut path = None;
+        self.remove_partition(cx, id, |log, unique, ops| path = Some(log.set_aside(unique, ops)));
+        path
     }
 
     fn remove_partition(
         &mut self,
         cx: &mut Context,
         id: PartitionId,
-        remove: fn(&mut Log, u128, &mut Vec<Op<MessageBatch>>),
+        remove: impl FnOnce(&mut Log, u128, &mut Vec<Op<MessageBatch>>),
     ) {
         if self.partitions.offline.remove(&id) {
             // The partition's directory is renamed as a stray when its disk returns.
@@ -339,6 +352,8 @@ impl Replicas {
         self.moves.cancel(id);
         self.wals.forget_log(id);
         self.forget_compaction(cx, id);
+        self.forget_scrub(cx, id);
+        self.rebuilds.forget(id);
         self.assign_to_tier(cx, id);
         cx.counters.partitions.set(self.partitions.len() as u64);
     }

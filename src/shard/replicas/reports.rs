@@ -1,5 +1,5 @@
 //! Reports replicas that need a decision to the controller: candidates for a partition without a
-//! leader, followers of a stale leader, and ISR members that cannot write.
+//! leader, followers of a stale leader, and replicas that cannot write or lack records.
 //!
 //! Every shard examines its replicas periodically and sends the result to shard 0.
 
@@ -107,14 +107,17 @@ impl Replicas {
         {
             Condition::Unwritable
         } else {
-            return None;
+            self.rebuilds.condition(id)?
         };
         Some(ReplicaReport {
             topic: id.topic,
             partition: id.index,
             leader_epoch: known.leader_epoch,
             condition,
-            log: if condition == Condition::Unwritable {
+            log: if matches!(
+                condition,
+                Condition::Unwritable | Condition::Incomplete | Condition::Damaged
+            ) {
                 LogSummary::default()
             } else {
                 summary(log)

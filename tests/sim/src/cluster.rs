@@ -15,6 +15,7 @@ mod controller;
 pub mod cost;
 mod disks;
 pub mod exhaustion;
+pub mod gaps;
 pub mod mirror;
 mod network;
 mod node;

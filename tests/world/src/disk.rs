@@ -80,6 +80,14 @@ impl Disk {
         self.capacity_bytes = capacity_bytes;
     }
 
+    /// Corrupts one byte of a file durably, also for the processes that have it open.
+    pub fn flip_bit(&mut self, path: impl AsRef<Path>, position: usize) {
+        let ino = self.tree.resolve(path.as_ref()).expect("it exists");
+        let file = self.tree.file_mut(ino);
+        file.write(position, &[file.content()[position] ^ 1]);
+        file.sync();
+    }
+
     /// Removes a file or a directory tree durably, between two runs of a process.
     pub fn erase(&mut self, path: impl AsRef<Path>) {
         self.remove(path.as_ref(), usize::MAX).expect("it exists");

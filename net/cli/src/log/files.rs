@@ -76,7 +76,7 @@ fn logs_in(directory: &Path) -> Result<Vec<PathBuf>, CliError> {
     Ok(logs)
 }
 
-fn entries(directory: &Path) -> Result<Vec<PathBuf>, CliError> {
+pub(super) fn entries(directory: &Path) -> Result<Vec<PathBuf>, CliError> {
     let failed =
         |error: std::io::Error| CliError::refused(format!("{}: {error}", directory.display()));
     let entries = std::fs::read_dir(directory).map_err(failed)?;

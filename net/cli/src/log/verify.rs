@@ -3,20 +3,23 @@
 //! Batches must be contiguous in the file, with increasing offsets, valid CRCs and the declared
 //! records. An offset index entry must point to a batch at or before its offset. No record up to a
 //! time index entry may have a later timestamp than the entry. Snapshots must have valid CRCs, and
-//! checkpoints and `partition.metadata` must parse.
+//! checkpoints and `partition.metadata` must parse. Each aborted transaction needs its entry in a
+//! `.txnindex`, and no segment may be missing (`missing.rs`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use millrace_engine::checkpoint_file::{LEADER_EPOCH_FILE, read_epochs};
 use millrace_engine::partition_metadata::{PARTITION_METADATA_FILE, read_partition_metadata};
 use millrace_engine::segment::{
-    OFFSET_INDEX_SUFFIX, SNAPSHOT_SUFFIX, TIME_INDEX_SUFFIX, parse_file_name,
+    OFFSET_INDEX_SUFFIX, SNAPSHOT_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX, parse_file_name,
 };
-use millrace_engine::{BatchView, OpenBatch, producer_snapshot};
+use millrace_engine::txn_index::{AbortFinder, ENTRY_BYTES};
+use millrace_engine::{AbortedTxn, BatchView, Offset, OpenBatch, producer_snapshot};
 use serde_json::{Value, json};
 
 use super::files::Directory;
+use super::missing::{Checkpoints, Gaps};
 use super::segment::{SegmentReader, Step, base_of};
 use crate::consume::UNPACKED_BYTES_MAX;
 use crate::error::CliError;
@@ -43,6 +46,10 @@ pub(super) struct Report {
     pub(super) outlook: Outlook,
     /// The invalid range that no valid batch has followed yet.
     tail: Option<Tail>,
+    gaps: Gaps,
+    abort_finder: AbortFinder,
+    /// The offsets of the current segment's markers that abort records.
+    aborts: BTreeSet<Offset>,
 }
 
 /// Invalid bytes at the end of what has been read.
@@ -64,6 +71,8 @@ pub(super) struct Outlook {
     holes: u64,
     /// The number of records after those ranges.
     behind: u64,
+    /// Whether records or entries of a transaction index are missing.
+    is_incomplete: bool,
 }
 
 impl Outlook {
@@ -72,11 +81,19 @@ impl Outlook {
         self.torn_records += other.torn_records;
         self.holes += other.holes;
         self.behind += other.behind;
+        self.is_incomplete |= other.is_incomplete;
     }
 
     /// Returns advice that states what a broker would lose at startup.
     pub(super) fn advice(&self) -> String {
         let mut advice = Vec::new();
+        if self.is_incomplete {
+            advice.push(
+                "data is missing: keep the other replicas of the partition, or restore the files \
+                 from a backup"
+                    .to_owned(),
+            );
+        }
         if self.holes > 0 {
             advice.push(format!(
                 "{} records follow a corrupt range: copy the directory before starting any \
@@ -173,15 +190,27 @@ impl Report {
     }
 }
 
-/// Checks one partition directory.
-pub(super) fn directory(directory: &Directory) -> Result<Report, CliError> {
+/// Checks one partition directory. With `checkpoints`, it must also be complete.
+pub(super) fn directory(
+    directory: &Directory,
+    checkpoints: Option<&Checkpoints>,
+) -> Result<Report, CliError> {
     let name = directory.path.display().to_string();
     let mut report = Report { name, segments: directory.segments.len(), ..Report::default() };
     for path in &directory.segments {
         let places = segment(&mut report, path)?;
         offset_index(&mut report, path, &places);
         time_index(&mut report, path, &places);
+        txn_index(&mut report, path);
     }
+
+    let missing = checkpoints.map(|known| known.missing(directory, &report.gaps));
+    for std::ops::Range { start, end } in missing.unwrap_or_default() {
+        report.outlook.is_incomplete = true;
+        let what = format_args!("records between offsets {start} and {end} are missing");
+        report.problem(directory.path.display(), what);
+    }
+
     // No valid batch follows, so this may be a torn write.
     if let Some(tail) = report.tail.take() {
         report.outlook.torn_bytes += tail.bytes;
@@ -212,6 +241,9 @@ fn segment(report: &mut Report, path: &Path) -> Result<BTreeMap<u64, Place>, Cli
                 report.note(&view, file_bytes - at);
                 batch(report, &format!("{} at byte {at}", path.display()), &view);
                 let header = &view.header;
+                report.gaps.take(Offset(base), header);
+                let aborted = report.abort_finder.take(header, view.bytes);
+                report.aborts.extend(aborted.map(|txn| txn.last_offset));
                 let place = Place {
                     base_offset: header.base_offset.0,
                     last_offset: header.last_offset().0,
@@ -356,6 +388,20 @@ fn time_index(report: &mut Report, log: &Path, places: &BTreeMap<u64, Place>) {
             );
             report.problem(&place, what);
         }
+    }
+}
+
+fn txn_index(report: &mut Report, log: &Path) {
+    let mut unlisted = std::mem::take(&mut report.aborts);
+    let (_, bytes) = beside(report, log, TXN_INDEX_SUFFIX).unwrap_or_default();
+    for entry in bytes.as_chunks::<ENTRY_BYTES>().0.iter().map_while(AbortedTxn::decode) {
+        unlisted.remove(&entry.last_offset);
+    }
+
+    if let Some(offset) = unlisted.first() {
+        report.outlook.is_incomplete = true;
+        let what = format_args!("the .txnindex lacks the transaction aborted at offset {offset}");
+        report.problem(log.display(), what);
     }
 }
 

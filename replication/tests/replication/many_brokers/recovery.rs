@@ -162,6 +162,18 @@ fn replicas_that_cannot_write_leave_the_isr_except_the_last() {
     }
 }
 
+#[test]
+fn an_incomplete_replica_leaves_the_isr_only_while_another_is_intact() {
+    let mut cluster = cluster(Elr::On);
+    report(&mut cluster, 1, Condition::Incomplete, 0);
+    assert_eq!(cluster.line("t"), "2 | 2 3 | ");
+
+    report(&mut cluster, 3, Condition::Damaged, 0);
+    report(&mut cluster, 2, Condition::Incomplete, 0);
+    report(&mut cluster, 3, Condition::Incomplete, 0);
+    assert_eq!(cluster.line("t"), "2 | 2 3 | ");
+}
+
 /// Without eligible leader replicas, all three brokers have crashed, and broker 1 has stayed in the ISR.
 fn crashed_without_elr() -> Cluster {
     let mut cluster = cluster(Elr::Off);

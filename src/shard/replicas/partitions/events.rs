@@ -178,6 +178,8 @@ impl Replicas {
         let id = partition.id;
         self.moves.on_rewritten(id, report.log_end);
         let is_replicated = partition.replica.is_some();
+        let suspects: Vec<_> =
+            partition.log.quarantined_segments().chain(report.damaged_from).collect();
         if !is_replicated {
             let committed = partition.log.committed_offset();
             partition.log.set_high_watermark(committed);
@@ -191,7 +193,7 @@ impl Replicas {
         // A log that was opened again may have other offsets.
         self.followers.activate(id);
         self.wake_waiters(cx, slot);
-        if let Some(offset) = report.damaged_from {
+        for offset in suspects {
             self.suspect_segment(cx, id, offset);
         }
         if was_truncated {
@@ -251,6 +253,7 @@ impl Replicas {
     /// Logs any notable results of a log's recovery.
     fn note_recovery(&mut self, cx: &mut Context, slot: u32, report: &RecoveryReport) {
         cx.counters.corruptions.add(u64::from(report.damaged_batches));
+        cx.counters.corruptions.add(u64::from(report.skipped.is_some()));
         let remarks = report.remarks();
         let name = self.partitions.name(slot);
         if let Some(offset) = report.replayed.missing_segment {

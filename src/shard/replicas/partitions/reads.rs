@@ -3,11 +3,13 @@
 //! A fetch session does not read an idle partition again until it is woken. Every change that can
 //! alter the result of a read must therefore wake the partition's waiters.
 
-use millrace_engine::{Offset, ReadOutcome, ReadRequest};
+use millrace_engine::{Offset, ReadError, ReadOutcome, ReadRequest};
 use millrace_io::ticket::Ticket;
 use millrace_net::ErrorCode;
 
 use super::Partition;
+use super::damage::Remedy;
+use super::scrub::{is_scrub_on, other_isr_members};
 use crate::shard::context::{
     Context, FetchMessage, First, OwnerRequest, PartitionId, PartitionRead, ReadDone, WaiterRef,
     Watch,
@@ -87,6 +89,10 @@ impl Replicas {
             ReadOutcome::Ready(plan) => Some(plan),
             ReadOutcome::Empty => None,
             ReadOutcome::OutOfRange => return self.read_outside_log(cx, slot, ticket, query),
+            ReadOutcome::Failed(ReadError::Corrupt) => {
+                let id = partition.id;
+                return Some(Err(self.corruption_error(cx, id)));
+            }
             ReadOutcome::Failed(_) => return Some(Err(ErrorCode::KafkaStorageError)),
             ReadOutcome::Pending => {
                 partition.reads.push((ticket, *query));
@@ -109,8 +115,27 @@ impl Replicas {
             && partition.log.is_sealed_at(offset)
         {
             self.note_sealed_read(cx, id, follower.broker, offset);
+        } else if done.plan.is_some()
+            && !query.is_repeated
+            && partition.repeated_read.is_stuck_at(cx.now.mono, offset)
+        {
+            self.suspect_segment(cx, id, offset);
         }
         Some(Ok(done))
+    }
+
+    /// Clients retry a storage error silently, which is right only while a repair is possible.
+    #[cold]
+    fn corruption_error(&self, cx: &Context, id: PartitionId) -> ErrorCode {
+        let remedy = self.partitions.damaged.remedy(cx.now.mono, id);
+        if remedy == Some(Remedy::Unavailable)
+            || other_isr_members(cx, id).is_empty()
+            || !is_scrub_on(cx)
+        {
+            ErrorCode::CorruptMessage
+        } else {
+            ErrorCode::KafkaStorageError
+        }
     }
 
     /// Registers a waiter for the next change of one of this shard's partitions, without a read.

@@ -1,5 +1,5 @@
-//! The background scrub: verifies the checksums of a shard's sealed segments and repairs corrupt
-//! ones.
+//! The background scrub: verifies the checksums of a shard's segments, and repairs corrupt and
+//! missing data.
 //!
 //! ```text
 //!  open ─▶ read ─▶ verify ─▶ rest ─▶ read …
@@ -10,20 +10,21 @@
 //! ```
 //!
 //! One segment is worked on at a time, with one operation in flight. A pass visits all segments
-//! once per `millrace.scrub.interval.ms`. A segment is verified ahead of the pass when a read finds
-//! it corrupt or a follower is stuck in it. One that cannot be repaired is logged once and retried
-//! every minute.
+//! once per `millrace.scrub.interval.ms`. A segment is verified ahead of the pass when it is
+//! quarantined, a reader is stuck in it or its log cannot be compacted. One that cannot be repaired
+//! is logged once and retried (`damage.rs`).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use millrace_engine::scrub::{Damage, Repair, Scrub, SealedSegment};
+use millrace_engine::scrub::{CRC_MISMATCH, Damage, Repair, Scrub, SegmentExtent};
 use millrace_engine::segment::log_name;
-use millrace_engine::{Log, Offset};
+use millrace_engine::{BatchIter, BatchView, Log, Offset};
 use millrace_io::{Completion, Computed, FileRef, IoErrorKind, Mono, Op, OpenMode, Token, Work};
 use millrace_replication::BrokerId;
 use tracing::{error, info};
 
+use super::damage::{Attempt, STUCK_READS, SegmentKey};
 use crate::config::topic_config;
 use crate::logging::target;
 use crate::shard::context::{Context, MessageBatch, PartitionId, SCRUB_OWNER};
@@ -31,12 +32,12 @@ use crate::shard::network::Network;
 use crate::shard::replicas::repair::{begin_repair_fetch, end_repair_fetch};
 use crate::shard::replicas::{Replicas, Timer};
 
-/// The longest delay before the first pass, between reads of the settings, and between repairs.
+/// The longest delay before the first pass and between reads of the settings.
 const RETRY_MS: u64 = 60_000;
 /// How long a replica may take to connect and respond, ms.
 const FETCH_TIMEOUT_MS: u64 = 15_000;
-/// A follower that is sent the same sealed batches this many times in a row is refusing them.
-const STUCK_READS: u32 = 4;
+const FILE_MISSING: &str = "the file is missing";
+const IO_ERROR: &str = "an I/O error";
 
 /// The scrub state of one shard.
 #[derive(Debug, Default)]
@@ -49,9 +50,7 @@ pub(super) struct Scrubber {
     paused: Option<(PartitionId, Scrub)>,
     pass_started: Option<Mono>,
     /// Segments to verify first, by partition and base offset.
-    suspects: BTreeSet<(PartitionId, Offset)>,
-    /// Corrupt segments: where to continue, and when.
-    corrupt: BTreeMap<(PartitionId, Offset), (Scrub, Mono)>,
+    suspects: BTreeSet<SegmentKey>,
     /// The last offset that each lagging follower was sent batches for, and how many times.
     follower_reads: BTreeMap<(PartitionId, BrokerId), (Offset, u32)>,
 }
@@ -66,6 +65,12 @@ pub(crate) struct Job {
     step: Step,
     /// Replicas that were not tried yet for the current damage.
     sources: Vec<BrokerId>,
+    /// The best result of the replicas that were tried.
+    attempt: Attempt,
+    /// How the file is opened for a repair.
+    repair_mode: OpenMode,
+    /// Whether the replica was removed. Its successor may have a segment that looks the same.
+    is_cancelled: bool,
 }
 
 /// What a job waits for.
@@ -84,17 +89,35 @@ pub(crate) enum Step {
 }
 
 impl Job {
-    const fn key(&self) -> (PartitionId, Offset) {
+    const fn key(&self) -> SegmentKey {
         (self.id, self.scrub.segment().base)
+    }
+
+    /// Returns the first damaged offset that another replica can have.
+    fn wanted(&self, log: &Log) -> Offset {
+        self.scrub.boundary().offset.max(log.log_start_offset())
     }
 }
 
 const TOKEN: Token = Token { owner: SCRUB_OWNER, seq: 0 };
 
 impl Replicas {
-    /// Schedules the first pass.
+    /// Schedules the next pass or repair.
     pub(crate) fn begin_scrub(&mut self, cx: &Context) {
-        self.wake_scrub_in(cx, scrub_setting(cx, "millrace.scrub.interval.ms").min(RETRY_MS));
+        let pass_ms = scrub_setting(cx, "millrace.scrub.interval.ms").min(RETRY_MS);
+        self.wake_scrub_in(cx, pass_ms.min(self.ms_to_urgent_scrub(cx)));
+    }
+
+    /// Returns the time until a suspect or a damaged segment must be verified.
+    fn ms_to_urgent_scrub(&self, cx: &Context) -> u64 {
+        if !is_scrub_on(cx) {
+            return u64::MAX;
+        }
+        if !self.partitions.scrubber.suspects.is_empty() {
+            return 0;
+        }
+        let retry_at = self.partitions.damaged.next_retry();
+        retry_at.map_or(u64::MAX, |at| at.since(cx.now.mono).div_ceil(1_000_000))
     }
 
     fn wake_scrub_in(&mut self, cx: &Context, ms: u64) {
@@ -102,9 +125,13 @@ impl Replicas {
         self.deadlines.reset(&mut self.partitions.scrubber.deadline, Some(at), Timer::Scrub);
     }
 
-    /// Queues the sealed segment that holds `offset` for verification ahead of the pass.
+    /// Queues the segment that holds `offset` for verification ahead of the pass.
     pub(super) fn suspect_segment(&mut self, cx: &Context, id: PartitionId, offset: Offset) {
-        let segment = self.partitions.get(id).and_then(|it| it.log.sealed_segment_from(offset));
+        let segment = self
+            .partitions
+            .get(id)
+            .filter(|it| !it.has_failed)
+            .and_then(|it| it.log.extent_from(offset));
         let Some(segment) = segment else { return };
         let is_serving = cx.is_serving();
         let scrubber = &mut self.partitions.scrubber;
@@ -112,6 +139,29 @@ impl Replicas {
         if scrubber.job.is_none() && is_serving {
             self.deadlines.reset(&mut scrubber.deadline, Some(Mono(0)), Timer::Scrub);
         }
+    }
+
+    /// Queues all sealed segments of a log for verification ahead of the pass.
+    pub(in crate::shard::replicas) fn suspect_log(&mut self, cx: &Context, id: PartitionId) {
+        let mut offset = Offset(0);
+        while let Some(segment) = self.partitions.get(id).and_then(|it| it.log.extent_from(offset))
+            && !segment.is_active
+        {
+            self.suspect_segment(cx, id, segment.base);
+            offset = segment.end;
+        }
+    }
+
+    /// Drops the findings about a replica that is removed.
+    pub(super) fn forget_scrub(&mut self, cx: &Context, id: PartitionId) {
+        let scrubber = &mut self.partitions.scrubber;
+        scrubber.paused.take_if(|(paused, _)| *paused == id);
+        if let Some(job) = &mut scrubber.job {
+            job.is_cancelled |= job.id == id;
+        }
+
+        self.partitions.damaged.remove_partition(id);
+        cx.counters.segments_corrupt.set(self.partitions.damaged.count());
     }
 
     /// Records a follower's read of a sealed segment. Repeated reads make the segment a suspect.
@@ -133,15 +183,22 @@ impl Replicas {
     pub(in crate::shard::replicas) fn reopen_scrubbed(&mut self, id: PartitionId) {
         let scrubber = &mut self.partitions.scrubber;
         if let Some(job) = scrubber.job.as_mut().filter(|it| it.id == id) {
-            job.file = None;
+            job.is_cancelled = true;
             scrubber.suspects.insert(job.key());
         }
     }
 
-    /// The log of a segment, unless the segment has changed or is gone.
-    fn log_with(&self, id: PartitionId, segment: SealedSegment) -> Option<&Log> {
-        let log = &self.partitions.get(id).filter(|it| !it.has_failed)?.log;
-        (log.sealed_segment_from(segment.base) == Some(segment)).then_some(log)
+    /// Returns a job's log, unless its segment has changed or is gone.
+    fn log_of(&self, job: &Job) -> Option<&Log> {
+        let log = &self.partitions.get(job.id).filter(|it| !it.has_failed)?.log;
+        (log.has_extent(job.scrub.segment()) && !job.is_cancelled).then_some(log)
+    }
+
+    /// Whether a job works on known damage. Readers wait for it, so the rate does not apply.
+    fn is_repair(&self, job: &Job) -> bool {
+        let base = job.scrub.segment().base;
+        let is_quarantined = |log: &Log| log.quarantined_segments().any(|other| other == base);
+        self.partitions.damaged.contains(job.key()) || self.log_of(job).is_some_and(is_quarantined)
     }
 
     pub(crate) fn on_scrub_due(&mut self, cx: &mut Context, network: &mut Network) {
@@ -149,6 +206,7 @@ impl Replicas {
         if cx.is_stopping() {
             return;
         }
+        let has_urgent = self.ms_to_urgent_scrub(cx) == 0;
         let scrubber = &mut self.partitions.scrubber;
         match scrubber.job.take() {
             Some(job @ Job { step: Step::Fetching(source), .. }) => {
@@ -160,12 +218,12 @@ impl Replicas {
                 scrubber.job = Some(job);
                 return;
             }
-            Some(job) if job.is_of_pass && !scrubber.suspects.is_empty() => {
+            Some(job) if job.is_of_pass && has_urgent && !job.is_cancelled => {
                 scrubber.paused = Some((job.id, job.scrub));
             }
             job => scrubber.job = job,
         }
-        if scrub_setting(cx, "millrace.scrub.bytes.per.second") == 0 {
+        if !is_scrub_on(cx) {
             self.partitions.scrubber.job = None;
             return self.begin_scrub(cx);
         }
@@ -184,23 +242,21 @@ impl Replicas {
             file: None,
             step: Step::Resting,
             sources: Vec::new(),
+            attempt: Attempt::NoSource,
+            repair_mode: OpenMode::ReadWrite,
+            is_cancelled: false,
         };
         let now = cx.now.mono;
         while let Some((id, base)) = self.partitions.scrubber.suspects.pop_first() {
-            if let Some(segment) =
-                self.partitions.get(id).and_then(|it| it.log.sealed_segment_from(base))
-            {
+            if let Some(segment) = self.partitions.get(id).and_then(|it| it.log.extent_from(base)) {
                 return Some(job((id, Scrub::new(segment)), false));
             }
         }
-        let scrubber = &mut self.partitions.scrubber;
-        if let Some(((id, _), (scrub, at))) =
-            scrubber.corrupt.iter_mut().find(|(_, (_, at))| *at <= now)
-        {
-            *at = now.plus_ms(RETRY_MS);
-            return Some(job((*id, *scrub), false));
+        if let Some(due) = self.partitions.damaged.take_due(now) {
+            return Some(job(due, false));
         }
-        scrubber.paused.take().or_else(|| self.next_of_pass(cx)).map(|next| job(next, true))
+        let paused = self.partitions.scrubber.paused.take();
+        paused.or_else(|| self.next_of_pass(cx)).map(|next| job(next, true))
     }
 
     fn next_of_pass(&mut self, cx: &Context) -> Option<(PartitionId, Scrub)> {
@@ -220,10 +276,10 @@ impl Replicas {
             partitions.scrubber.follower_reads.clear();
         }
         while let Some((id, offset)) = partitions.scrubber.pass.pop_front() {
-            if let Some(segment) =
-                partitions.get(id).and_then(|it| it.log.sealed_segment_from(offset))
-            {
-                partitions.scrubber.pass.push_front((id, segment.end));
+            if let Some(segment) = partitions.get(id).and_then(|it| it.log.extent_from(offset)) {
+                // The active segment grows, so the pass does not come back for its new batches.
+                let next = if segment.is_active { Offset(i64::MAX) } else { segment.end };
+                partitions.scrubber.pass.push_front((id, next));
                 return Some((id, Scrub::new(segment)));
             }
         }
@@ -234,7 +290,7 @@ impl Replicas {
     /// Opens the segment or reads its next piece, or ends the job.
     fn continue_scrub(&mut self, cx: &mut Context, mut job: Job) {
         let segment = job.scrub.segment();
-        let Some(log) = self.log_with(job.id, segment) else {
+        let Some(log) = self.log_of(&job) else {
             return self.drop_scrub_job(cx, &job);
         };
         let (position, length) = (job.scrub.boundary().position, job.scrub.read_bytes());
@@ -254,25 +310,27 @@ impl Replicas {
 
     /// Unmarks a segment that is intact, gone or replaced. Returns true if it was corrupt.
     fn forget_damage(&mut self, cx: &Context, job: &Job) -> bool {
-        let corrupt = &mut self.partitions.scrubber.corrupt;
-        let was_corrupt = corrupt.remove(&job.key()).is_some();
-        cx.counters.segments_corrupt.set(corrupt.len() as u64);
+        let was_corrupt = self.partitions.damaged.remove(job.key());
+        cx.counters.segments_corrupt.set(self.partitions.damaged.count());
         was_corrupt
     }
 
     fn drop_scrub_job(&mut self, cx: &Context, job: &Job) {
-        self.forget_damage(cx, job);
+        // The segment may only have been sealed.
+        if self.forget_damage(cx, job) || !job.is_of_pass {
+            self.suspect_segment(cx, job.id, job.scrub.segment().base);
+        }
         self.wake_scrub_in(cx, 0);
     }
 
     fn on_segment_intact(&mut self, cx: &mut Context, job: &Job) {
-        let base = job.scrub.segment().base;
+        let SegmentExtent { base, bytes, .. } = job.scrub.segment();
         if self.forget_damage(cx, job) {
             self.log_segment(job, false, "is intact again");
             self.retry_compaction(cx, job.id);
         }
         if let Some(partition) = self.partitions.touch_id(job.id) {
-            partition.log.lift_quarantine(base, &mut cx.ops);
+            partition.log.lift_quarantine(base, bytes, &mut cx.ops);
         }
         self.wake_scrub_in(cx, 0);
     }
@@ -299,27 +357,33 @@ impl Replicas {
         else {
             return;
         };
-        if self.log_with(job.id, job.scrub.segment()).is_none() {
+        if self.log_of(&job).is_none() {
             return self.drop_scrub_job(cx, &job);
         }
         let from = job.scrub.boundary();
+        let segment = job.scrub.segment();
         match (std::mem::replace(&mut job.step, Step::Resting), done) {
             (Step::Opening, Completion::Opened { result: Ok((file, _)), .. }) => {
                 job.file = Some(file);
-                if let Some(partition) = self.partitions.get_mut(job.id) {
+                if let Some(partition) =
+                    self.partitions.get_mut(job.id).filter(|_| !segment.is_active)
+                {
                     // The segment may leave the page cache, so fetches must prefetch it.
-                    let hot_mark = partition.log.hot_mark().max(job.scrub.segment().end);
+                    let hot_mark = partition.log.hot_mark().max(segment.end);
                     partition.log.set_hot_mark(hot_mark);
                 }
                 self.continue_scrub(cx, job);
             }
+            (Step::Opening, Completion::Opened { result: Err(error), .. })
+                if error.kind == IoErrorKind::NotFound =>
+            {
+                let from = Scrub::new(segment).boundary();
+                self.on_damage(cx, network, job, Damage { from, reason: FILE_MISSING });
+            }
             (Step::Reading, Completion::Read { result: Ok(bytes), .. }) => {
                 let (position, length) = (from.position, bytes.len() as u64);
-                cx.ops.extend(job.file.clone().map(|file| Op::DropCache {
-                    file,
-                    position,
-                    length,
-                }));
+                let sealed = job.file.clone().filter(|_| !segment.is_active && length > 0);
+                cx.ops.extend(sealed.map(|file| Op::DropCache { file, position, length }));
                 cx.counters.scrub_bytes.add(length);
                 let work = Work::new((job.scrub, bytes), |(scrub, bytes)| scrub.verify(&bytes));
                 cx.ops.push(Op::Compute { token: TOKEN, work });
@@ -328,7 +392,7 @@ impl Replicas {
             (Step::Reading, Completion::Read { result: Err(error), .. })
                 if error.kind == IoErrorKind::Device =>
             {
-                self.on_damage(cx, network, job, Damage { from, reason: "an I/O error" });
+                self.on_damage(cx, network, job, Damage { from, reason: IO_ERROR });
             }
             (Step::Verifying, Completion::Computed { result, .. }) => {
                 match result.ok().and_then(Computed::take::<Result<Scrub, Damage>>) {
@@ -340,7 +404,7 @@ impl Replicas {
                     None => self.wake_scrub_in(cx, 0),
                 }
             }
-            // File descriptors ran out, or the file was just renamed. The next pass retries.
+            // File descriptors ran out. The next pass retries.
             (Step::Opening | Step::Reading, _) => self.wake_scrub_in(cx, 0),
             (step, done) => self.on_repair_completion(cx, network, job, step, done),
         }
@@ -351,6 +415,7 @@ impl Replicas {
         let shares = if job.is_of_pass { cx.setup.shards } else { 1 };
         let rate = scrub_setting(cx, "millrace.scrub.bytes.per.second");
         let ms = (u64::from(bytes) * u64::from(shares) * 1000).checked_div(rate).unwrap_or(0);
+        let ms = if self.is_repair(&job) { 0 } else { ms };
         self.partitions.scrubber.job = Some(job);
         self.wake_scrub_in(cx, ms.min(RETRY_MS));
     }
@@ -362,19 +427,32 @@ impl Replicas {
         mut job: Job,
         Damage { from, reason }: Damage,
     ) {
-        job.scrub = Scrub::at(job.scrub.segment(), from);
-        let known = cx.image.topic_by_id(job.id.topic).and_then(|it| it.partition(job.id.index));
-        let is_other = |broker: &BrokerId| broker.0 != cx.setup.node_id;
-        job.sources = known.iter().flat_map(|it| &it.isr).copied().filter(is_other).collect();
-        let corrupt = &mut self.partitions.scrubber.corrupt;
-        let before = corrupt.insert(job.key(), (job.scrub, cx.now.mono.plus_ms(RETRY_MS)));
-        cx.counters.segments_corrupt.set(corrupt.len() as u64);
-        if before.is_none_or(|(scrub, _)| scrub != job.scrub) {
+        let segment = job.scrub.segment();
+        job.scrub = Scrub::at(segment, from);
+        job.is_of_pass = false;
+        job.sources = other_isr_members(cx, job.id);
+        job.attempt = Attempt::NoSource;
+        job.repair_mode = OpenMode::ReadWrite;
+
+        let log = &mut self.partitions.touch_id(job.id).expect("the job has a log").log;
+        match reason {
+            CRC_MISMATCH | IO_ERROR => {}
+            // An open file is still readable, but new batches need one that has a name.
+            FILE_MISSING if segment.is_active => log.abandon_active_file(),
+            FILE_MISSING => job.repair_mode = OpenMode::Create,
+            _ => _ = log.quarantine(segment.base, from.position, reason),
+        }
+
+        let is_new = !self.partitions.damaged.contains(job.key());
+        self.partitions.damaged.insert(cx.now.mono, job.key(), job.scrub);
+        cx.counters.segments_corrupt.set(self.partitions.damaged.count());
+        if is_new {
             let remedy = if job.sources.is_empty() {
-                "no other replica is in sync. Restore the file from a backup, or delete the records \
-                 up to the end of the segment"
+                "no other replica is in sync. Restore the file from a backup. To give up its \
+                 records, stop the broker and replace it with an empty file that ends in .skip \
+                 instead of .log"
             } else {
-                "trying to repair it from another replica, now and every minute"
+                "repairing it from another replica"
             };
             let (offset, position) = (from.offset, from.position);
             let text =
@@ -385,7 +463,11 @@ impl Replicas {
     }
 
     fn try_next_source(&mut self, cx: &Context, network: &mut Network, mut job: Job) {
-        let Some(source) = job.sources.pop() else { return self.wake_scrub_in(cx, 0) };
+        let Some(source) = job.sources.pop() else {
+            self.partitions.damaged.on_attempt(cx.now.mono, job.key(), job.attempt);
+            self.look_at_replicas_soon(cx);
+            return self.wake_scrub_in(cx, 0);
+        };
         self.partitions.scrubber.job = Some(Job { step: Step::Fetching(source), ..job });
         begin_repair_fetch(cx, network, source);
         self.wake_scrub_in(cx, FETCH_TIMEOUT_MS);
@@ -394,8 +476,8 @@ impl Replicas {
     /// The partition and offset to fetch from `source`, if a repair waits for that broker.
     pub(crate) fn wanted_for_repair(&self, source: BrokerId) -> Option<(PartitionId, Offset)> {
         let job = self.partitions.scrubber.job.as_ref()?;
-        matches!(job.step, Step::Fetching(it) if it == source)
-            .then(|| (job.id, job.scrub.boundary().offset))
+        let log = &self.partitions.get(job.id)?.log;
+        matches!(job.step, Step::Fetching(it) if it == source).then(|| (job.id, job.wanted(log)))
     }
 
     /// Handles the batches that a replica sent for a repair. They are empty if the fetch failed.
@@ -408,13 +490,19 @@ impl Replicas {
     ) {
         end_repair_fetch(cx, network, source);
         let is_waiting = |job: &mut Job| matches!(job.step, Step::Fetching(it) if it == source);
-        let Some(job) = self.partitions.scrubber.job.take_if(is_waiting) else { return };
+        let Some(mut job) = self.partitions.scrubber.job.take_if(is_waiting) else { return };
         let segment = job.scrub.segment();
-        let Some(log) = self.log_with(job.id, segment).filter(|_| !fetched.is_empty()) else {
+        let Some(log) = self.log_of(&job) else { return self.drop_scrub_job(cx, &job) };
+        let Some(first) = BatchIter::new(&fetched).next().filter(BatchView::is_crc_right) else {
             return self.try_next_source(cx, network, job);
         };
+
+        // Apache Kafka and earlier versions skip the records that they lack.
+        if first.header.base_offset <= job.wanted(log) || !log.is_uncompacted() {
+            job.attempt = Attempt::Misfit;
+        }
         let path = log.spec().dir.join(log_name(segment.base));
-        cx.ops.push(Op::Open { token: TOKEN, path, mode: OpenMode::ReadWrite });
+        cx.ops.push(Op::Open { token: TOKEN, path, mode: job.repair_mode });
         self.partitions.scrubber.job =
             Some(Job { step: Step::OpeningToRepair(source, fetched), ..job });
     }
@@ -429,15 +517,14 @@ impl Replicas {
     ) {
         let (segment, from) = (job.scrub.segment(), job.scrub.boundary());
         let (token, position) = (TOKEN, from.position);
-        let (Some(log), Some(file)) = (self.log_with(job.id, segment), job.file.clone()) else {
-            return self.drop_scrub_job(cx, &job);
+        if let Completion::Opened { result, .. } = &done {
+            job.file = result.as_ref().ok().map(|(file, _)| file.clone());
+        }
+        let (Some(log), Some(file)) = (self.log_of(&job), job.file.clone()) else {
+            return self.try_next_source(cx, network, job);
         };
         let (step, op) = match (step, done) {
-            (
-                Step::OpeningToRepair(source, fetched),
-                Completion::Opened { result: Ok((file, _)), .. },
-            ) => {
-                job.file = Some(file.clone());
+            (Step::OpeningToRepair(source, fetched), _) => {
                 let length = Repair::local_bytes(fetched.len());
                 (Step::ReadingToRepair(source, fetched), Op::Read { token, file, position, length })
             }
@@ -453,11 +540,13 @@ impl Replicas {
                     Op::Compute { token, work: Work::new(repair, Repair::patch) },
                 )
             }
+            (Step::ReadingToRepair(..), _) => return self.try_next_source(cx, network, job),
             (Step::Comparing(source), Completion::Computed { result, .. }) => {
                 let Some(patch) = result.ok().and_then(Computed::take::<Option<Bytes>>).flatten()
                 else {
                     return self.try_next_source(cx, network, job);
                 };
+                self.partitions.damaged.on_attempt(cx.now.mono, job.key(), Attempt::Fit);
                 (
                     Step::Writing(source, patch.len()),
                     Op::Write { token, file, position, chunks: vec![patch] },
@@ -482,6 +571,17 @@ impl Replicas {
         cx.ops.push(op);
         self.partitions.scrubber.job = Some(Job { step, ..job });
     }
+}
+
+/// Returns the brokers from which a replica can be repaired.
+pub(super) fn other_isr_members(cx: &Context, id: PartitionId) -> Vec<BrokerId> {
+    let known = cx.image.topic_by_id(id.topic).and_then(|topic| topic.partition(id.index));
+    let members = known.iter().flat_map(|partition| &partition.isr).copied();
+    members.filter(|broker| broker.0 != cx.setup.node_id).collect()
+}
+
+pub(super) fn is_scrub_on(cx: &Context) -> bool {
+    scrub_setting(cx, "millrace.scrub.bytes.per.second") > 0
 }
 
 fn scrub_setting(cx: &Context, name: &'static str) -> u64 {

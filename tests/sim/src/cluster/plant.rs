@@ -17,6 +17,10 @@ pub enum Plant {
     UncountedFiles,
     /// Nodes have the client id of a client, so the limits in `exhaustion.rs` apply to them.
     AnonymousNodes,
+    /// Startup does not know which segments a log had. Only `gaps.rs` plants this.
+    ForgottenSegments,
+    /// A follower does not know how long it was behind. Only `gaps.rs` plants this.
+    ForgottenAbsence,
     /// Records are acknowledged as soon as the leader has them.
     HastyAck,
     /// Followers omit their last fetched epoch, so log divergence goes undetected.

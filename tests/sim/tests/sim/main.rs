@@ -6,6 +6,7 @@ mod cluster;
 mod contract;
 mod crashes;
 mod full_disk;
+mod gaps;
 mod log_dirs;
 mod moves;
 mod seeds;

@@ -1,0 +1,76 @@
+//! Decides whether the copy of a compacted log can continue where it stopped.
+//!
+//! Compaction removes a tombstone or a transaction marker `delete.retention.ms` after the records
+//! that it applies to. A copy that has those records and then falls behind for longer never gets
+//! it. The copy would keep a deleted key, or end an aborted transaction with the next commit marker.
+
+use millrace_io::WallMs;
+
+use crate::Offset;
+use crate::batch::walk::BatchIter;
+use crate::log::Log;
+
+/// A first copy starts again only after an interruption of at least this length, so that it ends
+/// however short `delete.retention.ms` is.
+const INTERRUPTION_MS_MIN: u64 = 10_000;
+
+/// Since when a follower or a mirror has been behind its source.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct CatchUp {
+    /// When the copy last lacked nothing, if that was observed.
+    current_at: Option<WallMs>,
+    /// Whether the copy began empty and has yet to reach the source's end.
+    is_first_copy: bool,
+}
+
+impl CatchUp {
+    /// Records that the copy has all committed records of its source.
+    pub const fn on_caught_up(&mut self, now: WallMs) {
+        self.current_at = Some(now);
+        self.is_first_copy = false;
+    }
+
+    /// Returns whether `log` may append the `records` that it fetched from its end. `source_end`
+    /// is the source's high watermark.
+    pub fn admits(&mut self, now: WallMs, log: &Log, records: &[u8], source_end: Offset) -> bool {
+        let config = &log.spec.config;
+        if !config.cleanup_compact || !log.is_running() {
+            return true;
+        }
+        if log.log_end >= source_end {
+            self.on_caught_up(now);
+            return true;
+        }
+        if log.log_start == log.log_end {
+            self.is_first_copy = true;
+            self.current_at = Some(now);
+        }
+
+        let mut next = log.log_end;
+        let mut lacks_offsets = false;
+        for header in BatchIter::new(records).map(|batch| batch.header) {
+            if header.next_offset() > next {
+                lacks_offsets |=
+                    header.base_offset > next || header.record_count <= header.last_offset_delta;
+                next = header.next_offset();
+            }
+        }
+
+        let current_at = *self.current_at.get_or_insert(WallMs(log.active().touched_ms));
+        let behind_ms = now.0.saturating_sub(current_at.0).max(0).unsigned_abs();
+        let least_ms = if self.is_first_copy { INTERRUPTION_MS_MIN } else { 0 };
+        if behind_ms >= config.delete_retention_ms.max(least_ms) {
+            self.is_first_copy = false;
+            if lacks_offsets {
+                return false;
+            }
+        }
+
+        if next >= source_end {
+            self.on_caught_up(now);
+        } else if self.is_first_copy {
+            self.current_at = Some(now);
+        }
+        true
+    }
+}

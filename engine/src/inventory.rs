@@ -1,0 +1,185 @@
+//! Finds the sealed segments that a partition directory has lost.
+//!
+//! Offsets alone cannot show a loss, because compaction leaves gaps too, and a topic that is no
+//! longer compacted keeps them. The directory is therefore compared with the segments that the log
+//! is known to have had. After a crash that list is a few seconds old, so a difference counts only
+//! if neither retention nor compaction explains it. Both remove a segment's indexes with it.
+//!
+//! `recovery/removed.rs` handles the loss of the last segments.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::Offset;
+use crate::batch::HEADER_BYTES;
+use crate::checkpoint::{PartitionCheckpoint, SegmentCheckpoint};
+use crate::segment::{
+    LOG_SUFFIX, LOST_SUFFIX, OFFSET_INDEX_SUFFIX, SKIP_SUFFIX, TIME_INDEX_SUFFIX, parse_file_name,
+};
+
+/// The suffix of a segment that retention or compaction has deleted recently.
+const DELETED_LOG_SUFFIX: &str = ".log.deleted";
+
+/// The segments that a log is known to have had.
+#[derive(Clone, Debug, Default)]
+pub struct Inventory {
+    pub(crate) segments: Vec<SegmentCheckpoint>,
+    pub(crate) log_start: Offset,
+    /// The end offset of the last segment.
+    pub(crate) end: Offset,
+    /// The records below this offset have survived any crash since.
+    pub(crate) safe_end: Offset,
+    /// Whether the log has changed no file since.
+    pub(crate) is_exact: bool,
+    /// Whether no reboot can have lost the writes after `safe_end` either.
+    pub(crate) has_all_writes: bool,
+}
+
+/// When missing first segments are a loss. Otherwise the log starts after them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StartRule {
+    /// The operator may remove them.
+    Removable,
+    /// They are lost if the inventory is exact or their indexes remain.
+    Guarded,
+    /// They are lost unless they are there as `.deleted`, which outlasts a checkpoint interval.
+    Strict,
+}
+
+/// A sealed segment that lacks records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Loss {
+    /// The segment's base offset.
+    pub base: Offset,
+    /// The base offset of the next segment.
+    pub end: Offset,
+    /// The length of the file, or 0 if it is missing.
+    pub found_bytes: u64,
+    /// The former length. If that is unknown, this leaves too little room for any record.
+    pub expected_bytes: u64,
+}
+
+/// The lengths of a directory's segment files.
+#[derive(Debug)]
+pub struct SegmentFiles<'a>(BTreeMap<(&'a str, Offset), u64>);
+
+impl<'a> SegmentFiles<'a> {
+    /// Collects the segment files among these names and lengths.
+    pub fn new(files: impl Iterator<Item = (&'a str, u64)>) -> Self {
+        let parsed = files.filter_map(|(name, length)| {
+            let (base, suffix) = parse_file_name(name)?;
+            Some(((suffix, base), length))
+        });
+        Self(parsed.collect())
+    }
+
+    /// Returns the length of a file, if it exists.
+    pub fn length(&self, base: Offset, suffix: &'a str) -> Option<u64> {
+        self.0.get(&(suffix, base)).copied()
+    }
+
+    /// Returns the base offsets and lengths of the files with a suffix, from `start` on.
+    pub fn list(
+        &self,
+        suffix: &'a str,
+        start: Offset,
+    ) -> impl DoubleEndedIterator<Item = (Offset, u64)> {
+        let files = self.0.range((suffix, start)..=(suffix, Offset(i64::MAX)));
+        files.map(|((_, base), length)| (*base, *length))
+    }
+
+    /// Whether a segment has no data although its indexes describe some.
+    fn has_only_indexes(&self, base: Offset) -> bool {
+        self.length(base, LOG_SUFFIX).unwrap_or(0) == 0
+            && self.length(base, TIME_INDEX_SUFFIX).unwrap_or(0) > 0
+            && self.length(base, OFFSET_INDEX_SUFFIX).is_some()
+    }
+}
+
+impl Inventory {
+    /// Lists a checkpoint's segments. `is_exact` means that a clean shutdown wrote it.
+    pub fn new(checkpoint: &PartitionCheckpoint, is_exact: bool) -> Self {
+        Self {
+            segments: checkpoint.segments.clone(),
+            log_start: Offset(checkpoint.log_start),
+            end: Offset(checkpoint.written.max(checkpoint.producers_offset)),
+            safe_end: Offset(if is_exact { checkpoint.written } else { checkpoint.recovery_point }),
+            is_exact,
+            has_all_writes: false,
+        }
+    }
+
+    /// Returns the offsets that a log which ends at `end` has lost there.
+    pub fn missing_after(&self, end: Offset) -> Option<std::ops::Range<Offset>> {
+        (end.max(self.log_start) < self.safe_end).then_some(end..self.safe_end)
+    }
+
+    pub(crate) fn segment(&self, base: Offset) -> Option<&SegmentCheckpoint> {
+        let index = self.segments.binary_search_by_key(&base.0, |segment| segment.base_offset);
+        self.segments.get(index.ok()?)
+    }
+
+    fn next_base(&self, base: Offset) -> Option<Offset> {
+        let index = self.segments.partition_point(|segment| segment.base_offset <= base.0);
+        self.segments.get(index).map(|segment| Offset(segment.base_offset))
+    }
+
+    /// Whether the files are these segments, and not a copy that has other boundaries.
+    fn describes(&self, files: &SegmentFiles<'_>) -> bool {
+        let Some(first) = self.segments.first() else { return false };
+        let logs = || files.list(LOG_SUFFIX, Offset(first.base_offset));
+        let fits = |(base, length)| length <= self.segment(base).map_or(0, |known| known.bytes);
+
+        logs().any(|(base, _)| self.segment(base).is_some())
+            && logs().filter(|(base, _)| self.next_base(*base).is_some()).all(fits)
+    }
+
+    /// Returns the segments that lack records and are followed by one that has some.
+    pub fn losses(
+        &self,
+        files: &SegmentFiles<'_>,
+        is_compacted: bool,
+        start_rule: StartRule,
+    ) -> Vec<Loss> {
+        let all = |suffix| files.list(suffix, Offset(0));
+        let Some((last, _)) = all(LOG_SUFFIX).rfind(|(_, length)| *length > 0) else {
+            return Vec::new();
+        };
+        let first = all(LOG_SUFFIX).next().map_or(last, |(base, _)| base);
+        let is_comparable = (self.is_exact || !is_compacted) && self.describes(files);
+
+        let known_bases = self.segments.iter().map(|segment| Offset(segment.base_offset));
+        let named = all(LOST_SUFFIX).chain(all(TIME_INDEX_SUFFIX)).map(|(base, _)| base);
+        let bases: BTreeSet<Offset> = known_bases.chain(named).collect();
+
+        let loss_at = |&base: &Offset| {
+            let has = |suffix| files.length(base, suffix).is_some();
+            let known = self.segment(base);
+            let known_end = known.and(self.next_base(base));
+            let end = known_end.or_else(|| Some(files.list(LOG_SUFFIX, base.next()).next()?.0))?;
+            let found_bytes = files.length(base, LOG_SUFFIX).unwrap_or(0);
+            let sealed = known.filter(|_| known_end.is_some());
+            let expected_bytes =
+                sealed.map_or(found_bytes + HEADER_BYTES as u64, |segment| segment.bytes);
+            let is_given_up = end <= self.log_start || has(SKIP_SUFFIX) || has(DELETED_LOG_SUFFIX);
+            if found_bytes >= expected_bytes || is_given_up {
+                return None;
+            }
+
+            let was_safe = known
+                .map_or(self.segments.is_empty() && end <= self.safe_end, |known| {
+                    found_bytes < known.bytes && known_end.unwrap_or(self.end) <= self.safe_end
+                });
+            let is_at_start = base <= first && found_bytes == 0;
+            let is_conclusive = !is_at_start || self.is_exact || start_rule == StartRule::Strict;
+            // Recovery finds other recent gaps by their offsets.
+            let needs_indexes =
+                is_at_start && !has(LOG_SUFFIX) || is_compacted && self.has_all_writes;
+            let has_evidence = was_safe && is_comparable && is_conclusive
+                || (was_safe || needs_indexes) && files.has_only_indexes(base);
+            let is_lost = has_evidence && !(is_at_start && start_rule == StartRule::Removable);
+            let is_marked = has(LOST_SUFFIX) && base >= first;
+            (is_lost || is_marked).then_some(Loss { base, end, found_bytes, expected_bytes })
+        };
+        bases.range(..last).filter_map(loss_at).collect()
+    }
+}

@@ -1,0 +1,174 @@
+//! Rebuilds the entries that `.txnindex` files have lost, as the last step of loading them.
+//!
+//! Without its entry, an aborted transaction would be served and compacted as a committed one. A
+//! transaction can begin in any earlier segment, so the log is read from its start.
+
+use std::ops::Range;
+
+use millrace_io::{IoError, IoErrorKind, Op, OpenMode};
+
+use crate::Offset;
+use crate::log::{Log, Phase};
+use crate::recovery::scan::{Scanner, Want};
+use crate::segment::{TXN_INDEX_SUFFIX, file_name, log_name};
+use crate::txn_index::{Presence, Rebuild, TxnIndexStep};
+use crate::wires::{Outcome, Pending};
+
+impl Log {
+    fn offsets_of(&self, index: usize) -> Range<Offset> {
+        self.segments[index].base_offset..self.segment_end(index)
+    }
+
+    /// Returns the least number of entries that the file of segment `index` must have.
+    pub(crate) fn abort_count(&self, index: usize) -> u32 {
+        self.segments[index].abort_count.max(self.aborted.count_within(self.offsets_of(index)))
+    }
+
+    /// Frees the entries, and keeps their counts for the next load.
+    pub(crate) fn unload_aborted(&mut self) {
+        for index in 0..self.segments.len() {
+            self.segments[index].abort_count = self.abort_count(index);
+        }
+        self.aborted.shrink();
+    }
+
+    /// Returns the offset ranges of the segments that have fewer entries than they had.
+    fn ranges_lacking_aborts(&self) -> Vec<Range<Offset>> {
+        let lacks = |index: &usize| {
+            self.aborted.count_within(self.offsets_of(*index)) < self.segments[*index].abort_count
+        };
+        (0..self.segments.len()).filter(lacks).map(|index| self.offsets_of(index)).collect()
+    }
+
+    /// Starts the next step of a rebuild. Returns false if none is needed.
+    pub(super) fn rebuild_aborted<M>(&mut self, ops: &mut Vec<Op<M>>) -> bool {
+        let Presence::Loading(loading) = &mut self.aborted.presence else { return false };
+        let mut rebuild = loading.rebuild.take().unwrap_or_else(|| Rebuild {
+            incomplete: self.ranges_lacking_aborts(),
+            ..Rebuild::default()
+        });
+        // A log that is stopping keeps the counts, so that the next load finds the same.
+        if !matches!(self.phase, Phase::Running | Phase::Opening(_)) {
+            return false;
+        }
+        if !self.scan_for_aborts(&mut rebuild, ops) {
+            self.end_abort_scan(&rebuild, ops);
+            return false;
+        }
+
+        if let Presence::Loading(loading) = &mut self.aborted.presence {
+            loading.rebuild = Some(rebuild);
+        }
+        true
+    }
+
+    /// Submits the next open or read. Returns false after the last incomplete segment, or at a
+    /// quarantined one.
+    fn scan_for_aborts<M>(&mut self, rebuild: &mut Rebuild, ops: &mut Vec<Op<M>>) -> bool {
+        let pending = Pending::TxnIndex(TxnIndexStep::Scanned);
+        if let Some((file, scanner)) = &rebuild.source {
+            match scanner.want() {
+                Want::Read { position, length } => {
+                    let token = self.wires.token(pending);
+                    ops.push(Op::Read { token, file: file.clone(), position, length });
+                    return true;
+                }
+                // The remains of a failed write may follow the last batch.
+                Want::End { position, truncation: Some(_) }
+                    if scanner.next_offset() < rebuild.offsets.end =>
+                {
+                    self.quarantine(rebuild.segment, position, "an invalid batch");
+                }
+                Want::End { .. } => {}
+            }
+        }
+
+        let next = rebuild.offsets.end;
+        if rebuild.incomplete.last().is_none_or(|last| next >= last.end) {
+            return false;
+        }
+        let index = self.segment_index_of(next);
+        let segment = &self.segments[index];
+        if segment.quarantined_from.is_some() {
+            return false;
+        }
+        rebuild.segment = segment.base_offset;
+        rebuild.offsets = next..self.segment_end(index);
+
+        // The final name of a pinned segment still belongs to the file that it replaces.
+        let pinned = segment.file.get().filter(|_| segment.is_pinned);
+        let scanner = Scanner::new(0, segment.bytes, segment.base_offset);
+        rebuild.source = pinned.map(|file| (file.clone(), scanner));
+        if rebuild.source.is_some() {
+            return self.scan_for_aborts(rebuild, ops);
+        }
+
+        let path = self.spec.dir.join(log_name(segment.base_offset));
+        ops.push(Op::Open { token: self.wires.token(pending), path, mode: OpenMode::Read });
+        true
+    }
+
+    /// Handles the result of [`Self::scan_for_aborts`].
+    pub(super) fn on_abort_scan(&mut self, outcome: Outcome) -> Result<(), IoError> {
+        let Presence::Loading(loading) = &mut self.aborted.presence else { return Ok(()) };
+        let rebuild = loading.rebuild.as_mut().expect("a rebuild started the operation");
+
+        if let Some((_, scanner)) = &mut rebuild.source {
+            scanner.feed(&outcome.read()?, &mut |found| {
+                if rebuild.offsets.contains(&found.header.base_offset)
+                    && let Some(txn) =
+                        rebuild.finder.take(&found.header, found.bytes.unwrap_or(&[]))
+                {
+                    rebuild.found.push(txn);
+                }
+            });
+            return Ok(());
+        }
+
+        match outcome.opened() {
+            Ok((file, length)) => {
+                rebuild.source = Some((file, Scanner::new(0, length, rebuild.segment)));
+            }
+            Err(error) if error.kind == IoErrorKind::NotFound => {
+                // If compaction has replaced the segment, its successor has the offsets.
+                let base = rebuild.segment;
+                rebuild.offsets.end = rebuild.offsets.start;
+                self.quarantine(base, 0, "the file is missing");
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    /// Stores the entries that were found.
+    fn end_abort_scan<M>(&mut self, rebuild: &Rebuild, ops: &mut Vec<Op<M>>) {
+        let quarantined = self.quarantined_segments().next();
+        let last = rebuild.incomplete.last().map_or(Offset(0), |last| last.end);
+        if quarantined.is_some_and(|base| base < last) {
+            // An entry that was derived across a gap may have the wrong first offset.
+            self.aborted.unknown_below = last;
+            return;
+        }
+
+        self.aborted.unknown_below = Offset(0);
+        for txn in &rebuild.found {
+            self.aborted.entries.entry(txn.last_offset).or_insert(*txn);
+        }
+        for offsets in &rebuild.incomplete {
+            // Retention or compaction may have removed the segment meanwhile.
+            let Some(segment) = self.segment_mut(offsets.start) else { continue };
+            segment.abort_count = 0;
+
+            if self.aborted.is_doubtful {
+                // Recovery writes all files that differ.
+            } else if self.is_sealed_at(offsets.start) {
+                let offsets = self.offsets_of(self.segment_index_of(offsets.start));
+                let path = self.spec.dir.join(file_name(offsets.start, TXN_INDEX_SUFFIX));
+                let token = self.wires.token(Pending::TxnIndex(TxnIndexStep::Fixed));
+                ops.push(Op::WriteWhole { token, path, content: self.aborted.content(offsets) });
+            } else {
+                self.store_aborted_again(self.written);
+            }
+        }
+    }
+}

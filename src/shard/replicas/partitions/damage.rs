@@ -1,0 +1,159 @@
+//! The segments of a shard that have corrupt or missing records, and what can be done about each.
+//!
+//! The scrub records its findings here, and `rebuild.rs` acts on those that it cannot repair.
+
+use std::collections::BTreeMap;
+
+use millrace_engine::Offset;
+use millrace_engine::scrub::Scrub;
+use millrace_io::Mono;
+
+use crate::shard::context::PartitionId;
+
+/// The pause after the first failed repair, ms. It doubles up to 16 times this.
+const RETRY_MS: u64 = 1_000;
+/// A replica whose repair in place takes longer leaves the ISR meanwhile, ms.
+const BRIEF_REPAIR_MS: u64 = 5_000;
+/// A replica is rebuilt after this many misfits in a row. One may be due to a transient error.
+const MISFITS_MAX: u32 = 2;
+/// A reader that is sent the same batches this many times in a row cannot use them.
+pub(super) const STUCK_READS: u32 = 4;
+/// Readers that keep up with a partition ask for the same offset for less than this, ms.
+const STUCK_MS: u64 = 2_000;
+/// Repeated reads have a partition verified at most this often, ms.
+const SUSPICION_INTERVAL_MS: u64 = 600_000;
+
+/// A segment, by partition and base offset.
+pub(super) type SegmentKey = (PartitionId, Offset);
+
+/// How damage can be repaired. The greatest value among a replica's segments applies to it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Remedy {
+    /// A repair in place has just begun.
+    Pending,
+    /// Another replica has the records, and a repair in place is taking long.
+    InPlace,
+    /// Another replica has the records, but its batches do not fit into the segment.
+    Rebuild,
+    /// No in-sync replica has the records.
+    Unavailable,
+}
+
+/// The result of asking the other replicas for damaged records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Attempt {
+    Fit,
+    Misfit,
+    NoSource,
+}
+
+#[derive(Debug)]
+struct DamagedSegment {
+    /// The scrub's state at the damage.
+    scrub: Scrub,
+    found_at: Mono,
+    retry_at: Mono,
+    last_attempt: Option<Attempt>,
+    /// How many attempts in a row had that result.
+    repeats: u32,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct DamagedSegments(BTreeMap<SegmentKey, DamagedSegment>);
+
+impl DamagedSegments {
+    pub(super) fn count(&self) -> u64 {
+        self.0.len() as u64
+    }
+
+    pub(super) fn contains(&self, key: SegmentKey) -> bool {
+        self.0.contains_key(&key)
+    }
+
+    /// Records damage at the scrub's position.
+    pub(super) fn insert(&mut self, now: Mono, key: SegmentKey, scrub: Scrub) {
+        let retry_at = now.plus_ms(RETRY_MS);
+        let new = DamagedSegment { scrub, found_at: now, retry_at, last_attempt: None, repeats: 0 };
+        self.0.entry(key).or_insert(new).scrub = scrub;
+    }
+
+    /// Returns true if the segment was damaged.
+    pub(super) fn remove(&mut self, key: SegmentKey) -> bool {
+        self.0.remove(&key).is_some()
+    }
+
+    pub(super) fn remove_partition(&mut self, id: PartitionId) {
+        self.0.retain(|(partition, _), _| *partition != id);
+    }
+
+    pub(super) fn on_attempt(&mut self, now: Mono, key: SegmentKey, attempt: Attempt) {
+        // The partition may have been removed during the attempt.
+        let Some(segment) = self.0.get_mut(&key) else { return };
+        if segment.last_attempt.replace(attempt) != Some(attempt) {
+            segment.repeats = 0;
+        }
+        segment.retry_at = now.plus_ms(RETRY_MS << segment.repeats.min(4));
+        segment.repeats = segment.repeats.saturating_add(1);
+    }
+
+    pub(super) fn next_retry(&self) -> Option<Mono> {
+        self.0.values().map(|segment| segment.retry_at).min()
+    }
+
+    /// Returns a segment whose retry is due, and postpones the next one.
+    pub(super) fn take_due(&mut self, now: Mono) -> Option<(PartitionId, Scrub)> {
+        let due = self.0.iter_mut().filter(|(_, segment)| segment.retry_at <= now);
+        let ((id, _), segment) = due.min_by_key(|(_, segment)| segment.retry_at)?;
+        segment.retry_at = now.plus_ms(RETRY_MS);
+        Some((*id, segment.scrub))
+    }
+
+    /// Returns the partition of each segment.
+    pub(crate) fn partitions(&self) -> impl Iterator<Item = PartitionId> {
+        self.0.keys().map(|(id, _)| *id)
+    }
+
+    /// Returns `None` if the replica has no known damage.
+    pub(crate) fn remedy(&self, now: Mono, id: PartitionId) -> Option<Remedy> {
+        let segments = self.0.range((id, Offset(0))..=(id, Offset(i64::MAX)));
+        let remedies = segments.map(|(_, segment)| match segment.last_attempt {
+            Some(Attempt::NoSource) => Remedy::Unavailable,
+            Some(Attempt::Misfit) if segment.repeats >= MISFITS_MAX => Remedy::Rebuild,
+            Some(_) if now >= segment.found_at.plus_ms(BRIEF_REPAIR_MS) => Remedy::InPlace,
+            Some(_) | None => Remedy::Pending,
+        });
+        remedies.max()
+    }
+}
+
+/// Notices a reader that gets no further. Fetched bytes bypass the broker, so that is its only sign
+/// of a CRC mismatch or of an open file that was shortened.
+#[derive(Debug, Default)]
+pub(super) struct RepeatedRead {
+    offset: Offset,
+    count: u32,
+    /// Repetitions before this time are not suspicious.
+    quiet_until: Mono,
+}
+
+impl RepeatedRead {
+    /// Records a read that returned batches. Returns true if their segment should be verified.
+    #[inline]
+    pub(super) fn is_stuck_at(&mut self, now: Mono, offset: Offset) -> bool {
+        if self.offset != offset {
+            self.offset = offset;
+            self.count = 0;
+            return false;
+        }
+
+        if self.count == 0 {
+            self.quiet_until = self.quiet_until.max(now.plus_ms(STUCK_MS));
+        }
+        self.count = self.count.saturating_add(1);
+        let is_stuck = self.count >= STUCK_READS && now >= self.quiet_until;
+        if is_stuck {
+            self.quiet_until = now.plus_ms(SUSPICION_INTERVAL_MS);
+        }
+        is_stuck
+    }
+}

@@ -1,0 +1,233 @@
+//! Takes an incomplete replica out of the ISR, and copies it again if nothing less repairs it.
+//!
+//! ```text
+//! Damaged ─▶ Leaving ── the controller removes it ─▶ Outside ─▶ copying ─▶ in the ISR again
+//!                                  behind compaction ───┘
+//! ```
+//!
+//! The controller removes a replica only if a member of the ISR has no known damage. The old
+//! directory is kept as `…-stray` until the new log has every committed offset of the old one.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use millrace_engine::{LeaderEpoch, Offset};
+use millrace_io::{Mono, ShardId};
+use millrace_replication::BrokerId;
+use millrace_replication::report::Condition;
+use tracing::{info, warn};
+
+use crate::logging::target;
+use crate::shard::context::{Context, PartitionId};
+use crate::shard::replicas::leading::Role;
+use crate::shard::replicas::partitions::damage::Remedy;
+use crate::shard::replicas::{ReplicaMessage, Replicas};
+
+/// How long a replica stays outside the ISR before it is emptied, ms. The leader may still have
+/// proposed to add it after its last fetch.
+const OUTSIDE_MS: u64 = 1_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    /// The replica keeps its role.
+    Damaged,
+    /// The replica has asked to leave the ISR.
+    Leaving,
+    /// The replica does not fetch, because the leader would add it to the ISR again.
+    Outside { since: Mono, is_behind_compaction: bool },
+}
+
+/// The previous directory of a replica that is being copied again.
+#[derive(Debug)]
+struct OldCopy {
+    path: PathBuf,
+    /// The high watermark, and the epoch of the record before it.
+    end: Offset,
+    last_epoch: Option<LeaderEpoch>,
+    /// Whether the leader has skipped offsets that this directory may have.
+    is_needed: bool,
+}
+
+/// The incomplete replicas of one shard.
+#[derive(Debug, Default)]
+pub(super) struct Rebuilds {
+    stages: BTreeMap<PartitionId, Stage>,
+    old_copies: BTreeMap<PartitionId, OldCopy>,
+}
+
+impl Rebuilds {
+    pub(super) fn forget(&mut self, id: PartitionId) {
+        self.stages.remove(&id);
+        self.old_copies.remove(&id);
+    }
+
+    /// Whether a follower must not fetch.
+    pub(super) fn is_withdrawn(&self, id: PartitionId) -> bool {
+        matches!(self.stages.get(&id), Some(Stage::Outside { .. }))
+    }
+
+    /// Returns what the controller must know about a replica that counts as complete.
+    pub(super) fn condition(&self, id: PartitionId) -> Option<Condition> {
+        self.stages.get(&id).map(|stage| match stage {
+            Stage::Damaged => Condition::Damaged,
+            Stage::Leaving | Stage::Outside { .. } => Condition::Incomplete,
+        })
+    }
+
+    /// Records that the leader skipped offsets of a log that is not compacted.
+    #[cold]
+    pub(super) fn on_gap_copied(&mut self, id: PartitionId) {
+        if let Some(old) = self.old_copies.get_mut(&id) {
+            old.is_needed = true;
+        }
+    }
+}
+
+impl Replicas {
+    /// Has a follower rebuilt that may have missed tombstones or transaction markers.
+    #[cold]
+    pub(super) fn on_behind_compaction(&mut self, cx: &Context, id: PartitionId) {
+        let stage = Stage::Outside { since: cx.now.mono, is_behind_compaction: true };
+        self.rebuilds.stages.insert(id, stage);
+        self.look_at_replicas_soon(cx);
+    }
+
+    /// Advances all incomplete replicas, as part of the periodic check.
+    pub(super) fn check_rebuilds(&mut self, cx: &mut Context) {
+        for id in self.partitions.damaged.partitions() {
+            self.rebuilds.stages.entry(id).or_insert(Stage::Damaged);
+        }
+
+        for id in self.rebuilds.stages.keys().copied().collect::<Vec<_>>() {
+            self.update_rebuild_stage(cx, id);
+            self.maybe_rebuild(cx, id);
+        }
+        for id in self.rebuilds.old_copies.keys().copied().collect::<Vec<_>>() {
+            self.maybe_remove_old_copy(cx, id);
+        }
+    }
+
+    /// Follows a change of a replica's damage or of its partition's ISR.
+    pub(super) fn update_rebuild_stage(&mut self, cx: &Context, id: PartitionId) {
+        let Some(&stage) = self.rebuilds.stages.get(&id) else { return };
+        let now = cx.now.mono;
+        let me = BrokerId(cx.setup.node_id);
+        let known = metadata_of(cx, id);
+        let is_leader = known.is_some_and(|known| known.leader == me);
+        let is_member = known.is_some_and(|known| {
+            known.isr.contains(&me) || known.eligible_leader_replicas.contains(&me)
+        });
+        let remedy = self.partitions.damaged.remedy(now, id);
+        let must_leave = matches!(remedy, Some(Remedy::InPlace | Remedy::Rebuild));
+
+        let next = match stage {
+            Stage::Outside { since, is_behind_compaction }
+                if !is_leader && (must_leave || is_behind_compaction) =>
+            {
+                let since = if is_member { now } else { since };
+                Some(Stage::Outside { since, is_behind_compaction })
+            }
+            _ if must_leave && is_member => Some(Stage::Leaving),
+            Stage::Leaving if must_leave => {
+                warn!(
+                    target: target::REPLICATION,
+                    partition = self.name_of(id),
+                    "this replica lacks records, and has left the ISR until it is repaired"
+                );
+                Some(Stage::Outside { since: now, is_behind_compaction: false })
+            }
+            Stage::Damaged | Stage::Leaving | Stage::Outside { .. } => {
+                remedy.map(|_| Stage::Damaged)
+            }
+        };
+
+        match next {
+            Some(next) => self.rebuilds.stages.insert(id, next),
+            None => self.rebuilds.stages.remove(&id),
+        };
+        self.reports.is_healthy = false;
+        if next != Some(stage) {
+            self.followers.activate(id);
+        }
+    }
+
+    fn name_of(&self, id: PartitionId) -> Option<String> {
+        self.partitions.get(id).map(|partition| format!("{}-{}", partition.topic, id.index))
+    }
+
+    /// Starts a replica again with an empty log, once nothing relies on its records.
+    fn maybe_rebuild(&mut self, cx: &mut Context, id: PartitionId) {
+        let Some(&Stage::Outside { since, is_behind_compaction }) = self.rebuilds.stages.get(&id)
+        else {
+            return;
+        };
+        let partition = self.partitions.get(id).expect("a removed replica has no stage");
+        let role = partition.replica.as_ref().map(|replica| &replica.role);
+        let is_needed = is_behind_compaction
+            || self.partitions.damaged.remedy(cx.now.mono, id) == Some(Remedy::Rebuild);
+        let is_possible = matches!(role, Some(Role::Following { is_ahead: false, .. }))
+            && partition.is_open()
+            && cx.now.mono >= since.plus_ms(OUTSIDE_MS)
+            && !cx.is_stopping()
+            && !self.is_switching_dirs();
+        if !is_needed || !is_possible {
+            return;
+        }
+
+        let name = self.name_of(id);
+        let end = partition.log.high_watermark();
+        let last_epoch = partition.log.epoch_of(end.plus(-1));
+        let cleaner_key = (partition.log_dir, Arc::clone(&partition.topic), id.index);
+        cx.send(ShardId(0), ReplicaMessage::Cleaned(cleaner_key, Offset(0)));
+        let path = self.set_partition_aside(cx, id).expect("the replica exists");
+
+        let reason = if is_behind_compaction {
+            "was behind for longer than delete.retention.ms"
+        } else {
+            "cannot be repaired in place"
+        };
+        warn!(
+            target: target::REPLICATION,
+            partition = name,
+            "this replica {reason}, so it is copied again from the leader; {} is kept until then",
+            path.display()
+        );
+        cx.counters.replica_rebuilds.add(1);
+        self.rebuilds.old_copies.insert(id, OldCopy { path, end, last_epoch, is_needed: false });
+    }
+
+    fn maybe_remove_old_copy(&mut self, cx: &mut Context, id: PartitionId) {
+        let me = BrokerId(cx.setup.node_id);
+        let is_in_sync = metadata_of(cx, id).is_some_and(|known| known.isr.contains(&me));
+        let name = self.name_of(id);
+        let Some(partition) = self.partitions.get_mut(id).filter(|it| is_in_sync && it.is_open())
+        else {
+            return;
+        };
+        let old = self.rebuilds.old_copies.remove(&id).expect("the caller has listed it");
+
+        // The leader has the same history if it wrote the last record in the same epoch, or has
+        // compacted that epoch away.
+        let log = &mut partition.log;
+        let has_all = log.log_end_offset() >= old.end
+            && log.epoch_of(old.end.plus(-1)) <= old.last_epoch
+            && !old.is_needed;
+        if has_all {
+            info!(target: target::REPLICATION, partition = name, "this replica is complete again");
+            log.remove_quietly(old.path, &mut cx.ops);
+        } else {
+            cx.counters.replicas_set_aside.add(1);
+            warn!(
+                target: target::REPLICATION,
+                partition = name,
+                "{} may have records that the leader lacks; recover them, then delete it",
+                old.path.display()
+            );
+        }
+    }
+}
+
+fn metadata_of(cx: &Context, id: PartitionId) -> Option<&millrace_replication::image::Partition> {
+    cx.image.topic_by_id(id.topic)?.partition(id.index)
+}

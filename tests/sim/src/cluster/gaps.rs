@@ -1,0 +1,297 @@
+//! Replicas lose segments, have them corrupted, or fall behind compaction.
+//!
+//! A consumer that reaches the end of any in-sync replica must have every key's last value and no
+//! deleted key. All replicas must become readable and rejoin the ISR, and no old copy may remain.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use millrace_engine::segment::{LOG_SUFFIX, parse_file_name};
+use millrace_engine::{BatchBuilder, BatchIter, BatchSpec, BatchView, OpenBatch};
+use millrace_net::messages::create_topics::{
+    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
+};
+use millrace_net::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+
+use super::node::id_of;
+use super::script::Script as _;
+use super::terms::Scenario;
+use super::{Cluster, Plant, REPLICAS, SECOND, Terms};
+use crate::moves;
+
+const TOPIC: &str = "gaps";
+
+/// The last value of each key.
+type Table = BTreeMap<u8, u8>;
+
+/// What happens to the replicas.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fault {
+    /// A stopped or crashed node loses a segment or its end.
+    LostSegment,
+    /// All nodes crash, and each loses another segment.
+    LostEverywhere,
+    /// A bit flips in any segment of the running leader.
+    FlippedBit,
+    /// A bit flips in a segment that only the other replicas go on to compact.
+    FlippedBeforeCompaction,
+    /// A node is down while a tombstone is written and removed.
+    BehindCompaction,
+}
+
+impl Fault {
+    /// Every fault.
+    pub const ALL: [Self; 5] = [
+        Self::LostSegment,
+        Self::LostEverywhere,
+        Self::FlippedBit,
+        Self::FlippedBeforeCompaction,
+        Self::BehindCompaction,
+    ];
+}
+
+struct Run {
+    cluster: Cluster,
+    expected: Table,
+    end: i64,
+}
+
+/// Runs the scenario, and returns the rule that was broken as an error.
+pub fn play(seed: u64, fault: Fault, plant: Plant) -> Result<(), String> {
+    let terms =
+        Terms { plant, has_moves: false, ..Terms::scripted(seed, REPLICAS, Scenario::Mixed) };
+    let mut run = Run { cluster: Cluster::new(terms, false), expected: Table::new(), end: 0 };
+    run.cluster.become_whole()?;
+
+    let is_compacted = match fault {
+        Fault::LostSegment | Fault::FlippedBit => run.cluster.rng.chance(500),
+        Fault::LostEverywhere => false,
+        Fault::FlippedBeforeCompaction | Fault::BehindCompaction => true,
+    };
+    run.create_topic(is_compacted)?;
+    (0..22).try_for_each(|key| run.write(key, Some(0)))?;
+    run.cluster.run(5 * SECOND)?;
+
+    run.inject(fault, is_compacted)?;
+    run.until("all replicas are complete", Run::is_complete)
+}
+
+impl Run {
+    fn until(
+        &mut self,
+        goal: &str,
+        mut is_reached: impl FnMut(&mut Self) -> Result<bool, String>,
+    ) -> Result<(), String> {
+        let deadline = self.cluster.now + 50 * SECOND;
+        while !is_reached(self)? {
+            if self.cluster.now > deadline {
+                let partition = self.cluster.image().partition(TOPIC, 0);
+                return Err(format!("it is never true that {goal}: {partition:?}"));
+            }
+            self.cluster.pause(100)?;
+        }
+        Ok(())
+    }
+
+    fn leader(&self) -> usize {
+        let partition = self.cluster.image().partition(TOPIC, 0);
+        partition.and_then(|known| usize::try_from(known.leader.0 - 1).ok()).unwrap_or(0)
+    }
+
+    fn create_topic(&mut self, is_compacted: bool) -> Result<(), String> {
+        let settings = [
+            ("cleanup.policy", if is_compacted { "compact" } else { "delete" }),
+            ("delete.retention.ms", "2000"),
+            ("internal.segment.bytes", "300"),
+            ("min.cleanable.dirty.ratio", "0.01"),
+            ("retention.ms", "-1"),
+        ];
+        let configs = settings.map(|(name, value)| CreatableTopicConfig {
+            name: name.to_owned(),
+            value: Some(value.to_owned()),
+        });
+        let topic = CreatableTopic {
+            name: TOPIC.to_owned(),
+            num_partitions: 1,
+            replication_factor: 3,
+            configs: configs.into(),
+            ..CreatableTopic::default()
+        };
+
+        let request = CreateTopicsRequest { topics: vec![topic], ..Default::default() };
+        self.cluster.call_node(0, &request, 5)?;
+        self.cluster.run(SECOND)
+    }
+
+    fn write(&mut self, key: u8, value: Option<u8>) -> Result<(), String> {
+        let mut batch = BatchBuilder::new(BatchSpec::default());
+        batch.append(1, Some(&[key]), value.as_ref().map(std::slice::from_ref), &[]);
+        let partition_data = vec![PartitionProduceData { index: 0, records: batch.build().ok() }];
+        let topic_data =
+            vec![TopicProduceData { name: TOPIC.to_owned(), partition_data, ..Default::default() }];
+        let request =
+            ProduceRequest { transactional_id: None, acks: -1, timeout_ms: 5_000, topic_data };
+
+        apply(&mut self.expected, key, value);
+        self.until("a write succeeds", |run| {
+            let response = run.cluster.call_node(run.leader(), &request, 9)?;
+            let Some(response) = response else { return Ok(false) };
+            let result = &response.responses[0].partition_responses[0];
+            run.end = result.base_offset + 1;
+            Ok(result.error_code == 0)
+        })
+    }
+
+    fn segments(&self, node: usize) -> Vec<PathBuf> {
+        let disk = self.cluster.nodes[node].world.disk();
+        let directory = moves::directory(disk, &format!("{TOPIC}-0"));
+        let mut entries = disk.list(&directory).unwrap_or_default();
+        entries.retain(|entry| matches!(parse_file_name(&entry.name), Some((_, LOG_SUFFIX))));
+        entries.iter().map(|entry| directory.join(&entry.name)).collect()
+    }
+
+    fn inject(&mut self, fault: Fault, is_compacted: bool) -> Result<(), String> {
+        let leader = self.leader();
+        let count = self.segments(leader).len();
+        match fault {
+            Fault::LostSegment => {
+                let is_crash = self.cluster.rng.chance(500);
+                if !is_crash {
+                    self.cluster.nodes[leader].stop();
+                    while self.cluster.nodes[leader].is_up() {
+                        self.cluster.pause(1)?;
+                    }
+                }
+                let index = self.cluster.rng.index(count - 1);
+                self.lose_segment(leader, index, !(is_crash && is_compacted));
+            }
+            Fault::LostEverywhere => {
+                (0..REPLICAS).for_each(|node| self.lose_segment(node, node + 1, true));
+            }
+            Fault::FlippedBit => {
+                let index = self.cluster.rng.index(count);
+                self.flip_bit(leader, index);
+            }
+            Fault::FlippedBeforeCompaction => {
+                self.flip_bit(leader, 0);
+                (0..8).try_for_each(|key| self.write(key, Some(1)))?;
+            }
+            Fault::BehindCompaction => self.fall_behind_compaction()?,
+        }
+        Ok(())
+    }
+
+    fn lose_segment(&mut self, node: usize, index: usize, may_shorten: bool) {
+        self.cluster.nodes[node].kill(self.cluster.now + SECOND);
+        let path = self.segments(node).remove(index);
+        let disk = self.cluster.nodes[node].world.disk_mut();
+        let mut content = disk.content(&path).expect("it was listed").to_vec();
+
+        if self.cluster.terms.plant == Plant::ForgottenSegments {
+            disk.put(path.with_extension("skip"), Vec::new());
+        }
+        match self.cluster.rng.below(if may_shorten { 3 } else { 2 }) {
+            0 => return disk.erase(path),
+            1 => content.clear(),
+            _ => content.truncate(self.cluster.rng.index(content.len())),
+        }
+        disk.put(path, content);
+    }
+
+    fn flip_bit(&mut self, node: usize, index: usize) {
+        // These are the length, the magic byte and a record of the first batch.
+        let position = [9, 16, 65][self.cluster.rng.index(3)];
+        let path = self.segments(node).remove(index);
+        self.cluster.nodes[node].world.disk_mut().flip_bit(path, position);
+    }
+
+    fn fall_behind_compaction(&mut self) -> Result<(), String> {
+        // The first node may be the only controller.
+        let node = 1 + self.cluster.rng.index(REPLICAS - 1);
+        let until = self.cluster.now + 10 * SECOND;
+        if self.cluster.rng.chance(500) {
+            self.cluster.nodes[node].kill(until);
+        } else {
+            self.cluster.nodes[node].pause(until);
+        }
+        if self.cluster.terms.plant == Plant::ForgottenAbsence {
+            self.cluster.nodes[node].world.jump_wall(-60_000);
+        }
+        self.cluster.run(2 * SECOND)?;
+
+        self.write(0, None)?;
+        while self.cluster.now < until {
+            self.write(1, Some(1))?;
+            self.cluster.pause(200)?;
+        }
+        Ok(())
+    }
+
+    /// Reads a replica like a consumer that retries. Returns `None` if it does not reach the end.
+    fn read(&mut self, node: usize) -> Result<Option<Table>, String> {
+        let mut table = Table::new();
+        let mut offset = 0;
+        let mut failures = 0;
+        while offset < self.end {
+            let partitions = vec![FetchPartition {
+                fetch_offset: offset,
+                partition_max_bytes: 1 << 16,
+                ..FetchPartition::default()
+            }];
+            let topic = FetchTopic { topic: TOPIC.to_owned(), partitions, ..FetchTopic::default() };
+            let request = FetchRequest { topics: vec![topic], ..FetchRequest::default() };
+            let response = self.cluster.call_node(node, &request, 12)?;
+            let records = response.and_then(|mut it| it.responses.pop()?.partitions.pop()?.records);
+
+            let before = offset;
+            for batch in
+                BatchIter::new(&records.unwrap_or_default()).take_while(BatchView::is_crc_right)
+            {
+                let open = OpenBatch::open(&batch, 1 << 16).expect("its CRC is right");
+                for entry in open.records().flatten() {
+                    let key = entry.record.key.expect("all records have keys")[0];
+                    apply(&mut table, key, entry.record.value.map(|value| value[0]));
+                }
+                offset = batch.header.next_offset().0;
+            }
+
+            if offset == before {
+                failures += 1;
+                if failures > 8 {
+                    return Ok(None);
+                }
+                self.cluster.pause(400)?;
+            }
+        }
+        Ok(Some(table))
+    }
+
+    fn is_complete(&mut self) -> Result<bool, String> {
+        for node in 0..REPLICAS {
+            let id = id_of(node);
+            let partition = self.cluster.image().partition(TOPIC, 0);
+            if !partition.is_some_and(|known| known.isr.contains(&id)) {
+                return Ok(false);
+            }
+
+            let Some(table) = self.read(node)? else { return Ok(false) };
+            if table != self.expected {
+                return Err(format!("node {id} serves {table:?} instead of {:?}", self.expected));
+            }
+
+            let files = self.cluster.nodes[node].world.disk().files();
+            if files.iter().any(|(path, _)| path.contains("-stray") || path.contains(".lost")) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+}
+
+fn apply(table: &mut Table, key: u8, value: Option<u8>) {
+    match value {
+        Some(value) => table.insert(key, value),
+        None => table.remove(&key),
+    };
+}

@@ -165,9 +165,10 @@ impl Inventory {
                 return None;
             }
 
-            let was_safe = known
-                .map_or(self.segments.is_empty() && end <= self.safe_end, |known| {
-                    found_bytes < known.bytes && known_end.unwrap_or(self.end) <= self.safe_end
+            let was_safe =
+                known.map_or(self.segments.is_empty() && end <= self.safe_end, |known| {
+                    let is_whole_safe = known_end.unwrap_or(self.end) <= self.safe_end;
+                    found_bytes < if is_whole_safe { known.bytes } else { known.synced_bytes }
                 });
             let is_at_start = base <= first && found_bytes == 0;
             let is_conclusive = !is_at_start || self.is_exact || start_rule == StartRule::Strict;

@@ -269,7 +269,7 @@ impl Log {
     }
 
     /// Puts the log into the failed state permanently, and fails all pending work.
-    pub(crate) fn fail(&mut self, reason: String) {
+    pub fn fail(&mut self, reason: String) {
         if matches!(self.phase, Phase::Failed | Phase::Deleting | Phase::Deleted) {
             return;
         }

@@ -148,6 +148,12 @@ impl Log {
                 is_exact: self.is_uncompacted(),
                 has_all_writes: false,
             };
+            // An attempt that ran out of descriptors may already have removed later records.
+            let inventory = &mut previous.inventory;
+            let affected = self.segment_index_of(inventory.safe_end);
+            for segment in inventory.segments.iter_mut().skip(affected) {
+                segment.synced_bytes = 0;
+            }
             previous.producers = Some(self.producers.clone());
         }
         self.begin_recovery(opening, previous, ops);

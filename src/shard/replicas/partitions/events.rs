@@ -35,6 +35,7 @@ impl Replicas {
             partition.log.on_completion(cx.now, completion, &mut cx.ops, &mut events);
             if let Some(ns) = partition.log.take_sync_ns() {
                 cx.counters.stage(Stage::Sync).observe(ns);
+                self.partitions.is_changed = true;
             }
         }
         self.partitions.has_moved = true;

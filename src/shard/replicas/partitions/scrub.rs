@@ -565,6 +565,12 @@ impl Replicas {
                 self.log_segment(&job, false, &text);
                 return self.rest_scrub(cx, job, u32::try_from(bytes).unwrap_or(u32::MAX));
             }
+            (Step::Syncing(..), Completion::Done { result: Err(error), .. }) => {
+                // Another scrub would find the patch in the page cache, although the disk may lack it.
+                let log = &mut self.partitions.touch_id(job.id).expect("the job has a log").log;
+                log.fail(format!("syncing the repaired segment {} failed: {error}", segment.base));
+                return self.wake_scrub_in(cx, 0);
+            }
             // A file operation failed. The segment stays corrupt and is retried.
             _ => return self.wake_scrub_in(cx, 0),
         };

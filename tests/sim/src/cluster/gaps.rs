@@ -14,7 +14,7 @@ use millrace_net::messages::create_topics::{
 use millrace_net::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 
-use super::node::id_of;
+use super::node::{Node, id_of};
 use super::script::Script as _;
 use super::terms::Scenario;
 use super::{Cluster, Plant, REPLICAS, SECOND, Terms};
@@ -57,11 +57,18 @@ struct Run {
     end: i64,
 }
 
-/// Runs the scenario, and returns the rule that was broken as an error.
-pub fn play(seed: u64, fault: Fault, plant: Plant) -> Result<(), String> {
+/// Runs the scenario, and returns the number of rebuilds or the rule that was broken. If `report`
+/// is given, it receives each machine's event log at the end.
+pub fn play(
+    seed: u64,
+    fault: Fault,
+    plant: Plant,
+    report: Option<&mut dyn FnMut(&str)>,
+) -> Result<u64, String> {
     let terms =
         Terms { plant, has_moves: false, ..Terms::scripted(seed, REPLICAS, Scenario::Mixed) };
-    let mut run = Run { cluster: Cluster::new(terms, false), expected: Table::new(), end: 0 };
+    let mut run =
+        Run { cluster: Cluster::new(terms, report.is_some()), expected: Table::new(), end: 0 };
     run.cluster.become_whole()?;
 
     let is_compacted = match fault {
@@ -73,8 +80,11 @@ pub fn play(seed: u64, fault: Fault, plant: Plant) -> Result<(), String> {
     (0..22).try_for_each(|key| run.write(key, Some(0)))?;
     run.cluster.run(5 * SECOND)?;
 
-    run.inject(fault, is_compacted)?;
-    run.until("all replicas are complete", Run::is_complete)
+    let injected = run.inject(fault, is_compacted);
+    let result = injected.and_then(|()| run.until("all replicas are complete", Run::is_complete));
+    let counters = run.cluster.nodes.iter().flat_map(Node::counters);
+    let rebuilds = counters.map(|counters| counters.replica_rebuilds.get()).sum();
+    run.cluster.finish(result.err(), report).violation.map_or(Ok(rebuilds), Err)
 }
 
 impl Run {

@@ -4,12 +4,26 @@
 use millrace_sim::cluster::Plant;
 use millrace_sim::cluster::gaps::{Fault, play};
 
+fn print_log_line(line: &str) {
+    if line.contains(" log: ") {
+        println!("{line}");
+    }
+}
+
 #[test]
 fn incomplete_replicas_are_repaired_and_serve_no_gap() {
     let seeds = std::env::var("GAPS_SEEDS").map_or(8, |count| count.parse().expect("a number"));
-    for seed in 0..seeds {
-        for fault in Fault::ALL {
-            assert_eq!(play(seed, fault, Plant::None), Ok(()), "{fault:?}, seed {seed}");
+    for fault in Fault::ALL {
+        let mut rebuilds = 0;
+        for seed in 0..seeds {
+            rebuilds += play(seed, fault, Plant::None, None).unwrap_or_else(|_| {
+                let result = play(seed, fault, Plant::None, Some(&mut print_log_line));
+                panic!("{fault:?}, seed {seed}: {result:?}")
+            });
+        }
+
+        if matches!(fault, Fault::FlippedBeforeCompaction | Fault::BehindCompaction) {
+            assert!(rebuilds > 0, "{fault:?} never needed a rebuild");
         }
     }
 }
@@ -20,7 +34,7 @@ fn a_skipped_segment_and_a_missed_tombstone_are_found() {
         (Fault::LostEverywhere, Plant::ForgottenSegments),
         (Fault::BehindCompaction, Plant::ForgottenAbsence),
     ] {
-        let mut violations = (0..20).filter_map(|seed| play(seed, fault, plant).err());
+        let mut violations = (0..20).filter_map(|seed| play(seed, fault, plant, None).err());
         assert!(violations.any(|violation| violation.contains("instead of")), "{plant:?}");
     }
 }

@@ -30,7 +30,7 @@ pub struct Inventory {
     pub(crate) safe_end: Offset,
     /// Whether the log has changed no file since.
     pub(crate) is_exact: bool,
-    /// Whether no reboot can have lost the writes after `safe_end` either.
+    /// Whether no reboot can have shortened the sealed segments after `safe_end` either.
     pub(crate) has_all_writes: bool,
 }
 

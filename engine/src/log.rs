@@ -194,7 +194,8 @@ impl Log {
     /// Otherwise the end of the log is recovered from its files (see `recovery.rs`).
     pub fn open<M>(spec: LogSpec, opening: Opening, now: Now, ops: &mut Vec<Op<M>>) -> Self {
         let mut log = Self::bare(spec, now);
-        let previous = Previous { inventory: opening.inventory(), ..Previous::default() };
+        let previous =
+            Previous { inventory: opening.inventory(log.appender.contract), ..Previous::default() };
         log.begin_recovery(opening, previous, ops);
         log
     }

@@ -102,8 +102,8 @@ impl Log {
         }
     }
 
-    /// Handles missing data in a sealed segment that is newer than the checkpoint. Without a
-    /// reboot, that is no torn tail, and the later segments may be the only copy of their records.
+    /// Handles missing data in a sealed segment that is newer than the checkpoint. Unless a reboot
+    /// explains it, that is no torn tail, and the later segments may be the only copy of theirs.
     ///
     /// Returns true if the segment at `base` is marked as lost and recovery starts again.
     pub(super) fn mark_recent_loss<M>(

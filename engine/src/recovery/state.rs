@@ -81,13 +81,16 @@ pub(crate) struct Previous {
 }
 
 impl Opening {
-    pub(crate) fn inventory(&self) -> Inventory {
+    pub(crate) fn inventory(&self, contract: Durability) -> Inventory {
         let known = self.checkpoint.as_ref().map(|known| Inventory::new(known, self.is_clean));
         let mut inventory = known.unwrap_or_default();
         inventory.log_start = inventory.log_start.max(self.log_start);
         inventory.safe_end = self.expected_end().max(self.recovery_point);
-        inventory.has_all_writes = self.is_same_boot
-            && self.checkpoint.as_ref().is_some_and(|known| !known.is_from_earlier_boot);
+
+        // Under the sync contracts, a segment is synced before the next one is created.
+        inventory.has_all_writes = contract != Durability::PageCache
+            || self.is_same_boot
+                && self.checkpoint.as_ref().is_some_and(|known| !known.is_from_earlier_boot);
         inventory
     }
 

@@ -65,8 +65,10 @@ pub fn play(
     plant: Plant,
     report: Option<&mut dyn FnMut(&str)>,
 ) -> Result<u64, String> {
-    let terms =
+    let mut terms =
         Terms { plant, has_moves: false, ..Terms::scripted(seed, REPLICAS, Scenario::Mixed) };
+    // A power failure may tear the checkpoint. A replica then truncates its log at the gap.
+    terms.is_synced &= fault != Fault::LostEverywhere;
     let mut run =
         Run { cluster: Cluster::new(terms, report.is_some()), expected: Table::new(), end: 0 };
     run.cluster.become_whole()?;

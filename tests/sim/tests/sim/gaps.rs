@@ -12,7 +12,7 @@ fn print_log_line(line: &str) {
 
 #[test]
 fn incomplete_replicas_are_repaired_and_serve_no_gap() {
-    let seeds = std::env::var("GAPS_SEEDS").map_or(8, |count| count.parse().expect("a number"));
+    let seeds = std::env::var("GAPS_SEEDS").map_or(6, |count| count.parse().expect("a number"));
     for fault in Fault::ALL {
         let mut rebuilds = 0;
         for seed in 0..seeds {

@@ -19,14 +19,21 @@ const INTERRUPTION_MS_MIN: u64 = 10_000;
 pub struct CatchUp {
     /// When the copy last lacked nothing, if that was observed.
     current_at: Option<WallMs>,
+    /// When the latest fetch was sent. A paused process reads its response much later.
+    requested_at: Option<WallMs>,
     /// Whether the copy began empty and has yet to reach the source's end.
     is_first_copy: bool,
 }
 
 impl CatchUp {
-    /// Records that the copy has all committed records of its source.
-    pub const fn on_caught_up(&mut self, now: WallMs) {
-        self.current_at = Some(now);
+    /// Records when the fetch was sent whose response comes next.
+    pub const fn on_request(&mut self, time: WallMs) {
+        self.requested_at = Some(time);
+    }
+
+    /// Records that the copy has all records that its source had committed at `time`.
+    pub fn on_caught_up(&mut self, time: WallMs) {
+        self.current_at = self.current_at.max(Some(time));
         self.is_first_copy = false;
     }
 
@@ -37,8 +44,10 @@ impl CatchUp {
         if !config.cleanup_compact || !log.is_running() {
             return true;
         }
+
+        let requested_at = self.requested_at.unwrap_or(now);
         if log.log_end >= source_end {
-            self.on_caught_up(now);
+            self.on_caught_up(requested_at);
             return true;
         }
         if log.log_start == log.log_end {
@@ -57,6 +66,8 @@ impl CatchUp {
         }
 
         let current_at = *self.current_at.get_or_insert(WallMs(log.active().touched_ms));
+        // The clock may have been set back.
+        self.current_at = Some(current_at.min(now));
         let behind_ms = now.0.saturating_sub(current_at.0).max(0).unsigned_abs();
         let least_ms = if self.is_first_copy { INTERRUPTION_MS_MIN } else { 0 };
         if behind_ms >= config.delete_retention_ms.max(least_ms) {
@@ -67,9 +78,9 @@ impl CatchUp {
         }
 
         if next >= source_end {
-            self.on_caught_up(now);
+            self.on_caught_up(requested_at);
         } else if self.is_first_copy {
-            self.current_at = Some(now);
+            self.current_at = Some(requested_at);
         }
         true
     }

@@ -35,6 +35,10 @@ impl Log {
             }
             Err(error) => return Err(Failure::Io(error)),
         };
+        if recovery.previous.modified_ms.is_none() {
+            let segments = entries.iter().filter(|entry| entry.name.ends_with(LOG_SUFFIX));
+            recovery.previous.modified_ms = segments.map(|entry| entry.modified_ms).max();
+        }
         if self.begin_replay(recovery, &entries, ops) || self.begin_swap(recovery, &entries, ops) {
             return Ok(());
         }

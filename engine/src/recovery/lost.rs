@@ -151,6 +151,12 @@ impl Log {
             let known = inventory.segment(segment.base_offset);
             let known = known.filter(|known| known.bytes <= segment.bytes);
             segment.abort_count = known.map_or(0, |known| known.abort_count);
+
+            // A replay or a rewrite must not hide how long the log has had no append.
+            let unchanged = known.filter(|known| known.bytes == segment.bytes);
+            let written_ms =
+                unchanged.map(|known| known.touched_ms).or(recovery.previous.modified_ms);
+            segment.touched_ms = segment.touched_ms.min(written_ms.unwrap_or(i64::MAX));
         }
         for marker in recovery.recent_aborts.range(self.segments[0].base_offset..) {
             let index = self.segment_index_of(*marker);

@@ -76,6 +76,8 @@ pub(crate) struct Previous {
     pub(crate) inventory: Inventory,
     /// A producer state from beyond the log's new end.
     pub(crate) producers: Option<ProducerState>,
+    /// When a segment was last modified before recovery wrote to any, in Unix milliseconds.
+    pub(crate) modified_ms: Option<i64>,
     /// The last segment that an earlier attempt marked as lost.
     pub(crate) last_marked: Option<Offset>,
 }

@@ -17,7 +17,7 @@ use millrace_engine::batch::{HEADER_BYTES, MAGIC, MAGIC_AT};
 use millrace_engine::catch_up::CatchUp;
 use millrace_engine::{BatchEnd, BatchHeader, BatchIter, Log, Offset, ValidatedBatch};
 use millrace_io::slab::Key;
-use millrace_io::{Mono, Op, Token};
+use millrace_io::{Mono, Op, Token, WallMs};
 use millrace_mirror::protocol::{Progress, Stage};
 use millrace_net::ErrorCode;
 use millrace_net::fetch_response::ReplicaData;
@@ -283,6 +283,7 @@ impl Mirrored {
             State::Copying => (end, -1),
         };
         self.blocked_since = None;
+        self.catch_up.on_request(env.cx.now.wall);
         Want::Records(FetchPartition {
             partition: self.id.index,
             current_leader_epoch: leader.epoch,
@@ -541,7 +542,8 @@ impl Mirrored {
             (None, true) => Stage::Copying,
         };
         if stage == Stage::Idle {
-            self.catch_up.on_caught_up(env.cx.now.wall);
+            let silent_ms = (now.since(heard_at) / 1_000_000).cast_signed();
+            self.catch_up.on_caught_up(WallMs(env.cx.now.wall.0 - silent_ms));
         }
         let is_blocked = self.blocked_since.is_some_and(|it| it.plus_ms(BLOCKED_MS_MAX) < now);
         let blocked = "its log in this cluster is offline, or lacks in-sync replicas";

@@ -16,9 +16,9 @@ use bytes::Bytes;
 use millrace_engine::{
     BatchIter, BatchView, LeaderEpoch, Log, Offset, ProducerRules, TimestampPlan, ValidatedBatch,
 };
-use millrace_io::Mono;
 use millrace_io::deadlines::earliest;
 use millrace_io::slab::Key;
+use millrace_io::{Mono, WallMs};
 use millrace_net::fetch_response::{ReplicaData, ReplicaResponse, TOPIC_IDS_FROM};
 use millrace_net::fetch_session::ClientSession;
 use millrace_net::header::read_response;
@@ -77,6 +77,8 @@ struct Fetcher {
     /// The number of batches of the last response that are still being appended.
     appending: usize,
     is_requesting: bool,
+    /// When the latest fetch was sent.
+    requested_at: WallMs,
     /// The request in flight omits a partition whose producers wait for this broker.
     is_outdated: bool,
     /// The backoff after a partition error. It grows up to `replica.fetch.backoff.ms`.
@@ -330,7 +332,7 @@ impl Replicas {
             return self.truncate(cx, id, Divergence { offset, leader_high_watermark });
         }
         let is_compacted = partition.log.spec().config.cleanup_compact;
-        if is_compacted && !partition.may_continue(cx, data) {
+        if is_compacted && !partition.may_continue(cx, fetcher.requested_at, data) {
             return self.on_behind_compaction(cx, id);
         }
         let mut appended = 0;
@@ -544,6 +546,7 @@ impl Fetcher {
         if self.requested.is_empty() {
             return false;
         }
+        self.requested_at = cx.now.wall;
         let changes = self.active.iter().map(|id| (id.topic, id.index, self.requested.get(id)));
         let request = self.session.request(changes);
         // A partition that is paused, or that the throttle may pause, is examined by every fetch.
@@ -576,8 +579,9 @@ impl Partition {
     }
 
     /// Whether a compacted log can take the leader's batches without having missed a deletion.
-    fn may_continue(&mut self, cx: &Context, data: &ReplicaData) -> bool {
+    fn may_continue(&mut self, cx: &Context, requested_at: WallMs, data: &ReplicaData) -> bool {
         let catch_up = &mut self.replica.as_mut().expect("a follower is a replica").catch_up;
+        catch_up.on_request(requested_at);
         catch_up.admits(cx.now.wall, &self.log, &data.records, Offset(data.high_watermark))
     }
 

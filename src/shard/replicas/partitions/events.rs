@@ -174,6 +174,8 @@ impl Replicas {
     ) {
         let Some(partition) = self.partitions.slab.at_mut(slot) else { return };
         let was_truncated = partition.is_truncated;
+        // A running log recovers by itself when it finds its active segment changed.
+        let was_changed = partition.is_ready;
         partition.is_ready = !was_truncated;
         let opening = partition.opening.take();
         let id = partition.id;
@@ -188,6 +190,9 @@ impl Replicas {
         self.end_opening(slot);
         if let Some(opening) = opening {
             self.on_recovered(cx, id, &opening, report);
+        }
+        if was_changed {
+            self.suspect_loss(cx, id);
         }
         self.note_recovery(cx, slot, report);
         self.assign_to_tier(cx, id);

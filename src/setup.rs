@@ -242,7 +242,8 @@ impl Setup {
     /// an object store.
     pub(crate) fn own_features(&self) -> impl Iterator<Item = FeatureRange> + use<> {
         use millrace_replication::controller::{mirror, tier};
-        [mirror::feature()].into_iter().chain(self.tier.as_ref().map(|_| tier::feature()))
+        let of_store = self.tier.as_ref().map(|_| [tier::feature(), tier::provisional_feature()]);
+        [mirror::feature()].into_iter().chain(of_store.into_iter().flatten())
     }
 
     /// Whether the node has the broker role. A controller-only node does not.

@@ -237,6 +237,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot use the object store"
           description: "The broker's log names the cause."
+      - alert: MillraceStoreUnreadable
+        expr: millrace_tier_unreadable_partitions > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} cannot read the stored records of {{ $value }} partitions"
+          description: "The broker's log names the cause. See `millrace tier repair`."
       - alert: MillraceStoreCorrupt
         expr: increase(millrace_tier_corruptions_total[15m]) > 0
         labels: { severity: critical }

@@ -33,10 +33,14 @@ pub fn settings(view: &View<'_>, shards: u16, memory: &Memory) -> Option<Setting
     let uploads =
         view.unsigned("remote.log.manager.copier.thread.pool.size").div_ceil(2 * u64::from(shards));
     Some(Settings {
-        chunk_bytes: 4 << 20,
-        part_bytes: 8 << 20,
+        chunk_bytes: millrace_tier::CHUNK_BYTES,
+        part_bytes: millrace_tier::PART_BYTES,
         object_bytes: view.unsigned("millrace.tier.object.bytes"),
-        page_entries: 256,
+        provisional_bytes: 1 << 20,
+        provisional_max: usize::try_from(view.unsigned("millrace.tier.provisional.segments.max"))
+            .unwrap_or(0),
+        audit_interval_ms: view.unsigned("millrace.tier.audit.interval.ms"),
+        page_entries: millrace_tier::PAGE_ENTRIES,
         uploads_max: usize::try_from(uploads).unwrap_or(1),
         cache_bytes: view.unsigned("millrace.tier.cache.bytes") / u64::from(shards),
         upload_interval_ms: view.unsigned("millrace.tier.upload.interval.ms"),

@@ -429,6 +429,8 @@ counters! {
     Gauge tier_failing,
     /// Shards that have found that another cluster was restored from the object store.
     Gauge tier_replaced,
+    /// Partitions with records that cannot be read from the object store.
+    Gauge tier_unreadable_partitions,
     /// Remote segments of the partitions that this broker leads.
     Gauge tier_segments,
     /// Size of those remote segments, in bytes.

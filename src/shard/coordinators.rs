@@ -232,6 +232,10 @@ impl CoordinatorsMut<'_> {
 
     /// Loads the coordinator of a partition, if it has one.
     pub(crate) fn on_readable(&mut self, id: PartitionId) {
+        if self.replicas.waits_for_tier(id) {
+            // The event is repeated when the wait ends.
+            return;
+        }
         self.load_groups(id);
         self.load_transactions(id);
         self.state.shares.coordinators.load(self.cx, self.replicas, id);

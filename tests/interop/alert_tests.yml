@@ -498,6 +498,19 @@ tests:
               description: "The broker's log names the cause."
   - interval: 1m
     input_series:
+      - { series: 'millrace_tier_unreadable_partitions{job="a",instance="n1"}', values: '0x4 2x6 0x5' }
+    alert_rule_test:
+      - { alertname: MillraceStoreUnreadable, eval_time: 5m, exp_alerts: [] }
+      - { alertname: MillraceStoreUnreadable, eval_time: 12m, exp_alerts: [] }
+      - alertname: MillraceStoreUnreadable
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { severity: critical, job: a, instance: n1 }
+            exp_annotations:
+              summary: "n1 cannot read the stored records of 2 partitions"
+              description: "The broker's log names the cause. See `millrace tier repair`."
+  - interval: 1m
+    input_series:
       - { series: 'millrace_tier_corruptions_total{job="a",instance="n1"}', values: '3x4 4x20' }
     alert_rule_test:
       - { alertname: MillraceStoreCorrupt, eval_time: 4m, exp_alerts: [] }

@@ -3,7 +3,7 @@
 //!
 //! | Missing files | Other replicas | Result |
 //! | --- | --- | --- |
-//! | anything | complete | the log opens with what remains and fetches the rest |
+//! | anything | complete, or the object store | the log opens with what remains and fetches the rest |
 //! | the directory or all its files | lagging or none | not opened: a disk may be unmounted |
 //! | the last segments | lagging | the log opens with what remains |
 //! | the last segments | none | the log continues at its former end |
@@ -28,7 +28,9 @@ use crate::{LeaderEpoch, Offset};
 /// Refuses to treat the only complete copy of a partition as empty because its directory is.
 pub(super) fn check_not_missing(opening: &Opening, entries: &[DirEntry]) -> Progress {
     let end = opening.expected_end();
-    let is_needed = opening.other_replicas != OtherReplicas::Complete && end > Offset(0);
+    let is_needed = opening.other_replicas != OtherReplicas::Complete
+        && !opening.has_stored_copy
+        && end > Offset(0);
     let is_there = logs(entries).next().is_some()
         || entries.iter().any(|entry| entry.name == PARTITION_METADATA_FILE);
     if is_needed && !is_there { Err(Failure::Missing { end }) } else { Ok(()) }
@@ -75,7 +77,10 @@ impl Log {
         ops: &mut Vec<Op<M>>,
     ) -> bool {
         let is_done = recovery.report.skipped.is_some();
-        if is_done || recovery.opening.other_replicas != OtherReplicas::None {
+        if is_done
+            || recovery.opening.has_stored_copy
+            || recovery.opening.other_replicas != OtherReplicas::None
+        {
             return false;
         }
         let is_compacted = self.spec.config.cleanup_compact;

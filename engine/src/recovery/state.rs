@@ -43,6 +43,8 @@ pub struct Opening {
     pub guards_start: bool,
     /// The state that replaces the log's files, because the tier is ahead of them.
     pub rebase: Option<Box<TierEnd>>,
+    /// Whether the caller brings a missing end of the log back from the object store.
+    pub has_stored_copy: bool,
 }
 
 /// What a replica needs to continue where the tier ends.

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use millrace_engine::{BatchIter, Offset, ReadPlan, ReadRequest};
 use millrace_io::{FileRef, Mono};
 
-use crate::format::{Chunk, Index, Manifest, ObjectId, Prefix};
+use crate::format::{Chunk, Entry, Index, Manifest, ObjectId, Prefix};
 use crate::service::{Env, Output};
 use crate::settings::reserve;
 use crate::task::{Io, Request, Value};
@@ -51,6 +51,8 @@ pub(crate) struct Batch {
 
 struct Item {
     partition: PartitionKey,
+    /// An offset whose read needs the item.
+    offset: Offset,
     content: Content,
     /// The size of a chunk on the disk, or of an index in memory.
     bytes: u64,
@@ -121,14 +123,18 @@ impl Cache {
         request: ReadRequest,
     ) -> std::result::Result<ReadPlan, Miss> {
         let origin = Origin { prefix: manifest.prefix, directory, is_ahead: false };
-        let entries = manifest.entries_from(request.offset).filter(|entry| entry.bytes > 0);
+        let entries = manifest.entries_from(request.offset);
         for entry in entries.take_while(|entry| entry.id.base < request.limit) {
-            let index = self.index(env, origin, entry.id)?;
+            if entry.bytes == 0 {
+                entry.check_gap(manifest.prefix).map_err(|_| Miss::Failed)?;
+                continue;
+            }
+            let index = self.index(env, origin, *entry)?;
             // Compaction may have removed the entry's last offsets.
             let Some(chunk) = index.chunks.iter().find(|it| it.end > request.offset) else {
                 continue;
             };
-            let item = self.item(env, origin, entry.id, Some(*chunk))?;
+            let item = self.item(env, origin, *entry, Some(*chunk))?;
             let depth = if item.is_ahead { READ_AHEAD } else { 1 };
             let plan = item.plan(env, (entry.id, *chunk), &index, request);
             self.read_ahead(
@@ -155,12 +161,12 @@ impl Cache {
             if depth == 0 || entry.id.base >= offsets.end {
                 return;
             }
-            let Ok(index) = self.index(env, origin, entry.id) else {
+            let Ok(index) = self.index(env, origin, *entry) else {
                 depth -= 1;
                 continue;
             };
             for chunk in index.chunks.iter().filter(|it| it.end > offsets.start).take(depth) {
-                if self.item(env, origin, entry.id, Some(*chunk)).is_err() {
+                if self.item(env, origin, *entry, Some(*chunk)).is_err() {
                     return;
                 }
                 depth -= 1;
@@ -172,9 +178,9 @@ impl Cache {
         &mut self,
         env: &mut Env,
         origin: Origin<'_>,
-        id: ObjectId,
+        entry: Entry,
     ) -> std::result::Result<Arc<Index>, Miss> {
-        let item = self.item(env, origin, id, None)?;
+        let item = self.item(env, origin, entry, None)?;
         let Content::Index(index) = &item.content else { return Err(Miss::Waiting) };
         // An index is cheap to read again, so it never keeps a chunk out.
         item.is_finished |= !origin.is_ahead;
@@ -186,10 +192,10 @@ impl Cache {
         &mut self,
         env: &mut Env,
         origin: Origin<'_>,
-        id: ObjectId,
+        entry: Entry,
         chunk: Option<Chunk>,
     ) -> std::result::Result<&mut Item, Miss> {
-        let (key, now) = ((id, chunk.map(|it| it.position)), env.now.mono);
+        let (key, now) = ((entry.id, chunk.map(|it| it.position)), env.now.mono);
         if !self.items.contains_key(&key) {
             let Origin { prefix, directory, is_ahead } = origin;
             let bytes = chunk.map_or(0, |it| it.length.into());
@@ -203,6 +209,7 @@ impl Cache {
             self.downloads[slot] = Some(key);
             let item = Item {
                 partition: prefix.partition,
+                offset: chunk.map_or(entry.end, |chunk| chunk.end).plus(-1),
                 content: Content::Loading,
                 bytes,
                 loaded_at: now,
@@ -216,7 +223,7 @@ impl Cache {
             let memory = env.settings.download_memory.clone();
             let task = |io: Io| async move {
                 let Some(chunk) = chunk else {
-                    let index = read::index(&io, prefix, id).await?;
+                    let index = read::index(&io, prefix, entry).await?;
                     return Ok(Content::Index(Arc::new(Index {
                         producers: Bytes::new(),
                         ..index
@@ -224,7 +231,7 @@ impl Cache {
                 };
                 quota.take(&io, chunk.length).await;
                 let _memory = reserve(&io, &memory, chunk.length as usize).await;
-                store(&io, path, chunk, read::chunk(&io, prefix, id, chunk).await?).await
+                store(&io, path, chunk, read::chunk(&io, prefix, entry, chunk).await?).await
             };
             env.spawn(task, move |result| Output::Cached(key, result));
         }
@@ -257,13 +264,13 @@ impl Cache {
         }
     }
 
-    /// Handles the end of a download. Returns the partition if the download failed.
+    /// Handles the end of a download. If it failed, returns the partition and an affected offset.
     pub(crate) fn on_loaded(
         &mut self,
         env: &mut Env,
         key: Key,
         result: Result<Content>,
-    ) -> Option<PartitionKey> {
+    ) -> Option<(PartitionKey, Offset)> {
         self.downloads.iter_mut().find_map(|slot| slot.take_if(|it| *it == key));
         env.events.extend(std::mem::take(&mut self.starved).into_iter().map(Event::Readable));
         let item = self.items.get_mut(&key)?;
@@ -278,7 +285,7 @@ impl Cache {
             Content::Index(it) => size_of_val(&*it.chunks) + size_of_val(&*it.aborted),
             Content::Chunk(_, it) => it.last().map_or(0, |last| last.end_position as usize),
         } as u64;
-        matches!(item.content, Content::Failed).then_some(item.partition)
+        matches!(item.content, Content::Failed).then_some((item.partition, item.offset))
     }
 
     /// Drops idle items, or all that it can if a log needs the disk space. Dropping a chunk soon

@@ -4,7 +4,7 @@ mod index;
 mod manifest;
 
 pub use index::{Chunk, Index};
-pub use manifest::{Entry, Manifest, Page};
+pub use manifest::{Entry, Gap, Manifest, Page};
 
 use std::fmt;
 
@@ -21,6 +21,8 @@ const VERSION: u32 = 1;
 pub const LOG: &str = "log";
 /// The suffix of an [`Index`].
 pub const INDEX: &str = "aux";
+/// The suffix of a provisional entry's only object, which has its batches and then its index.
+pub const PROVISIONAL: &str = "log.aux";
 /// The suffix of a [`Page`].
 pub const PAGE: &str = "page";
 
@@ -80,7 +82,7 @@ impl ObjectId {
         let base = Offset(parts.next()?.parse().ok()?);
         let sequence = parts.next()?.parse().ok()?;
         let nonce = u64::from_str_radix(parts.next()?, 16).ok()?;
-        [LOG, INDEX, PAGE].contains(&suffix).then_some(Self { base, sequence, nonce })
+        [LOG, INDEX, PROVISIONAL, PAGE].contains(&suffix).then_some(Self { base, sequence, nonce })
     }
 
     fn write(self, writer: &mut Writer) {

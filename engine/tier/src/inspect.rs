@@ -10,7 +10,7 @@ use millrace_replication::{BrokerId, Image};
 
 use crate::backup::{self, Backup, BackupId};
 use crate::cluster::Identity;
-use crate::format::{Entry, LOG, Manifest, ObjectId, Prefix};
+use crate::format::{Entry, Manifest, ObjectId, Prefix};
 use crate::task::Io;
 use crate::{Error, Result, manifest, read};
 
@@ -113,12 +113,6 @@ pub struct Findings {
 pub async fn verify(io: &Io, manifest: &Manifest) -> Result<Findings> {
     let (prefix, mut findings) = (manifest.prefix, Findings::default());
     let entries: Vec<Entry> = manifest.entries().copied().collect();
-    let start = entries.first().map_or(manifest.start, |it| it.id.base.min(manifest.start));
-    let end = entries.iter().try_fold(start, |end, it| (it.id.base == end).then_some(it.end));
-    if end != Some(manifest.end) {
-        let why = "its entries have a gap or overlap";
-        findings.damage.push(Error::corrupt(&prefix.manifest(), why).message);
-    }
     let mut damaged = Vec::new();
     for entry in entries {
         match verify_entry(io, prefix, entry).await {
@@ -130,12 +124,15 @@ pub async fn verify(io: &Io, manifest: &Manifest) -> Result<Findings> {
     // Retention may have deleted entries meanwhile, and uploads have added others.
     let latest = manifest::load(io, prefix, &manifest.pages).await?;
     findings.damage.extend(damaged.into_iter().filter(|it| latest.names(it.0)).map(|it| it.1));
+    findings
+        .damage
+        .extend(manifest::check_current(&latest, &findings.orphans).err().map(|it| it.message));
     findings.orphans.retain(|key| ObjectId::of_key(key).is_some_and(|id| !latest.names(id)));
     findings.orphans.extend(io.uploads(&prefix.to_string()).await?.into_iter().map(|it| it.0));
     Ok(findings)
 }
 
-async fn verify_entry(io: &Io, prefix: Prefix, entry: Entry) -> Result<()> {
+pub(crate) async fn verify_entry(io: &Io, prefix: Prefix, entry: Entry) -> Result<()> {
     let (_, bytes) = read::entry(io, prefix, entry).await?;
     let mut batches = BatchIter::new(&bytes);
     let end = batches.try_fold(Offset(0), |end, it| {
@@ -144,7 +141,7 @@ async fn verify_entry(io: &Io, prefix: Prefix, entry: Entry) -> Result<()> {
     });
     if end.is_none_or(|end| end > entry.end) || batches.position() != entry.bytes as usize {
         return Err(Error::corrupt(
-            &prefix.object(entry.id, LOG),
+            &entry.batches_key(prefix),
             "its batches do not match the manifest",
         ));
     }

@@ -1,6 +1,6 @@
 //! Tiered storage: logs continue in an object store, from which a cluster can also be restored.
 //!
-//! Five rules keep the data safe, whichever request is lost, repeated or delayed:
+//! Six rules keep the data safe, whichever request is lost, repeated or delayed:
 //!
 //! 1. A partition's *manifest* is its only object that changes, and only by compare-and-swap
 //!    ([`manifest`]).
@@ -11,6 +11,7 @@
 //! 4. An object is deleted only if no manifest can ever name it again ([`manifest`]), or if the
 //!    metadata records the deletion of its topic or tier (`cleanup`).
 //! 5. A cluster writes only if its history includes the store's newest backup (`access`).
+//! 6. A manifest skips offsets only if compaction or the operator has removed them ([`repair`]).
 //!
 //! Work of several steps is an `async fn` that [`task`] turns into plain operations, so the crate
 //! performs no I/O. [`Tier`] runs it for a shard, and the commands run [`restore`] and [`inspect`].
@@ -31,6 +32,7 @@ mod partition;
 mod probe;
 mod progress;
 pub mod read;
+pub mod repair;
 pub mod restore;
 mod service;
 mod settings;
@@ -42,7 +44,7 @@ pub use control::ClusterView;
 pub use error::{Error, ErrorKind, Result};
 pub use partition::{Assignment, Lookup, Role};
 pub use service::{Gauges, Tier};
-pub use settings::{Quota, Settings};
+pub use settings::{CHUNK_BYTES, PAGE_ENTRIES, PART_BYTES, Quota, Settings};
 
 use millrace_engine::{Offset, TierEnd, TimestampedOffset};
 use millrace_wire::Uuid;
@@ -59,12 +61,25 @@ pub enum Event {
     Readable(PartitionKey),
     /// The lookup with this ticket has ended.
     Found(PartitionKey, u64, Found),
-    /// The replica must replace its log by an empty one at the end of the tier.
-    Rebase(PartitionKey, TierEnd),
+    /// The store has records that the replica lacks, so its log must change.
+    Change(PartitionKey, LogChange),
     /// The controller must set or remove this cluster-wide setting.
     Configure(String, Option<String>),
     /// The operator must learn of this problem of a partition, or of the whole store.
     Problem(Option<PartitionKey>, String),
+}
+
+/// A step that brings a log up to the store. All but `Append` reopen the log.
+#[derive(Debug)]
+pub enum LogChange {
+    /// An empty log at the end of the tier replaces the log.
+    Rebase(TierEnd),
+    /// An empty log at this offset replaces the log.
+    RestartAt(Offset),
+    /// The records from this offset on are removed, if there are any.
+    TruncateTo(Offset),
+    /// These batches are appended unchanged.
+    Append(bytes::Bytes),
 }
 
 /// The result of a [`Lookup`].

@@ -32,6 +32,9 @@ pub async fn load(io: &Io, prefix: Prefix, known: &[Page]) -> Result<Manifest> {
     if !manifest.is_ordered() {
         return Err(Error::corrupt(&prefix.manifest(), "its offsets are out of order"));
     }
+    if !manifest.is_contiguous() {
+        return Err(Error::corrupt(&prefix.manifest(), "its entries have a gap"));
+    }
     Ok(manifest)
 }
 
@@ -48,9 +51,12 @@ pub(crate) async fn commit(
     mut draft: Manifest,
     page_entries: usize,
 ) -> Result<Manifest> {
-    while draft.recent.len() >= page_entries {
+    debug_assert!(draft.is_contiguous(), "{draft:?} has a gap");
+    debug_assert!(draft.recent.is_sorted_by_key(|entry| entry.is_provisional));
+
+    while let Some(count) = next_page(&draft, page_entries) {
         let id = new_id(io, &draft, draft.recent[0].id.base);
-        let page = Page::new(id, draft.recent.drain(..page_entries).collect());
+        let page = Page::new(id, draft.recent.drain(..count).collect());
         let key = draft.prefix.object(id, PAGE);
         io.put(&key, page.encode(&key), Condition::None).await?;
         draft.pages.push(page);
@@ -64,19 +70,34 @@ pub(crate) async fn commit(
     Ok(draft)
 }
 
+/// Returns the number of entries that move into a new page, if enough are waiting. Provisional
+/// uploads rewrite the manifest many times for each ordinary entry, so their pages start small.
+fn next_page(draft: &Manifest, page_entries: usize) -> Option<usize> {
+    let provisional = draft.provisional().len();
+    let growing = 4 << (2 * draft.pages.len().min(4));
+    let count = if provisional > 0 { page_entries.min(growing) } else { page_entries };
+    (draft.recent.len() - provisional >= count).then_some(count)
+}
+
 /// Lists a partition's objects. It fails if one of them proves that `manifest` is outdated, because
 /// building on a manifest that was deleted or rolled back would turn good objects into garbage.
 pub(crate) async fn list_current(io: &Io, manifest: &Manifest) -> Result<Vec<String>> {
     let keys = io.list(&manifest.prefix.to_string()).await?;
+    check_current(manifest, &keys).map(|()| keys)
+}
+
+/// Fails if one of the partition's `keys` was written for a later manifest.
+pub(crate) fn check_current(manifest: &Manifest, keys: &[String]) -> Result<()> {
     let is_later =
         |key: &&String| ObjectId::of_key(key).is_some_and(|id| id.sequence > manifest.sequence + 1);
     if let Some(key) = keys.iter().find(is_later) {
         return Err(Error::conflict(format!(
-            "{} is missing or older than {key}; if this persists, restore its latest version",
+            "{} is missing or older than {key}; if this persists, restore its latest version or \
+             run `millrace tier repair`",
             manifest.prefix.manifest()
         )));
     }
-    Ok(keys)
+    Ok(())
 }
 
 /// Deletes the garbage among `keys`, and aborts the uploads that can no longer be committed.

@@ -3,24 +3,31 @@
 //! The state is dropped, with its tasks, whenever the epoch changes or the log is reopened. Nothing
 //! that was concluded about one history is therefore applied to another.
 
+mod audit;
+mod history;
 mod leader;
 mod lookup;
 mod read_only;
+mod refill;
 
 pub use lookup::Lookup;
+pub(crate) use refill::empty_batch;
 
 use std::sync::Arc;
 
 use millrace_engine::{LeaderEpoch, Log, Offset, TierEnd};
 use millrace_io::{Mono, Op};
 
+use self::audit::Audit;
 use self::leader::Leader;
 use self::lookup::Lookups;
+use self::refill::Refill;
+use crate::access::Access;
 use crate::control::Control;
-use crate::format::{Manifest, Prefix};
+use crate::format::{Entry, Manifest, Prefix};
 use crate::service::{Env, Output};
 use crate::task::{Io, TaskId};
-use crate::{Error, ErrorKind, Event, Result, manifest, read};
+use crate::{Error, ErrorKind, Event, LogChange, Result, manifest, read};
 
 /// How long a replica waits for the tier if it can also continue without it, in milliseconds.
 const OPTIONAL_WAIT_MS: u64 = 5_000;
@@ -40,6 +47,8 @@ pub struct Assignment {
     pub allows_loss: bool,
     /// Whether the log holds the positions of groups.
     pub has_group_state: bool,
+    /// Whether the partition has no other replica.
+    pub is_only_replica: bool,
     /// The offset of the metadata that says so.
     pub metadata_offset: i64,
 }
@@ -54,6 +63,10 @@ pub enum Role {
     /// The replica leads after an unclean election or the loss of its log, so the tier may be
     /// ahead of it.
     IncompleteLeader,
+    /// The replica leads with the log that it found at startup, which may be an old copy.
+    RestartedLeader,
+    /// The replica leads, and its log was reopened for a [`LogChange`].
+    RefillingLeader,
 }
 
 /// The result of a successful task.
@@ -64,6 +77,14 @@ pub(crate) enum Done {
     /// Entries were uploaded for a commit that needs more of them.
     Staged(Manifest),
     TierEnd(TierEnd),
+    /// As `Committed`, with some entries whose records the store lacks.
+    Claimed(Manifest, Result<()>, Vec<Entry>),
+    /// The log has other batches than the tier from this offset on, at the earliest.
+    Compared(Option<Offset>),
+    Audited(audit::Report),
+    /// The backup with this sequence number can be appended to the log.
+    Refillable(i64),
+    Change(LogChange),
 }
 
 pub(crate) struct Partition {
@@ -72,6 +93,10 @@ pub(crate) struct Partition {
     pub manifest: Option<Arc<Manifest>>,
     pub leader: Option<Box<Leader>>,
     pub lookups: Lookups,
+    pub audit: Audit,
+    refill: Option<Refill>,
+    /// Whether a leader finds some offsets neither in its log nor in the tier.
+    has_gap: bool,
     /// The number of tasks in a row that have failed.
     pub failures: u32,
     /// Whether a reader needs a newer manifest.
@@ -89,18 +114,25 @@ pub(crate) struct Partition {
 
 impl Partition {
     pub(crate) fn new(env: &Env, assignment: Assignment, log: &Log) -> Self {
-        let may_lag = assignment.role == Role::IncompleteLeader && assignment.prefix.tier.is_some();
-        // An empty leader would otherwise discard the whole tier.
-        let wait_ms = if log.log_end_offset() == Offset(0) { u64::MAX } else { OPTIONAL_WAIT_MS };
+        let wait_ms = match assignment.role {
+            Role::Follower | Role::Leader => None,
+            Role::RefillingLeader => Some(u64::MAX),
+            // An empty leader would otherwise discard the whole tier.
+            Role::IncompleteLeader if log.log_end_offset() == Offset(0) => Some(u64::MAX),
+            Role::IncompleteLeader | Role::RestartedLeader => Some(OPTIONAL_WAIT_MS),
+        };
         Self {
             assignment,
             manifest: None,
             leader: (assignment.role != Role::Follower).then(|| Box::new(Leader::new(env, log))),
             lookups: Lookups::default(),
+            audit: Audit::new(env),
+            refill: None,
+            has_gap: false,
             failures: 0,
             is_outdated: false,
             upload_limit: Offset(if assignment.has_group_state { 0 } else { i64::MAX }),
-            skips_until: may_lag.then(|| env.now.mono.plus_ms(wait_ms)),
+            skips_until: wait_ms.map(|ms| env.now.mono.plus_ms(ms)),
             tier_end: None,
             task: None,
             retry_at: Mono(0),
@@ -149,6 +181,37 @@ impl Partition {
         })
     }
 
+    /// Returns the offset below which the replica no longer needs its own copy.
+    fn offloadable_end(&self, log: &Log) -> Option<Offset> {
+        let manifest = self.current_manifest()?;
+        let end = self.common_end(log)?.min(manifest.sealed_end());
+        Some(self.audit.replaceable(manifest, log).map_or(end, |damaged| damaged.min(end)))
+    }
+
+    /// Ends a leader's wait once the store has nothing to add to its log, and looks for a gap.
+    fn compare_with_store(&mut self, control: &Control, log: &Log) {
+        if self.leader.is_none() {
+            return;
+        }
+        let is_wait_over = match &self.manifest {
+            // What the store gains belongs to another cluster.
+            _ if matches!(control.access(), Access::Rehearsal | Access::Replaced) => true,
+            Some(_) => self.skips_until.is_some() && !self.needs_refill(log),
+            None => self.assignment.role == Role::RestartedLeader && self.is_unavailable(control),
+        };
+        if is_wait_over {
+            self.skips_until = None;
+        }
+
+        let covered = self.common_end(log).map(|end| end.max(log.log_start_offset()));
+        self.has_gap = covered.is_some_and(|end| end < log.local_start_offset());
+    }
+
+    /// Returns whether some records in the store are known to be unreadable.
+    pub(crate) const fn is_unreadable(&self) -> bool {
+        self.has_gap || self.audit.is_failing()
+    }
+
     /// Does whatever is due. The log must be running.
     pub(crate) fn advance<M>(
         &mut self,
@@ -162,19 +225,27 @@ impl Partition {
             && self.is_skipping(now.mono)
         {
             if log.can_rebase(end.offset) {
-                return env.events.push_back(Event::Rebase(self.assignment.prefix.partition, *end));
+                let key = self.assignment.prefix.partition;
+                return env.events.push_back(Event::Change(key, LogChange::Rebase(*end)));
             }
             self.retry_at = now.mono.plus_ms(RELOAD_MS);
         }
+        self.compare_with_store(control, log);
         let has_lookups = self.advance_lookups(env, control, log, ops);
         let expired = log.local_retention_end(now, ops);
-        let uploaded = self.current_manifest().and(self.common_end(log));
+        let uploaded = self.offloadable_end(log);
         if let Some(end) = expired.min(uploaded).filter(|_| !has_lookups) {
             log.offload(now, end, ops);
         }
         self.measure_lag(env, log);
         if self.task.is_some() || now.mono < self.retry_at || control.identity.is_none() {
             return;
+        }
+        if let Some(known) = &self.manifest
+            && self.leader.as_ref().is_none_or(|leader| leader.is_idle() || !control.is_writable())
+            && let Some(check) = self.audit.next(env, known, log, self.leader.is_some())
+        {
+            return self.spawn(env, |io| async move { check.run(&io).await.map(Done::Audited) });
         }
         if self.leader.is_some() && !control.is_writable() {
             self.lead_without_writing(env, control, log, ops);
@@ -194,7 +265,10 @@ impl Partition {
         let now = env.now.mono;
         if self.is_skipping(now) && !self.is_outdated {
             match self.current_manifest().cloned() {
-                Some(it) if it.end > log.log_end_offset() => return self.read_tier_end(env, it),
+                // Every replica must have the records of provisional entries.
+                Some(it) if it.sealed_end() > log.log_end_offset() => {
+                    return self.read_tier_end(env, Arc::new(it.sealed()));
+                }
                 // The leader has yet to make its first commit.
                 None if self.manifest.as_ref().is_none_or(|it| it.end > log.log_end_offset()) => {
                     self.is_outdated = true;
@@ -248,6 +322,9 @@ impl Partition {
     }
 
     pub(crate) fn on_done(&mut self, env: &mut Env, control: &mut Control, result: Result<Done>) {
+        if let Ok(Done::Claimed(.., missing)) = &result {
+            self.audit.on_damaged(missing);
+        }
         let prefix = self.assignment.prefix;
         self.task = None;
         env.end_upload(prefix.partition);
@@ -266,7 +343,7 @@ impl Partition {
                 (self.loaded_at, self.is_outdated) = (Some(env.now.mono), false);
                 self.manifest = Some(Arc::new(manifest));
             }
-            Ok(Done::Committed(manifest, deleted)) => {
+            Ok(Done::Committed(manifest, deleted) | Done::Claimed(manifest, deleted, _)) => {
                 if self.manifest.as_ref().is_some_and(|old| old.end != manifest.end) {
                     self.failures = 0;
                 }
@@ -277,9 +354,24 @@ impl Partition {
                     control.sweep_later(env, prefix);
                 }
             }
-            Ok(Done::Staged(_)) => {}
+            Ok(Done::Staged(_) | Done::Compared(_)) => {}
+            Ok(Done::Audited(report)) => {
+                self.is_outdated |= report.is_outdated;
+                self.audit.on_report(env, prefix.partition, report);
+            }
+            Ok(Done::Refillable(sequence)) => self.refill = Some(Refill::new(sequence)),
+            Ok(Done::Change(change)) => {
+                env.events.push_back(Event::Change(prefix.partition, change));
+                if self.refill.is_none() {
+                    // A log that rejects the change is not asked again at once.
+                    self.retry_at = env.now.mono.plus_ms(RELOAD_MS);
+                }
+            }
             Ok(Done::TierEnd(end)) => self.tier_end = Some(Box::new(end)),
             Err(error) => {
+                if let Some(refill) = &mut self.refill {
+                    refill.on_failure();
+                }
                 self.retry_at = env.on_failure(Some(prefix.partition), &mut self.failures, error);
                 self.is_outdated = true;
                 env.visit_at(self.retry_at, prefix.partition);

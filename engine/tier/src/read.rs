@@ -7,14 +7,20 @@ use millrace_engine::{
 };
 use millrace_io::StoreAction;
 
-use crate::format::{Chunk, Entry, INDEX, Index, LOG, Manifest, ObjectId, Prefix};
+use crate::format::{Chunk, Entry, INDEX, Index, Manifest, Prefix};
+use crate::settings::reserve;
 use crate::store::PARALLEL_MAX;
 use crate::task::Io;
-use crate::{Error, Result};
+use crate::{Error, Result, Settings};
 
 /// Reads the index of an entry.
-pub async fn index(io: &Io, prefix: Prefix, id: ObjectId) -> Result<Index> {
-    let key = prefix.object(id, INDEX);
+pub async fn index(io: &Io, prefix: Prefix, entry: Entry) -> Result<Index> {
+    if entry.is_provisional {
+        let key = entry.batches_key(prefix);
+        let object = io.get(&key).await?;
+        return Index::decode(&key, object.get(entry.bytes as usize..).unwrap_or_default());
+    }
+    let key = prefix.object(entry.id, INDEX);
     Index::decode(&key, &io.get(&key).await?)
 }
 
@@ -22,10 +28,10 @@ pub async fn index(io: &Io, prefix: Prefix, id: ObjectId) -> Result<Index> {
 pub(crate) fn chunk(
     io: &Io,
     prefix: Prefix,
-    id: ObjectId,
+    entry: Entry,
     chunk: Chunk,
 ) -> impl Future<Output = Result<Bytes>> + use<> {
-    let (io, key, start) = (io.clone(), prefix.object(id, LOG), u64::from(chunk.position));
+    let (io, key, start) = (io.clone(), entry.batches_key(prefix), u64::from(chunk.position));
     let call = io.call(&key, StoreAction::Get(Some(start..start + u64::from(chunk.length))));
     async move {
         let (bytes, _) = call.object().await?;
@@ -40,10 +46,11 @@ pub(crate) fn chunk(
 
 /// Reads the index and all batches of an entry.
 pub async fn entry(io: &Io, prefix: Prefix, entry: Entry) -> Result<(Index, Vec<u8>)> {
-    let index = index(io, prefix, entry.id).await?;
+    entry.check_gap(prefix)?;
+    let index = index(io, prefix, entry).await?;
     let mut batches = Vec::with_capacity(entry.bytes as usize);
     for group in index.chunks.chunks(PARALLEL_MAX) {
-        let downloads: Vec<_> = group.iter().map(|it| chunk(io, prefix, entry.id, *it)).collect();
+        let downloads: Vec<_> = group.iter().map(|it| chunk(io, prefix, entry, *it)).collect();
         for download in downloads {
             batches.extend_from_slice(&download.await?);
         }
@@ -51,11 +58,27 @@ pub async fn entry(io: &Io, prefix: Prefix, entry: Entry) -> Result<(Index, Vec<
     Ok((index, batches))
 }
 
+/// Reads the first chunk of an entry that ends after `offset`. Compaction may have left none.
+pub(crate) async fn chunk_at(
+    io: &Io,
+    settings: &Settings,
+    prefix: Prefix,
+    entry: Entry,
+    offset: Offset,
+) -> Result<Option<Bytes>> {
+    entry.check_gap(prefix)?;
+    let chunks = index(io, prefix, entry).await?.chunks;
+    let Some(found) = chunks.into_iter().find(|chunk| chunk.end > offset) else { return Ok(None) };
+
+    let _memory = reserve(io, &settings.download_memory, found.length as usize).await;
+    chunk(io, prefix, entry, found).await.map(Some)
+}
+
 /// Reads the index of the last entry. Without entries, it has no producers.
 pub(crate) async fn last_index(io: &Io, manifest: &Manifest) -> Result<Index> {
     let last = manifest.entries().next_back().copied();
     if let Some(last) = last {
-        return index(io, manifest.prefix, last.id).await;
+        return index(io, manifest.prefix, last).await;
     }
     let producers = producer_snapshot::encode(&ProducerState::default()).into();
     Ok(Index { producers, ..Index::default() })
@@ -81,13 +104,16 @@ pub(crate) async fn search(
 ) -> Result<Option<TimestampedOffset>> {
     let (prefix, mut from) = (manifest.prefix, offsets.start);
     loop {
-        let candidate = manifest.entries_from(from).find(|it| it.max_timestamp >= target).copied();
+        let may_have =
+            |entry: &&Entry| entry.max_timestamp >= target || entry.check_gap(prefix).is_err();
+        let candidate = manifest.entries_from(from).find(may_have).copied();
         let Some(entry) = candidate.filter(|it| it.id.base < offsets.end) else { return Ok(None) };
-        for it in index(io, prefix, entry.id).await?.chunks {
+        entry.check_gap(prefix)?;
+        for it in index(io, prefix, entry).await?.chunks {
             if it.max_timestamp < target || it.end <= from {
                 continue;
             }
-            let input = (chunk(io, prefix, entry.id, it).await?, from, target);
+            let input = (chunk(io, prefix, entry, it).await?, from, target);
             if let Some(found) = io.compute(input, search_chunk).await? {
                 return Ok((found.offset < offsets.end).then_some(found));
             }

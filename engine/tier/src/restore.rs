@@ -33,8 +33,8 @@ use millrace_engine::partition_metadata::{
 };
 use millrace_engine::segment::{SNAPSHOT_SUFFIX, TXN_INDEX_SUFFIX, file_name, log_name};
 use millrace_engine::{
-    AbortedTxn, BatchBuilder, BatchIter, BatchSpec, EndTxn, LeaderEpoch, MetaProperties, Offset,
-    OffsetEntry, ProducerStamp, ProducerState, TxnOutcome, end_txn_batch, producer_snapshot,
+    AbortedTxn, BatchIter, EndTxn, LeaderEpoch, MetaProperties, Offset, OffsetEntry, ProducerStamp,
+    ProducerState, TxnOutcome, end_txn_batch, producer_snapshot,
 };
 use millrace_io::{StoreErrorKind, WallMs};
 use millrace_quorum::METADATA_DIRECTORY;
@@ -43,6 +43,7 @@ use millrace_replication::controller::mirror::mirror_of;
 use self::groups::Groups;
 use crate::cluster::Identity;
 use crate::format::{Entry, Manifest};
+use crate::partition::empty_batch;
 use crate::progress::NEVER;
 use crate::task::{Io, Request, concurrently};
 use crate::{Error, Result, backup, has_group_state, manifest, read};
@@ -338,12 +339,7 @@ async fn write_segment(
     batches.truncate(length);
     if reached < end {
         // Recovery would take a gap at the end of a segment for a lost tail.
-        let base_offset = end.plus(-1);
-        let leader_epoch = manifest.epochs.epoch_of(base_offset).unwrap_or(LeaderEpoch::NONE);
-        let mut empty =
-            BatchBuilder::new(BatchSpec { base_offset, leader_epoch, ..BatchSpec::default() });
-        empty.keep_last_offset_delta(0);
-        batches.extend(empty.build().expect("an uncompressed batch always builds"));
+        batches.extend(empty_batch(manifest, end.plus(-1)));
     }
     let ended: Vec<u8> = index
         .aborted

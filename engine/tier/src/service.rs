@@ -6,6 +6,7 @@ use std::sync::Arc;
 use millrace_engine::{Log, Offset, ReadError, ReadOutcome, ReadRequest};
 use millrace_io::deadlines::{Deadlines, earliest};
 use millrace_io::{Completion, Mono, Now, Op};
+use millrace_replication::controller::tier;
 
 use crate::access::Access;
 use crate::cache::{self, Cache, Content, Miss};
@@ -33,6 +34,8 @@ pub(crate) enum Output {
 pub(crate) struct Env {
     pub now: Now,
     pub settings: Arc<Settings>,
+    /// [`Settings::provisional_max`], or zero while a broker would ignore provisional entries.
+    pub provisional_max: usize,
     pub tasks: Tasks<Output>,
     pub events: VecDeque<Event>,
     visits: Deadlines<PartitionKey>,
@@ -119,6 +122,8 @@ pub struct Gauges {
     pub failing: u64,
     /// Whether another cluster was restored from the store.
     pub is_replaced: bool,
+    /// The partitions with records that cannot be read from the store. They also count as failing.
+    pub unreadable: u64,
     /// The number of remote segments.
     pub segments: u64,
     /// Their total size.
@@ -151,6 +156,7 @@ impl Tier {
         let env = Env {
             now: Now::default(),
             settings: Arc::new(settings),
+            provisional_max: 0,
             tasks: Tasks::new(owner, seed),
             events: VecDeque::new(),
             visits: Deadlines::default(),
@@ -179,6 +185,7 @@ impl Tier {
         {
             // The metadata marks an unclean election only briefly.
             partition.assignment.allows_loss |= assignment.allows_loss;
+            partition.assignment.is_only_replica = assignment.is_only_replica;
         } else {
             self.remove(now, key);
             self.progress.add(&self.env, assignment, log);
@@ -221,7 +228,7 @@ impl Tier {
         }
     }
 
-    /// Returns whether a replica must take no records, because [`Event::Rebase`] may follow.
+    /// Returns whether a replica must take no records, because [`Event::Change`] may follow.
     pub fn is_skipping(&self, now: Now, key: PartitionKey) -> bool {
         self.partitions.get(&key).is_some_and(|it| it.is_skipping(now.mono))
     }
@@ -294,6 +301,9 @@ impl Tier {
     pub fn check(&mut self, now: Now, view: ClusterView<'_>, is_disk_full: bool) {
         self.env.now = now;
         self.control.advance(&mut self.env, view);
+        let feature = tier::provisional_feature();
+        let is_supported = view.image.brokers().all(|broker| broker.features.contains(&feature));
+        self.env.provisional_max = if is_supported { self.env.settings.provisional_max } else { 0 };
         self.cache.expire(&mut self.env, is_disk_full);
         self.wake_all();
     }
@@ -343,15 +353,19 @@ impl Tier {
             }
             Some(Output::Searched(key, result)) => {
                 if let Some(partition) = partitions.get_mut(&key) {
+                    if result.is_err() {
+                        partition.audit.list_soon();
+                    }
                     partition.lookups.on_searched(env, key, result);
                 }
                 self.wake(now, key);
             }
             Some(Output::Cached(key, result)) => {
                 // A follower's manifest may name an object that the leader has since replaced.
-                if let Some(partition) =
-                    cache.on_loaded(env, key, result).and_then(|key| partitions.get_mut(&key))
+                if let Some((key, offset)) = cache.on_loaded(env, key, result)
+                    && let Some(partition) = partitions.get_mut(&key)
                 {
+                    partition.audit.suspect(offset);
                     partition.is_outdated = true;
                 }
             }
@@ -398,7 +412,8 @@ impl Tier {
             u64::from(self.control.cleanup.is_failing() || self.progress.failures > 0);
         for partition in self.partitions.values() {
             let manifest = partition.manifest.as_ref();
-            gauges.failing += u64::from(partition.failures > 0);
+            gauges.failing += u64::from(partition.failures > 0 || partition.is_unreadable());
+            gauges.unreadable += u64::from(partition.is_unreadable());
             gauges.memory_bytes += manifest.map_or(0, |it| it.memory_bytes() as u64);
             let Some(leader) = &partition.leader else { continue };
             let (segments, bytes) = manifest.map_or((0, 0), |it| it.size());

@@ -7,6 +7,13 @@ use millrace_io::budget::{Budget, Reservation};
 
 use crate::task::Io;
 
+/// The broker's [`Settings::chunk_bytes`].
+pub const CHUNK_BYTES: u32 = 4 << 20;
+/// The broker's [`Settings::part_bytes`].
+pub const PART_BYTES: usize = 8 << 20;
+/// The broker's [`Settings::page_entries`].
+pub const PAGE_ENTRIES: usize = 256;
+
 /// The settings of a [`crate::Tier`]. Sizes are in bytes and times in milliseconds.
 #[derive(Clone, Debug)]
 pub struct Settings {
@@ -16,6 +23,12 @@ pub struct Settings {
     pub part_bytes: usize,
     /// An upload starts when this much is waiting, and ends with the chunk that reaches this size.
     pub object_bytes: u64,
+    /// The largest upload that may be provisional.
+    pub provisional_bytes: u64,
+    /// The most provisional entries of a partition.
+    pub provisional_max: usize,
+    /// How often a leader checks that the objects of its partition still exist.
+    pub audit_interval_ms: u64,
     /// The number of entries that move from the manifest into one page.
     pub page_entries: usize,
     /// The most uploads in flight.

@@ -16,11 +16,11 @@ use millrace_engine::{
 use millrace_io::Condition;
 use millrace_io::budget::Reservation;
 
-use crate::format::{Chunk, Entry, INDEX, Index, LOG, Manifest, ObjectId};
+use crate::format::{Chunk, Entry, Gap, INDEX, Index, LOG, Manifest, ObjectId, PROVISIONAL};
 use crate::settings::reserve;
 use crate::store::{ObjectWriter, PARTS_MAX};
 use crate::task::{Io, Request, Value};
-use crate::{Error, Result, Settings, manifest, read};
+use crate::{Error, PART_BYTES, Result, Settings, manifest, read};
 
 /// Uploads the start of `source`. Producers that are idle for `expiration_ms` are left out.
 pub(crate) async fn append(
@@ -29,9 +29,11 @@ pub(crate) async fn append(
     draft: &mut Manifest,
     source: UploadSource,
     expiration_ms: u64,
+    is_provisional: bool,
 ) -> Result<()> {
     let directory = source.snapshot.parent().unwrap_or(&source.snapshot);
-    let mut writer = EntryWriter::new(io, settings, draft, source.end);
+    let mut writer = EntryWriter::new(io, settings.part_bytes, draft, source.end, is_provisional);
+    let bytes_max = if is_provisional { settings.provisional_bytes } else { settings.object_bytes };
     let mut position = source.position;
     if !writer.continue_producers(io, draft).await? {
         writer.scan.load_producers(&read_snapshot(io, &source.snapshot).await?);
@@ -39,7 +41,7 @@ pub(crate) async fn append(
     }
     let _memory = reserve_buffers(io, settings, source.length - position).await;
     let mut wanted = settings.chunk_bytes;
-    while !writer.scan.is_done && u64::from(writer.scan.bytes) < settings.object_bytes {
+    while !writer.scan.is_done && u64::from(writer.scan.bytes) < bytes_max {
         let length = u32::try_from(source.length - position).unwrap_or(u32::MAX).min(wanted);
         if length == 0 {
             // Compaction has removed the last offsets of the segment.
@@ -67,41 +69,79 @@ pub(crate) async fn append(
     writer.finish(io, draft, source.aborted).await
 }
 
-/// Removes the offsets from `end` on. The kept part of an entry is copied from the store, because
-/// no replica may have it any more.
-pub(crate) async fn truncate(
+/// Removes the offsets from `end` on, and merges the provisional entries that remain. The records
+/// are copied from the store, because no replica may have them any more.
+pub(crate) async fn seal_at(
     io: &Io,
     settings: &Settings,
     draft: &mut Manifest,
     end: Offset,
 ) -> Result<()> {
-    let Some(old) = draft.truncate(end).filter(|_| draft.end < end) else { return Ok(()) };
-    let index = read::index(io, draft.prefix, old.id).await?;
-    let mut writer = EntryWriter::new(io, settings, draft, end);
-    writer.continue_producers(io, draft).await?;
-    let _memory = reserve_buffers(io, settings, old.bytes.into()).await;
-    for chunk in index.chunks {
-        if !writer.scan.is_done {
-            writer.feed(io, read::chunk(io, draft.prefix, old.id, chunk).await?).await?;
-        }
+    let from = draft.sealed_end().min(end);
+    let old: Vec<Entry> =
+        draft.entries_from(from).take_while(|entry| entry.id.base < end).copied().collect();
+    if draft.truncate(from).is_none() || end <= draft.end {
+        return Ok(());
     }
-    writer.scan.end = end;
-    writer.finish(io, draft, index.aborted).await
+
+    let mut writer = EntryWriter::new(io, settings.part_bytes, draft, end, false);
+    writer.continue_producers(io, draft).await?;
+    let _memory =
+        reserve_buffers(io, settings, old.iter().map(|it| u64::from(it.bytes)).sum()).await;
+    let mut aborted = Vec::new();
+    let mut batches = Vec::new();
+    let mut producers = None;
+    for entry in old {
+        entry.check_gap(draft.prefix)?;
+        if entry.is_lost() {
+            writer.gap = Gap::Lost;
+        }
+        let index = read::index(io, draft.prefix, entry).await?;
+        for chunk in index.chunks {
+            batches.extend_from_slice(&read::chunk(io, draft.prefix, entry, chunk).await?);
+            if batches.len() >= settings.chunk_bytes as usize {
+                writer.feed_whole(io, std::mem::take(&mut batches).into()).await?;
+            }
+        }
+        aborted.extend(index.aborted);
+        producers = (entry.end == end).then_some(index.producers);
+    }
+    writer.feed_whole(io, batches.into()).await?;
+
+    aborted.sort_by_key(|txn| txn.last_offset);
+    aborted.dedup_by_key(|txn| txn.last_offset);
+    writer.finish_copy(io, draft, aborted, producers).await
 }
 
-/// Adds an entry without batches for the offsets below `end`, which neither the tier nor the leader
-/// has. `snapshot` is the leader's producer snapshot at that offset.
+/// Adds an entry up to `end` with these batches. If there are none, it records a loss. `producers`
+/// is the snapshot at `end`, if it is known.
+pub(crate) async fn copy(
+    io: &Io,
+    draft: &mut Manifest,
+    end: Offset,
+    batches: Bytes,
+    aborted: Vec<AbortedTxn>,
+    producers: Option<Bytes>,
+) -> Result<()> {
+    let mut writer = EntryWriter::new(io, PART_BYTES, draft, end, false);
+    writer.gap = Gap::Lost;
+    if !batches.is_empty() {
+        writer.continue_producers(io, draft).await?;
+    }
+    writer.feed_whole(io, batches).await?;
+    writer.finish_copy(io, draft, aborted, producers).await
+}
+
+/// Records the loss of the offsets below `end`, which neither the tier nor the leader has.
+/// `snapshot` is the leader's producer snapshot at that offset.
 pub(crate) async fn skip_to(
     io: &Io,
-    settings: &Settings,
     draft: &mut Manifest,
     end: Offset,
     snapshot: &Path,
 ) -> Result<()> {
-    let mut writer = EntryWriter::new(io, settings, draft, end);
-    writer.scan.load_producers(&read_snapshot(io, snapshot).await?);
-    writer.scan.end = end;
-    writer.finish(io, draft, Vec::new()).await
+    let producers = read_snapshot(io, snapshot).await?;
+    copy(io, draft, end, Bytes::new(), Vec::new(), Some(producers)).await
 }
 
 /// Reserves the memory for an upload of up to `bytes`: its parts, and the chunk that is being read.
@@ -123,6 +163,9 @@ async fn read_snapshot(io: &Io, path: &Path) -> Result<Bytes> {
 
 struct EntryWriter {
     id: ObjectId,
+    is_provisional: bool,
+    /// The cause to record if the entry gets no batches.
+    gap: Gap,
     object: ObjectWriter,
     scan: Scan,
 }
@@ -136,12 +179,21 @@ enum Fed {
 }
 
 impl EntryWriter {
-    fn new(io: &Io, settings: &Settings, draft: &Manifest, limit: Offset) -> Self {
+    fn new(
+        io: &Io,
+        part_bytes: usize,
+        draft: &Manifest,
+        limit: Offset,
+        is_provisional: bool,
+    ) -> Self {
         let id = manifest::new_id(io, draft, draft.end);
         let is_first = draft.entries().next().is_none();
+        let suffix = if is_provisional { PROVISIONAL } else { LOG };
         Self {
             id,
-            object: ObjectWriter::new(draft.prefix.object(id, LOG), settings.part_bytes),
+            is_provisional,
+            gap: Gap::Compacted,
+            object: ObjectWriter::new(draft.prefix.object(id, suffix), part_bytes),
             scan: Scan { end: draft.end, limit, is_first, ..Scan::default() },
         }
     }
@@ -149,6 +201,9 @@ impl EntryWriter {
     /// Starts from the previous entry's producers. Returns false if there are none. A damaged
     /// index counts as none, because it must not stop all further uploads.
     async fn continue_producers(&mut self, io: &Io, draft: &Manifest) -> Result<bool> {
+        if draft.entries().next_back().is_some_and(Entry::is_lost) {
+            return Ok(false);
+        }
         match read::last_index(io, draft).await {
             Ok(index) if !self.scan.is_first => {
                 self.scan.load_producers(&index.producers);
@@ -171,8 +226,31 @@ impl EntryWriter {
         Ok(fed)
     }
 
+    /// Uploads batches that were read from the store, and are therefore whole.
+    async fn feed_whole(&mut self, io: &Io, batches: Bytes) -> Result<()> {
+        if !self.scan.is_done && !batches.is_empty() {
+            self.feed(io, batches).await?;
+        }
+        Ok(())
+    }
+
+    /// Ends the entry at its limit. A known snapshot replaces the computed producers.
+    async fn finish_copy(
+        mut self,
+        io: &Io,
+        draft: &mut Manifest,
+        aborted: Vec<AbortedTxn>,
+        producers: Option<Bytes>,
+    ) -> Result<()> {
+        if let Some(snapshot) = producers {
+            self.scan.load_producers(&snapshot);
+        }
+        self.scan.end = self.scan.limit;
+        self.finish(io, draft, aborted).await
+    }
+
     async fn finish(
-        self,
+        mut self,
         io: &Io,
         draft: &mut Manifest,
         mut aborted: Vec<AbortedTxn>,
@@ -182,17 +260,27 @@ impl EntryWriter {
         }
         let Scan { end, bytes, chunks, producers, .. } = self.scan;
         aborted.retain(|txn| txn.first_offset < end);
-        let max_timestamp = chunks.iter().map(|it| it.max_timestamp).max().unwrap_or(-1);
+        let max_timestamp =
+            chunks.iter().map(|it| it.max_timestamp).max().unwrap_or(self.gap as i64);
         let producers = io.compute(producers, |it| producer_snapshot::encode(&it)).await?.into();
-        self.object.finish(io).await?;
-        let key = draft.prefix.object(self.id, INDEX);
-        io.put(&key, Index { chunks, aborted, producers }.encode(&key), Condition::None).await?;
+        let index = Index { chunks, aborted, producers };
+
+        if self.is_provisional {
+            self.object.write(io, index.encode(&draft.prefix.object(self.id, PROVISIONAL))).await?;
+            self.object.finish(io).await?;
+        } else {
+            self.object.finish(io).await?;
+            let key = draft.prefix.object(self.id, INDEX);
+            io.put(&key, index.encode(&key), Condition::None).await?;
+        }
+
         draft.recent.push(Entry {
             id: self.id,
             end,
             bytes,
             max_timestamp,
             uploaded_ms: io.now().wall.0,
+            is_provisional: self.is_provisional,
         });
         draft.end = end;
         Ok(())

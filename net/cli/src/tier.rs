@@ -1,6 +1,7 @@
 //! `millrace tier`: inspects the object store and builds data directories from it. The commands
 //! need no running broker.
 
+mod repair;
 mod restore;
 mod session;
 
@@ -41,6 +42,9 @@ pub enum Tier {
     /// List the backups of the metadata.
     #[command(after_help = examples!["tier backups --url s3://bucket/prefix"])]
     Backups(Store),
+    /// Make damaged partitions readable again, after listing what that loses.
+    #[command(after_help = examples!["tier repair orders --url s3://bucket/prefix"])]
+    Repair(repair::Repair),
     /// Create the first node of a new cluster from the store alone.
     #[command(after_help = examples!["tier restore --data-dir data --url s3://bucket/prefix --take-over"])]
     Restore(Restore),
@@ -113,6 +117,7 @@ impl Tier {
                     json!({}),
                 )
             }
+            Self::Repair(repair) => repair.run(),
             Self::Verify(selection) => verify(&selection),
             Self::Backups(store) => restore::list_backups(&store),
             Self::Restore(restore) => restore.run(),
@@ -231,23 +236,30 @@ fn verify(selection: &Selection) -> Result<(), CliError> {
     let manifests = opened.manifests(partitions)?;
     let bytes = manifests.iter().map(|(_, it)| it.size().1).sum();
     let verified = opened.session.each(bytes, manifests, |io, (topic, manifest)| async move {
-        Ok((row(&topic, &manifest), inspect::verify(&io, &manifest).await?))
+        let lost = manifest.entries().filter(|entry| entry.is_lost());
+        let lost: i64 = lost.map(|entry| entry.end.0 - entry.id.base.max(manifest.start).0).sum();
+        Ok((row(&topic, &manifest), lost, inspect::verify(&io, &manifest).await?))
     })?;
     let (mut rows, mut damage, mut orphans) = (Vec::new(), Vec::new(), Vec::new());
-    for (row, found) in verified {
+    for (row, lost, found) in verified {
         rows.extend(row.map(|row| {
-            [row, vec![json!(found.damage.len()), json!(found.orphans.len())]].concat()
+            [row, vec![json!(found.damage.len()), json!(found.orphans.len()), json!(lost)]].concat()
         }));
         damage.extend(found.damage);
         orphans.extend(found.orphans);
     }
-    opened.print(&["damaged", "orphans"], rows, json!({ "damage": damage, "orphans": orphans }))?;
+    opened.print(
+        &["damaged", "orphans", "lost_offsets"],
+        rows,
+        json!({ "damage": damage, "orphans": orphans }),
+    )?;
     if damage.is_empty() {
         return Ok(());
     }
     Err(damage
         .into_iter()
-        .fold(CliError::damaged("the store has corrupt or missing objects"), CliError::hint))
+        .fold(CliError::damaged("the store has corrupt or missing objects"), CliError::hint)
+        .hint("see `millrace tier repair`"))
 }
 
 fn download(selection: &Selection, root: &Path) -> Result<(), CliError> {

@@ -54,6 +54,11 @@ pub fn feature() -> FeatureRange {
     }
 }
 
+/// Returns the feature of a broker that knows provisional remote segments. It is never finalized.
+pub fn provisional_feature() -> FeatureRange {
+    FeatureRange { name: "millrace.tier.provisional".to_owned(), ..feature() }
+}
+
 /// Returns the id of the cluster's object store, once the controller has initialized it.
 pub fn store_id(image: &Image) -> Option<Uuid> {
     image.cluster_config()?.get(STORE_ID)?.parse().ok()

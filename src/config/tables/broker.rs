@@ -484,6 +484,8 @@ pub const BROKER: &[ConfigKey] = keys! {
         "When new connections are offered the client telemetry APIs. auto offers them while a client metrics subscription exists.";
     "millrace.telemetry.series.max" Int Some("50000"), AtLeast(0), ClusterWide, Used,
         "Maximum number of series that all clients together add to /metrics. Further ones are dropped and counted.";
+    "millrace.tier.audit.interval.ms" Long Some("86400000"), AtLeast(100), ReadOnly, Used,
+        "Interval at which a leader checks that the store still has all objects of its partition, in milliseconds.";
     "millrace.tier.backup.retention.ms" Long Some("2592000000"), AtLeast(0), ReadOnly, Used,
         "Time for which older backups of the metadata are kept, in milliseconds. The last ten and the last of each generation always stay.";
     "millrace.tier.cache.bytes" Long Some("1073741824"), AtLeast(1), ReadOnly, Used,
@@ -494,6 +496,8 @@ pub const BROKER: &[ConfigKey] = keys! {
         "Changes of the metadata by controller, which are compared with the object store's backup. Only the controller sets it.";
     "millrace.tier.object.bytes" Long Some("134217728"), Between(1_048_576, 1_073_741_824), ReadOnly, Used,
         "Size of a remote segment, in bytes. An upload starts when this much data is waiting, even in the active segment.";
+    "millrace.tier.provisional.segments.max" Int Some("100"), Between(0, 1000), ReadOnly, Used,
+        "Number of small uploads in a row that take one object each, before one remote segment replaces them. 0 disables such uploads.";
     "millrace.tier.rehearsal" Boolean None, Any, ReadOnly, InternalUsed,
         "Marks the metadata of a rehearsal, whose node only reads the object store. The restore sets it, and it has no effect in a file.";
     "millrace.tier.s3.access.key.id" String None, Any, ReadOnly, Used,

@@ -12,7 +12,7 @@ use crate::shard::replicas::leading::{Role, lag_time};
 use crate::shard::replicas::{Partition, Replicas, refuse};
 
 /// The request of the appends that nothing waits for.
-const NO_REQUEST: Key = Key { slot: REQUESTS_MAX - 1, generation: u16::MAX };
+pub(super) const NO_REQUEST: Key = Key { slot: REQUESTS_MAX - 1, generation: u16::MAX };
 
 impl Replicas {
     /// Returns the log of a mirrored partition that this shard leads, if it accepts appends.

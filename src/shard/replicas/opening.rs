@@ -202,8 +202,8 @@ impl Replicas {
         {
             cx.send(ShardId(0), ReplicaNotice::Chosen(id, chosen));
         }
-        if known.is_some() && matches!(home, Location::New(_)) {
-            self.note_lost_log(id);
+        if known.is_some() {
+            self.note_log_at_startup(id, matches!(home, Location::New(_)));
         }
         let replaces_offline = home != Location::Offline && self.partitions.offline.contains(&id);
         if replaces_offline
@@ -223,11 +223,14 @@ impl Replicas {
             return;
         }
         let dir: PathBuf = cx.setup.log_dirs[log_dir].path.join(&directory);
-        let opening = known.map(|known| Opening {
+        let mut opening = known.map(|known| Opening {
             other_replicas: other_replicas(partition, BrokerId(cx.setup.node_id)),
             guards_start: partition.replicas.len() > 1 || !info.log_config.cleanup_delete,
             ..known.opening(log_dir, &directory, (&topic.name, id))
         });
+        if let Some(opening) = &mut opening {
+            self.rely_on_store(cx, id, &topic.name, &info.log_config, opening);
+        }
         let leader_epoch = LeaderEpoch(partition.leader_epoch);
         let config = Arc::clone(&info.log_config);
         // A log that fails to open must not keep the write-ahead logs open.

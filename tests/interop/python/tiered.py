@@ -245,8 +245,12 @@ def survive_kills(cluster: Cluster, size: int) -> None:
         deadline = time.time() + 120
         reached = [reread(cluster, it, lambda: time.time() > deadline) for it in range(size)]
         cluster.checks.equal("the ends that librdkafka reaches", reached, [end] * size)
-        segments = sum(it["segments"] for it in tier(cluster, "status")["partitions"])
-        cluster.wait("no orphan stays", lambda: store.count(".log") == store.count(".aux") == segments)
+
+        def has_no_orphan() -> bool:
+            segments = sum(it["segments"] for it in tier(cluster, "status")["partitions"])
+            return store.count(".log") + store.count(".log.aux") == store.count(".aux") == segments
+
+        cluster.wait("no orphan stays", has_no_orphan)
         cluster.checks.equal("the orphans", tier(cluster, "verify")["orphans"], [])
         check_secrecy(cluster, store)
         cluster.do("topic", "delete", "t")
@@ -428,7 +432,16 @@ def corruption_and_download(cluster: Cluster) -> None:
     deadline = time.time() + 60
     reached = reread(cluster, 0, lambda: first.name in node.said() or time.time() > deadline)
     cluster.checks.equal("what is read, and whether it is logged", (reached, first.name in node.said()), (0, True))
+    (plan,) = tier(cluster, "repair")["partitions"]
+    cluster.checks.equal("where the listed losses start", [it["start_offset"] for it in plan["losses"]], [0])
     first.write_bytes(content)
+    cluster_id = tier(cluster, "status")["cluster_id"]
+    (objects / "cluster").unlink()
+    recreate = ["tier", "repair", f"--url={objects.as_uri()}", f"--cluster-id={cluster_id}", "--execute"]
+    subprocess.run([MILLRACE, *recreate], check=True, capture_output=True)
+    first.with_suffix(".aux").unlink()
+    (plan,) = tier(cluster, "repair", "t", "--execute")["partitions"]
+    cluster.checks.equal("what a missing index loses", plan["losses"], [])
     cluster.holds(values(BACKLOG))
 
     # AlterConfigs removes every setting that it does not name, but must keep the topic's hidden tier id.

@@ -5,7 +5,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use millrace_io::StoreErrorKind::{ConditionFailed, NotFound, Rejected, Unavailable};
-use millrace_io::{Condition, StoreAction, StoreRequest, StoreResponse, StoreResult};
+use millrace_io::{
+    Condition, StoreAction, StoreErrorKind, StoreRequest, StoreResponse, StoreResult,
+};
 
 use crate::Rng;
 
@@ -53,6 +55,10 @@ pub struct Bucket {
     pub faults: StoreFaults,
     /// The number of requests that machines have sent.
     pub requests: u64,
+    /// The number of those that have written a whole object.
+    pub puts: u64,
+    /// The requests that the store always fails, and how.
+    pub refusal: Option<fn(&StoreRequest) -> Option<StoreErrorKind>>,
     /// The keys that were written or deleted since a checker last cleared this list.
     pub changed: Vec<String>,
     versions: u64,
@@ -74,6 +80,13 @@ impl Bucket {
     pub(crate) fn serve(&mut self, time: u64, rng: &mut Rng, request: StoreRequest) -> StoreResult {
         self.pass_to(time);
         self.requests += 1;
+        self.puts += u64::from(matches!(
+            request.action,
+            StoreAction::Put(..) | StoreAction::CompleteUpload(..)
+        ));
+        if let Some(kind) = self.refusal.and_then(|refuse| refuse(&request)) {
+            return Err(kind.because("Refused"));
+        }
         if rng.chance(self.faults.unavailable) {
             return Err(Unavailable.because("SlowDown"));
         }

@@ -8,10 +8,10 @@ use millrace_io::WallMs;
 use millrace_wire::{Reader, WireError, Writer};
 
 use super::{
-    INDEX, LOG, ObjectId, PAGE, Parsed, Prefix, decode, encode, read_array, read_counter,
-    read_offset, write_array,
+    INDEX, LOG, ObjectId, PAGE, PROVISIONAL, Parsed, Prefix, decode, encode, read_array,
+    read_counter, read_offset, write_array,
 };
-use crate::Result;
+use crate::{Error, Result};
 
 /// One remote segment. It starts where the previous one ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,15 +20,55 @@ pub struct Entry {
     pub id: ObjectId,
     /// The offset after the segment.
     pub end: Offset,
-    /// The size of the `.log` object.
+    /// The size of the batches.
     pub bytes: u32,
-    /// The largest timestamp, or -1.
+    /// The largest timestamp, or -1. An entry without batches has its [`Gap`] here.
     pub max_timestamp: i64,
     /// The time of the upload in Unix milliseconds. Records without timestamps expire by it.
     pub uploaded_ms: i64,
+    /// Whether this is a small upload in a single object, which a larger entry will replace.
+    /// Replicas keep its records until then. No ordinary entry follows a provisional one.
+    pub is_provisional: bool,
+}
+
+/// Why an entry has no batches.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Gap {
+    /// No cause is recorded, so reads must not pass the entry.
+    Unexplained = -1,
+    /// The operator has accepted the loss of the records.
+    Lost = -2,
+    /// Compaction had removed the records.
+    Compacted = -3,
 }
 
 impl Entry {
+    /// Returns the key of the object that starts with the batches.
+    pub fn batches_key(&self, prefix: Prefix) -> String {
+        prefix.object(self.id, if self.is_provisional { PROVISIONAL } else { LOG })
+    }
+
+    /// Returns the keys of the entry's objects.
+    pub fn keys(&self, prefix: Prefix) -> impl Iterator<Item = String> + use<> {
+        let index = (!self.is_provisional).then(|| prefix.object(self.id, INDEX));
+        [self.batches_key(prefix)].into_iter().chain(index)
+    }
+
+    /// Returns whether the entry stands for records whose loss the operator has accepted.
+    pub const fn is_lost(&self) -> bool {
+        self.bytes == 0 && self.max_timestamp == Gap::Lost as i64
+    }
+
+    /// Fails if the entry lacks its records without a cause. A backup is compacted by definition.
+    pub(crate) fn check_gap(&self, prefix: Prefix) -> Result<()> {
+        if self.bytes > 0 || self.max_timestamp != Gap::Unexplained as i64 || prefix.tier.is_none()
+        {
+            return Ok(());
+        }
+        let why = format!("it skips the offsets {} to {}", self.id.base, self.end.plus(-1));
+        Err(Error::corrupt(&prefix.manifest(), why))
+    }
+
     fn write(&self, writer: &mut Writer) {
         self.id.write(writer);
         writer.i64(self.end.0);
@@ -39,7 +79,14 @@ impl Entry {
 
     fn read(it: &mut Reader<'_>) -> Parsed<Self> {
         let (id, end, bytes) = (ObjectId::read(it)?, read_offset(it)?, it.u32()?);
-        Ok(Self { id, end, bytes, max_timestamp: it.i64()?, uploaded_ms: it.i64()? })
+        Ok(Self {
+            id,
+            end,
+            bytes,
+            max_timestamp: it.i64()?,
+            uploaded_ms: it.i64()?,
+            is_provisional: false,
+        })
     }
 }
 
@@ -99,6 +146,9 @@ pub struct Manifest {
 }
 
 impl Manifest {
+    /// The `writer` of a manifest that a repair has built from the objects.
+    pub(crate) const UNKNOWN_WRITER: u64 = 0;
+
     /// Returns the state of a partition that has no manifest yet.
     pub fn absent(prefix: Prefix) -> Self {
         Self {
@@ -127,6 +177,25 @@ impl Manifest {
         let pages = &self.pages[self.pages.partition_point(|page| !page.ends_after(offset))..];
         let runs = pages.iter().map(|page| &*page.entries).chain([&*self.recent]);
         runs.flat_map(move |run| &run[run.partition_point(|entry| entry.end <= offset)..])
+    }
+
+    /// Returns the provisional entries, which are the last ones.
+    pub fn provisional(&self) -> &[Entry] {
+        &self.recent[self.recent.partition_point(|entry| !entry.is_provisional)..]
+    }
+
+    /// Returns the offset at which the provisional entries begin, or else the end.
+    pub fn sealed_end(&self) -> Offset {
+        self.provisional().first().map_or(self.end, |entry| entry.id.base.max(self.start))
+    }
+
+    /// Returns the manifest without its provisional entries.
+    pub(crate) fn sealed(&self) -> Self {
+        let mut sealed = self.clone();
+        if sealed.truncate(self.sealed_end()).is_some() {
+            sealed.epochs.truncate_from_end(sealed.end);
+        }
+        sealed
     }
 
     /// Returns the number and the total size of the entries, without visiting each.
@@ -171,9 +240,9 @@ impl Manifest {
         let mut entries = self.entries();
         let mut dropped: Vec<&Entry> = entries.by_ref().take_while(is_dropped).collect();
         dropped.extend(entries.rev().take_while(is_dropped));
-        let pages = self.pages.iter().filter(|page| !next.names(page.id)).map(|it| (it.id, PAGE));
-        let objects = dropped.iter().flat_map(|it| [(it.id, LOG), (it.id, INDEX)]).chain(pages);
-        objects.map(|(id, suffix)| self.prefix.object(id, suffix)).collect()
+        let pages = self.pages.iter().filter(|page| !next.names(page.id));
+        let pages = pages.map(|page| self.prefix.object(page.id, PAGE));
+        dropped.iter().flat_map(|entry| entry.keys(self.prefix)).chain(pages).collect()
     }
 
     /// Returns the offset up to which a log with these epochs and this end has the tier's history.
@@ -237,20 +306,25 @@ impl Manifest {
         Some(first)
     }
 
+    /// The provisional entries come last, where a reader that does not know them ignores them.
     pub(crate) fn encode(&self) -> Bytes {
+        let sealed = self.sealed();
         encode(&self.prefix.manifest(), |writer| {
             writer.i64(self.sequence);
             writer.i32(self.generation);
             writer.i32(self.leader_epoch.0);
             writer.i64(self.writer.cast_signed());
             writer.i64(self.start.0);
-            writer.i64(self.end.0);
-            write_array(writer, self.epochs.entries(), |entry, writer| {
-                writer.i32(entry.epoch.0);
-                writer.i64(entry.start_offset.0);
-            });
+            writer.i64(sealed.end.0);
+            write_epochs(writer, &sealed.epochs);
             write_array(writer, &self.pages, |page, writer| page.id.write(writer));
-            write_array(writer, &self.recent, Entry::write);
+            write_array(writer, &sealed.recent, Entry::write);
+
+            if !self.provisional().is_empty() {
+                writer.i64(self.end.0);
+                write_epochs(writer, &self.epochs);
+                write_array(writer, self.provisional(), Entry::write);
+            }
         })
     }
 
@@ -265,10 +339,16 @@ impl Manifest {
             && self.epochs.entries().iter().all(|epoch| epoch.start_offset <= self.end)
     }
 
+    /// Returns whether the entries, which must be in order, cover every offset.
+    pub(crate) fn is_contiguous(&self) -> bool {
+        let follow = |end, entry: &Entry| (entry.id.base <= end).then_some(entry.end);
+        self.entries().try_fold(self.start, follow) == Some(self.end)
+    }
+
     /// Decodes a manifest. Its pages are empty until the caller has read them.
     pub(crate) fn decode(prefix: Prefix, bytes: &[u8], version: String) -> Result<Self> {
         decode(&prefix.manifest(), bytes, |it| {
-            Ok(Self {
+            let mut manifest = Self {
                 prefix,
                 version: Some(version),
                 sequence: read_counter(it)?,
@@ -280,9 +360,26 @@ impl Manifest {
                 epochs: read_epochs(it)?,
                 pages: read_array(it, |it| Ok(Page::new(ObjectId::read(it)?, Vec::new())))?,
                 recent: read_array(it, Entry::read)?,
-            })
+            };
+
+            if it.remaining() > 0 {
+                manifest.end = read_offset(it)?;
+                manifest.epochs = read_epochs(it)?;
+                let entries = read_array(it, Entry::read)?.into_iter();
+                manifest
+                    .recent
+                    .extend(entries.map(|entry| Entry { is_provisional: true, ..entry }));
+            }
+            Ok(manifest)
         })
     }
+}
+
+fn write_epochs(writer: &mut Writer, epochs: &LeaderEpochs) {
+    write_array(writer, epochs.entries(), |entry, writer| {
+        writer.i32(entry.epoch.0);
+        writer.i64(entry.start_offset.0);
+    });
 }
 
 fn read_epochs(reader: &mut Reader<'_>) -> Parsed<LeaderEpochs> {

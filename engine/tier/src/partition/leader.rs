@@ -14,9 +14,9 @@ use std::sync::Arc;
 use millrace_engine::{Backlog, Log, Offset};
 use millrace_io::{Mono, Op};
 
-use super::{Done, Partition};
+use super::{Done, Partition, Role, audit, history};
 use crate::control::Control;
-use crate::format::Manifest;
+use crate::format::{Entry, Manifest};
 use crate::service::Env;
 use crate::task::Io;
 use crate::{Error, Event, Result, manifest, upload};
@@ -25,6 +25,8 @@ use crate::{Error, Event, Result, manifest, upload};
 pub(super) const LOG_WAIT_MS: u64 = 20;
 /// A partition is swept after this many commits, for what a paused old leader has left.
 const SWEEP_COMMITS: i64 = 1024;
+/// The shortest time for which retention waits for the next upload, in milliseconds.
+const TRIM_DELAY_MS_MIN: u64 = 1_000;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
@@ -37,7 +39,8 @@ pub(crate) struct Leader {
     stage: Stage,
     /// See [`Manifest::writer`].
     writer: u64,
-    /// The log end offset when this leadership began.
+    /// The log end offset when this leadership began, or the offset from which the log is known to
+    /// differ from the tier.
     first_offset: Offset,
     /// Since when the records below an offset have been waiting for their upload.
     pub waiting: Option<(Mono, Offset)>,
@@ -45,12 +48,31 @@ pub(crate) struct Leader {
     pub lag_bytes: u64,
     /// The end of the upload that the log is preparing.
     goal: Option<Offset>,
-    /// The entries so far of a backup that will replace the current one.
+    /// The entries so far that will replace current ones.
     staged: Option<Manifest>,
     /// Whether a sweep was scheduled although the log is empty and nothing is claimed.
     has_swept_empty: bool,
     /// The offset that those entries must reach first.
     staged_goal: Offset,
+    /// Whether the log's batches were compared with those of an earlier process in this epoch.
+    is_compared: bool,
+    /// Whether a task since the last upload has failed because an object is missing or corrupt.
+    has_met_damage: bool,
+    /// Until this time, the effect of retention waits for the commit of the next upload.
+    trims_at: Mono,
+}
+
+/// What the next upload does to the manifest.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Upload {
+    /// It adds a provisional entry.
+    Provisional,
+    /// It adds an ordinary entry at this offset, and replaces the entries from there on.
+    From(Offset),
+    /// It replaces a whole backup.
+    Whole,
+    /// It continues the staged entries.
+    Staged(Offset),
 }
 
 impl Leader {
@@ -65,6 +87,9 @@ impl Leader {
             staged: None,
             has_swept_empty: false,
             staged_goal: Offset(0),
+            is_compared: false,
+            has_met_damage: false,
+            trims_at: Mono(0),
         }
     }
 
@@ -72,16 +97,23 @@ impl Leader {
         manifest.writer == self.writer
     }
 
+    /// Returns whether no work of several tasks is in progress.
+    pub(super) fn is_idle(&self) -> bool {
+        self.stage == Stage::Claimed && self.staged.is_none()
+    }
+
     /// Another writer cannot have this leader's records, even if the epoch is the same.
     pub(super) fn limit_common_end(&self, manifest: &Manifest, end: Offset) -> Offset {
-        if self.has_written(manifest) { end } else { end.min(self.first_offset) }
+        let may_be_own = self.has_written(manifest) || manifest.writer == Manifest::UNKNOWN_WRITER;
+        if may_be_own { end } else { end.min(self.first_offset) }
     }
 
     pub(super) fn on_done(&mut self, env: &Env, control: &mut Control, result: &Result<Done>) {
         self.staged = None;
         match result {
             Ok(Done::Loaded(_)) => self.stage = Stage::Read,
-            Ok(Done::Committed(manifest, _)) => {
+            Ok(Done::Committed(manifest, _) | Done::Claimed(manifest, ..)) => {
+                self.has_met_damage &= self.stage != Stage::Claimed;
                 let was_claim = self.stage != Stage::Claimed && manifest.sequence > 1;
                 if was_claim || manifest.sequence % SWEEP_COMMITS == 0 {
                     control.sweep_later(env, manifest.prefix);
@@ -89,8 +121,16 @@ impl Leader {
                 self.stage = Stage::Claimed;
             }
             Ok(Done::Staged(draft)) => self.staged = Some(draft.clone()),
-            Ok(Done::TierEnd(_)) => {}
-            Err(_) => self.stage = Stage::Unread,
+            Ok(Done::Compared(differs_from)) => {
+                self.is_compared = true;
+                self.first_offset = differs_from.unwrap_or(self.first_offset);
+            }
+            Ok(Done::Audited(report)) if report.is_outdated => self.stage = Stage::Unread,
+            Ok(Done::TierEnd(_) | Done::Audited(_) | Done::Refillable(_) | Done::Change(_)) => {}
+            Err(error) => {
+                self.has_met_damage |= error.is_damage();
+                self.stage = Stage::Unread;
+            }
         }
     }
 }
@@ -107,7 +147,8 @@ impl Partition {
     ) -> Result<()> {
         let is_backup = self.assignment.prefix.tier.is_none();
         match (self.leader.as_ref().map(|it| it.stage), self.manifest.clone()) {
-            _ if is_backup && log.log_end_offset() == Offset(0) => {
+            _ if is_backup && log.log_end_offset() == Offset(0) && !self.may_refill(log) => {
+                self.failures = 0;
                 // The cluster before a restore may have had the first upload in flight.
                 if let Some(leader) = &mut self.leader
                     && control.identity.as_ref().is_some_and(|it| it.generation > 0)
@@ -116,7 +157,11 @@ impl Partition {
                     control.sweep_later(env, self.assignment.prefix);
                 }
             }
-            (Some(Stage::Read), Some(current)) => return self.claim(env, control, log, current),
+            (Some(Stage::Read), Some(current)) => {
+                if !self.compare_batches(env, log, &current, ops) {
+                    return self.claim(env, control, log, current);
+                }
+            }
             (Some(Stage::Claimed), Some(current)) => {
                 let start =
                     if is_backup { current.start } else { retention_start(env, log, &current) };
@@ -125,11 +170,52 @@ impl Partition {
                 if start > log.log_start_offset() {
                     let _ = log.advance_log_start(env.now, start, ops);
                 }
-                self.upload(env, log, current, expired, ops);
+                if !self.maintain(env, log, &current, start) {
+                    self.upload(env, log, current, expired, ops);
+                }
             }
             _ => self.load(env, control),
         }
         Ok(())
+    }
+
+    fn may_refill(&self, log: &Log) -> bool {
+        self.needs_refill(log) || self.manifest.is_none() && self.assignment.role != Role::Leader
+    }
+
+    /// Compares the last batch that both the log and an earlier process of this epoch claim to have.
+    /// Returns true while that is in progress.
+    fn compare_batches<M>(
+        &mut self,
+        env: &mut Env,
+        log: &mut Log,
+        current: &Arc<Manifest>,
+        ops: &mut Vec<Op<M>>,
+    ) -> bool {
+        let first = log.local_start_offset().max(current.start);
+        let end = self.common_end(log).unwrap_or_default();
+        let last = end.plus(-1);
+        let is_known =
+            self.leader.as_ref().is_none_or(|it| it.is_compared || it.has_written(current));
+        if is_known
+            || self.refill.is_some()
+            || current.leader_epoch != self.assignment.epoch
+            || last < first.max(log.superseding_end())
+        {
+            return false;
+        }
+
+        let Some(source) = log.upload_source(env.now, last, end, ops) else {
+            env.visit_at(env.now.mono.plus_ms(LOG_WAIT_MS), current.prefix.partition);
+            return true;
+        };
+        let settings = Arc::clone(&env.settings);
+        let current = Arc::clone(current);
+        self.spawn(env, |io| async move {
+            let differs = history::differs(&io, &settings, &current, source, last).await?;
+            Ok(Done::Compared(differs.then_some(first)))
+        });
+        true
     }
 
     /// Makes the manifest this leader's, and reconciles it with the log.
@@ -162,15 +248,14 @@ impl Partition {
             return Ok(());
         }
         let is_tiered = assignment.prefix.tier.is_some();
-        if is_tiered && common == log_end && log_end < current.end {
-            // The log is a prefix of the tier, so continuing at the tier's end loses nothing.
-            self.skips_until = Some(Mono(u64::MAX));
-            self.read_tier_end(env, current);
-            return Ok(());
+        if self.needs_refill(log) {
+            return self.advance_refill(env, log, current);
         }
         // Compacted replicas differ in their epochs. `upload` replaces such a backup as a whole.
-        let diverges = common < current.end
-            && (is_tiered || leader.first_offset < current.end && !leader.has_written(&current));
+        let is_shorter = leader.limit_common_end(&current, log_end) < current.end;
+        // A repair does not know the epochs of the offsets that it skips.
+        let is_skipped = current.end <= log_end && current.entries_from(common).all(Entry::is_lost);
+        let diverges = common < current.end && !is_skipped && (is_tiered || is_shorter);
         let mut draft = Manifest {
             generation: identity.generation,
             leader_epoch: assignment.epoch,
@@ -180,9 +265,14 @@ impl Partition {
         let kept =
             if diverges { self.permit_truncation(env, common..current.end)? } else { current.end };
         let local_start = log.local_start_offset();
-        if is_tiered && kept.max(log.log_start_offset()) < local_start {
-            let from = kept.max(log.log_start_offset());
-            self.report(env, format!("neither the tier nor the leader has the offsets from {from} to {}; consumers skip them", local_start.0 - 1));
+        let covered = kept.max(log.log_start_offset());
+        let has_gap = covered < local_start;
+        if has_gap {
+            // A later leader that lacked the records has removed them from the tier.
+            let was_truncated = assignment.role == Role::IncompleteLeader
+                && log.epochs().entries().iter().all(|it| it.epoch != current.leader_epoch)
+                && log.epoch_of(covered).is_some_and(|epoch| epoch < current.leader_epoch);
+            self.permit_gap(env, covered..local_start, diverges || was_truncated)?;
         }
         if current.version.is_none() || diverges && kept <= current.start {
             draft.reset(local_start);
@@ -198,16 +288,19 @@ impl Partition {
                 identity.confirm(&io).await?;
             }
             let keys = manifest::list_current(&io, &current).await?;
-            upload::truncate(&io, &settings, &mut draft, kept).await?;
+            let missing = audit::find_missing(&current, &keys, local_start);
+            if diverges || has_gap {
+                upload::seal_at(&io, &settings, &mut draft, kept).await?;
+            }
             if may_trim {
                 draft.trim(start);
             }
             if may_trim && draft.end < local_start {
-                upload::skip_to(&io, &settings, &mut draft, local_start, &snapshot).await?;
+                upload::skip_to(&io, &mut draft, local_start, &snapshot).await?;
             }
             let claimed = manifest::commit(&io, &current, draft, settings.page_entries).await?;
             let swept = manifest::sweep(&io, &claimed, keys).await;
-            Ok(Done::Committed(claimed, swept))
+            Ok(Done::Claimed(claimed, swept, missing))
         });
         Ok(())
     }
@@ -232,6 +325,31 @@ impl Partition {
         Ok(lost.start)
     }
 
+    /// Fails unless the gap results from an unclean election that the operator has allowed. In any
+    /// other case the records may still exist, for example in the bucket that this one copies.
+    fn permit_gap(
+        &self,
+        env: &mut Env,
+        gap: std::ops::Range<Offset>,
+        is_from_election: bool,
+    ) -> Result<()> {
+        let lack = format!(
+            "neither the tier nor the leader has the offsets from {} to {}",
+            gap.start,
+            gap.end.plus(-1)
+        );
+        if !(is_from_election && self.assignment.allows_loss) {
+            return Err(Error::conflict(format!(
+                "{lack}, so their reads fail and uploads stop. The manifest is missing or older than \
+                 the log: check that millrace.tier.url is not an outdated copy, and see `millrace \
+                 tier repair`. If the records are gone, add --partition {} --skip-to {}",
+                self.assignment.prefix.partition.1, gap.end
+            )));
+        }
+        self.report(env, format!("{lack} after an unclean election; consumers skip them"));
+        Ok(())
+    }
+
     fn report(&self, env: &mut Env, message: String) {
         env.events.push_back(Event::Problem(Some(self.assignment.prefix.partition), message));
     }
@@ -250,7 +368,113 @@ impl Partition {
         }
     }
 
-    /// Commits a new log start, or else uploads the next entry if it is due.
+    /// Does what must precede an upload: it commits a new log start, or merges provisional entries
+    /// that the log cannot replace. Returns true if no upload may start. `retained` is the start
+    /// that retention asks for.
+    fn maintain(
+        &mut self,
+        env: &mut Env,
+        log: &Log,
+        current: &Arc<Manifest>,
+        retained: Offset,
+    ) -> bool {
+        let is_stale = self.is_stale(env, log, current);
+        let Some(leader) = &mut self.leader else { return true };
+        let start = log.log_start_offset();
+        if leader.staged.take_if(|staged| staged.end <= start).is_some() {
+            // The next claim sweeps the staged objects.
+            leader.stage = Stage::Read;
+            return true;
+        }
+        if start < current.start {
+            env.end_upload(current.prefix.partition);
+            return true;
+        }
+
+        if current.end.max(start) < log.local_start_offset() {
+            // The next claim reports the gap.
+            leader.stage = Stage::Read;
+            return true;
+        }
+
+        // A restore would undo DeleteRecords for good, but expired records just expire again.
+        let can_wait = start <= retained && env.now.mono < leader.trims_at;
+        let trims = start > current.start && !is_pruned(log) && !can_wait;
+        let merges = !trims && !is_stale && !has_provisional_records(env, log, current);
+        if leader.staged.is_some() || !trims && !merges {
+            return false;
+        }
+
+        let settings = Arc::clone(&env.settings);
+        let current = Arc::clone(current);
+        let mut draft = (*current).clone();
+        draft.trim(start);
+        if start > current.end {
+            draft.epochs = log.epochs().clone();
+        }
+        self.spawn(env, |io| async move {
+            if merges {
+                upload::seal_at(&io, &settings, &mut draft, current.end).await?;
+            }
+            commit(&io, &current, draft, settings.page_entries).await
+        });
+        true
+    }
+
+    /// Returns whether `current` is a backup that must be replaced as a whole.
+    fn is_stale(&self, env: &Env, log: &Log, current: &Manifest) -> bool {
+        let has_met_damage = self.leader.as_ref().is_some_and(|leader| leader.has_met_damage);
+        current.prefix.tier.is_none()
+            && (self.common_end(log) < Some(current.end)
+                || is_stale_backup(env, log, current)
+                || self.audit.replaceable(current, log).is_some()
+                || has_met_damage && !has_provisional_records(env, log, current))
+    }
+
+    /// Returns the upload that is due.
+    fn due_upload(
+        &self,
+        env: &Env,
+        log: &Log,
+        current: &Manifest,
+        expired: Option<Offset>,
+    ) -> Option<Upload> {
+        let leader = self.leader.as_ref()?;
+        let settings = &env.settings;
+        let sealed = current.sealed_end().max(log.log_start_offset());
+        if let Some(staged) = &leader.staged {
+            return Some(Upload::Staged(staged.end));
+        }
+        if self.is_stale(env, log, current) {
+            return Some(Upload::Whole);
+        }
+        if let Some(damaged) = self.audit.replaceable(current, log) {
+            return Some(Upload::From(damaged.max(log.log_start_offset()).min(sealed)));
+        }
+
+        let unsealed = log.backlog(env.now, sealed);
+        let is_complete = unsealed.later_segments > 0
+            && unsealed.segment_end <= log.last_stable_offset()
+            || unsealed.segment_bytes >= settings.object_bytes
+            || expired > Some(sealed);
+        if sealed < current.end && (is_complete || env.provisional_max == 0) {
+            return Some(Upload::From(sealed));
+        }
+
+        let (since, _) = leader.waiting?;
+        let is_late = since.plus_ms(settings.upload_interval_ms) <= env.now.mono;
+        // If local retention is shorter than the pauses of the log, each provisional entry would be
+        // replaced alone, and only add requests.
+        let keeps_records = log.local_start_offset() < current.end;
+        let is_provisional = !is_complete
+            && keeps_records
+            && current.provisional().len() < env.provisional_max
+            && log.backlog(env.now, current.end).segment_bytes < settings.provisional_bytes;
+        let upload = if is_provisional { Upload::Provisional } else { Upload::From(sealed) };
+        (is_complete || is_late || leader.goal.is_some()).then_some(upload)
+    }
+
+    /// Uploads the next entry if it is due.
     fn upload<M>(
         &mut self,
         env: &mut Env,
@@ -260,42 +484,23 @@ impl Partition {
         ops: &mut Vec<Op<M>>,
     ) {
         let (key, settings) = (current.prefix.partition, Arc::clone(&env.settings));
-        let is_stale = current.prefix.tier.is_none()
-            && (self.common_end(log) < Some(current.end) || is_stale_backup(env, log, &current));
+        let due = self.due_upload(env, log, &current, expired);
         let Some(leader) = &mut self.leader else { return };
         let start = log.log_start_offset();
-        if leader.staged.take_if(|staged| staged.end <= start).is_some() {
-            // The next claim sweeps the staged objects.
-            leader.stage = Stage::Read;
-            return;
-        }
-        if start < current.start {
-            return env.end_upload(key);
-        }
-        if start > current.start && leader.staged.is_none() && !is_pruned(log) {
-            let mut draft = (*current).clone();
-            draft.trim(start);
-            if start > current.end {
-                draft.epochs = log.epochs().clone();
-            }
-            return self.spawn(env, |io| async move {
-                commit(&io, &current, draft, settings.page_entries).await
-            });
-        }
-        let rewrites = is_stale || leader.staged.is_some();
-        let from =
-            if rewrites { leader.staged.as_ref().map_or(start, |it| it.end) } else { current.end };
+        let from = match due {
+            Some(Upload::From(offset) | Upload::Staged(offset)) => offset,
+            Some(Upload::Whole) => start,
+            Some(Upload::Provisional) | None => current.end,
+        };
         let backlog = log.backlog(env.now, from);
         let end = backlog.segment_end.min(log.last_stable_offset()).min(self.upload_limit);
-        let is_due = |(since, _): (Mono, Offset)| {
-            backlog.later_segments > 0 && end == backlog.segment_end
-                || backlog.segment_bytes >= settings.object_bytes
-                || expired > Some(from)
-                || since.plus_ms(settings.upload_interval_ms) <= env.now.mono
-        };
+        // Replacing entries must not upload the records that the topic's settings hold back.
+        let is_held_back = current.prefix.tier.is_some() && leader.waiting.is_none();
+        let end = if is_held_back { end.min(current.end) } else { end };
         leader.goal.take_if(|goal| *goal <= from || *goal > end);
-        if end <= from || !(rewrites || leader.goal.is_some() || leader.waiting.is_some_and(is_due))
-        {
+        // Provisional entries are not replaced while a part of their own records is held back.
+        let is_early = matches!(due, Some(Upload::From(_))) && self.upload_limit < current.end;
+        if end <= from || due.is_none() || is_early {
             self.failures = 0;
             return env.end_upload(key);
         }
@@ -308,18 +513,35 @@ impl Partition {
             return env.visit_at(env.now.mono.plus_ms(LOG_WAIT_MS), key);
         };
         leader.goal = None;
+
         let mut draft = leader.staged.take().unwrap_or_else(|| (*current).clone());
-        if rewrites && from == start {
-            draft.reset(start);
-            // A rewritten backup must have the records that superseded those it lacks.
-            leader.staged_goal = current.end.max(log.last_stable_offset());
+        match due {
+            Some(Upload::Staged(_)) => {}
+            Some(Upload::Whole) => {
+                draft.reset(start);
+                // A rewritten backup must have the records that superseded those it lacks.
+                leader.staged_goal = current.end.max(log.last_stable_offset());
+            }
+            _ => {
+                draft.trim(start);
+                draft.truncate(from);
+                leader.staged_goal = current.end;
+            }
         }
         draft.epochs = log.epochs().clone();
-        let commit_from =
-            if rewrites { leader.staged_goal.max(log.superseding_end()) } else { from };
+        let superseding_end =
+            if current.prefix.tier.is_none() { log.superseding_end() } else { from };
+        let commit_from = leader.staged_goal.max(superseding_end);
+
+        let is_provisional = due == Some(Upload::Provisional);
+        if is_provisional {
+            let delay_ms = settings.upload_interval_ms.saturating_mul(2).max(TRIM_DELAY_MS_MIN);
+            leader.trims_at = env.now.mono.plus_ms(delay_ms);
+        }
         let expiration_ms = log.spec().config.producer_id_expiration_ms;
         self.spawn(env, |io| async move {
-            upload::append(&io, &settings, &mut draft, source, expiration_ms).await?;
+            upload::append(&io, &settings, &mut draft, source, expiration_ms, is_provisional)
+                .await?;
             if draft.end < commit_from {
                 return Ok(Done::Staged(draft));
             }
@@ -332,6 +554,16 @@ async fn commit(io: &Io, current: &Manifest, draft: Manifest, page_entries: usiz
     let next = manifest::commit(io, current, draft, page_entries).await?;
     let deleted = io.delete(&current.dropped_by(&next)).await;
     Ok(Done::Committed(next, deleted))
+}
+
+/// Returns whether the log has the records of all provisional entries, untouched by compaction.
+fn has_provisional_records(env: &Env, log: &Log, manifest: &Manifest) -> bool {
+    let from = manifest.sealed_end().max(log.log_start_offset());
+    if manifest.end <= from || manifest.prefix.tier.is_some() {
+        return log.local_start_offset() <= from;
+    }
+    // Compaction could run between the uploads from two segments.
+    log.superseding_end() <= from && manifest.end <= log.backlog(env.now, from).segment_end
 }
 
 /// Applies `remote.log.copy.disable` and `remote.copy.lag.*` to the first segment of a backlog.

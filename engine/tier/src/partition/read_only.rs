@@ -30,7 +30,8 @@ impl Partition {
         }
 
         let due = self.loaded_at.map_or(env.now.mono, |at| at.plus_ms(RELOAD_MS));
-        if prefix.tier.is_none() || self.manifest.is_some() && !self.is_outdated {
+        let is_needed = prefix.tier.is_some() || self.is_skipping(env.now.mono);
+        if !is_needed || self.manifest.is_some() && !self.is_outdated {
             self.failures = 0;
         } else if due <= env.now.mono {
             self.load(env, control);

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use millrace_engine::{BatchIter, EpochEntry, Offset};
 
-use crate::format::{Entry, INDEX, LOG, Manifest, ObjectId, PAGE, Page, Prefix};
+use crate::format::{Entry, Manifest, ObjectId, PAGE, PROVISIONAL, Page, Prefix};
 use crate::inspect::Catalog;
 use crate::task::Io;
 use crate::{Error, Result, manifest, read};
@@ -74,6 +74,8 @@ impl Survey {
         let stored = self.manifest.clone();
         let prefix = stored.prefix;
         let ids: BTreeSet<ObjectId> = keys.iter().filter_map(|key| ObjectId::of_key(key)).collect();
+        let (provisional, ordinary): (BTreeSet<_>, BTreeSet<_>) =
+            ids.iter().partition(|id| keys.contains(&prefix.object(**id, PROVISIONAL)));
         let named: BTreeMap<Offset, Entry> =
             stored.entries().map(|entry| (entry.id.base.max(stored.start), *entry)).collect();
 
@@ -89,7 +91,11 @@ impl Survey {
                 self.push(entry);
                 continue;
             }
-            if self.push_unnamed(io, &ids).await? {
+            // An ordinary entry replaces the provisional ones, and never follows them.
+            let is_tail = named.range(end.next()..).all(|(_, entry)| entry.is_provisional);
+            if self.push_unnamed(io, &ordinary, false).await?
+                || is_tail && self.push_unnamed(io, &provisional, true).await?
+            {
                 continue;
             }
             let Some((resumed, _)) = complete else { break };
@@ -120,29 +126,49 @@ impl Survey {
 
     /// Continues with the newest intact object that has the next offset. Returns false if there is
     /// none.
-    async fn push_unnamed(&mut self, io: &Io, ids: &BTreeSet<ObjectId>) -> Result<bool> {
-        let base = self.manifest.end;
+    async fn push_unnamed(
+        &mut self,
+        io: &Io,
+        ids: &BTreeSet<ObjectId>,
+        is_provisional: bool,
+    ) -> Result<bool> {
+        let end = self.manifest.end;
+        let base = if is_provisional { end } else { self.manifest.sealed_end() };
         let at_or_before =
             ids.range(..=ObjectId { base, sequence: i64::MAX, nonce: u64::MAX }).rev();
         // Only the first entry may begin below the log start.
-        let is_first = self.manifest.recent.is_empty();
+        let is_first = base == self.manifest.start;
         let candidates: Vec<ObjectId> =
             at_or_before.take_while(|id| id.base == base || is_first).copied().collect();
 
         for id in candidates {
-            let mut entry =
-                Entry { id, end: base, bytes: 0, max_timestamp: -1, uploaded_ms: io.now().wall.0 };
+            let mut entry = Entry {
+                id,
+                end: base,
+                bytes: 0,
+                max_timestamp: 0,
+                uploaded_ms: io.now().wall.0,
+                is_provisional,
+            };
+            if is_provisional
+                && let Some((object, _)) = io.find(&entry.batches_key(self.manifest.prefix)).await?
+            {
+                // The index begins where the batches end.
+                let bytes: usize = BatchIter::new(&object).map(|batch| batch.bytes.len()).sum();
+                entry.bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
+            }
             let (index, batches) = match read::entry(io, self.manifest.prefix, entry).await {
                 Err(error) if error.is_damage() => continue,
                 result => result?,
             };
-            let Some(last) = index.chunks.last().filter(|chunk| chunk.end > base) else { continue };
+            let Some(last) = index.chunks.last().filter(|chunk| chunk.end > end) else { continue };
 
             entry.end = last.end;
             entry.bytes = last.position.saturating_add(last.length);
             entry.max_timestamp = index.chunks.iter().map(|it| it.max_timestamp).fold(-1, i64::max);
             self.record_epochs(&batches);
-            self.unnamed_from.get_or_insert(base);
+            self.unnamed_from = Some(self.unnamed_from.map_or(base, |from| from.min(base)));
+            self.manifest.truncate(base);
             self.push(entry);
             return Ok(true);
         }
@@ -209,7 +235,7 @@ async fn load_what_exists(io: &Io, prefix: Prefix) -> Result<Manifest> {
 }
 
 fn exists(prefix: Prefix, entry: &Entry, keys: &BTreeSet<String>) -> bool {
-    [LOG, INDEX].iter().all(|suffix| keys.contains(&prefix.object(entry.id, suffix)))
+    entry.keys(prefix).all(|key| keys.contains(&key))
 }
 
 /// Returns whether every offset of a manifest has its objects, and no object proves it outdated.

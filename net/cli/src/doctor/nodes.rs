@@ -85,7 +85,7 @@ const CERTIFICATE: Check = warning(
 );
 const MIRROR_REMEDY: &str = "Run `millrace mirror status NAME` for the cause.";
 /// Each of these metrics of the admin port shows a problem if it is above zero.
-const METRICS: [(&str, Check); 12] = [
+const METRICS: [(&str, Check); 13] = [
     (
         "millrace_log_dirs_stalled",
         error(
@@ -134,6 +134,14 @@ const METRICS: [(&str, Check); 12] = [
             "cluster-replaced",
             "Another cluster was restored from this cluster's object store.",
             "Move the clients to the restored cluster, and stop this one.",
+        ),
+    ),
+    (
+        "millrace_tier_unreadable_partitions",
+        error(
+            "tiered-records-unreadable",
+            "Some records cannot be read from the object store.",
+            "The node's log names the cause. Put back the objects, or run `millrace tier repair`.",
         ),
     ),
     (

@@ -1,10 +1,11 @@
 //! Hosts the shard's [`Tier`]: it assigns the partitions, lends their logs and acts on the events.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use millrace_engine::{
-    LeaderEpoch, Offset, ReadError, ReadOutcome, ReadRequest, TierEnd, TimestampOutcome,
+    BatchBuilder, BatchSpec, LeaderEpoch, Log, LogConfig, Offset, Opening, OtherReplicas,
+    ReadError, ReadOutcome, ReadRequest, TimestampOutcome,
 };
 use millrace_io::ticket::Ticket;
 use millrace_io::{Completion, Mono, ShardId};
@@ -13,15 +14,21 @@ use millrace_net::fetch_response::ReplicaData;
 use millrace_replication::controller::tier::store_id;
 use millrace_replication::{BrokerId, ImageDelta};
 use millrace_tier::format::Prefix;
-use millrace_tier::{Assignment, ClusterView, Event, Found, Lookup, PartitionKey, Role, Tier};
+use millrace_tier::{
+    Assignment, ClusterView, Event, Found, LogChange, Lookup, PartitionKey, Role, Tier,
+};
 use tracing::{info, warn};
 
 use super::Partition;
 use crate::config::tier::{broker_defaults, is_secret};
 use crate::logging::target;
 use crate::shard::context::tokens::TIER_OWNER;
-use crate::shard::context::{Context, Control, MessageBatch, OwnerResponse, PartitionId};
-use crate::shard::replicas::{ReplicaNotice, Replicas, Timer, leading};
+use crate::shard::context::{
+    Context, Control, MessageBatch, OwnerResponse, PartitionId, Phase, Recipient,
+};
+use crate::shard::replicas::following::batches;
+use crate::shard::replicas::mirrored::NO_REQUEST;
+use crate::shard::replicas::{ReplicaEvent, ReplicaNotice, Replicas, Timer, leading};
 
 /// After this many checks, a broker logs that the controller has not initialized the store.
 const UNINITIALIZED_CHECKS: u32 = 60;
@@ -32,8 +39,21 @@ pub(crate) struct Tiering {
     /// The time of the next periodic check, from when the shard serves clients.
     check_at: Option<Mono>,
     checks: u32,
-    /// The partitions whose directory was missing at startup, until they have records.
-    lost: BTreeSet<PartitionId>,
+    /// The logs that may lack records of the store, until they have led or followed.
+    unchecked: BTreeMap<PartitionId, Origin>,
+    /// Where those of them that have no other replica ended before the restart.
+    former_ends: BTreeMap<PartitionId, Offset>,
+}
+
+/// Where an unchecked log comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    /// Startup has found its directory.
+    Found,
+    /// Startup has found no directory.
+    Missing,
+    /// It is being brought back from the store.
+    Store,
 }
 
 impl Tiering {
@@ -45,7 +65,8 @@ impl Tiering {
             wake_at: None,
             check_at: None,
             checks: 0,
-            lost: BTreeSet::new(),
+            unchecked: BTreeMap::new(),
+            former_ends: BTreeMap::new(),
         }))
     }
 }
@@ -58,17 +79,61 @@ const fn id_of((topic, index): PartitionKey) -> PartitionId {
     PartitionId { topic, index }
 }
 
+/// Returns whether a topic is tiered or backed up.
+fn is_stored(topic: &str, config: &LogConfig) -> bool {
+    config.tier.is_some()
+        || !config.is_copy_disabled && millrace_tier::is_backed_up(topic, config.cleanup_compact)
+}
+
+/// Appends batches unchanged, as far as the log takes them.
+fn append_unchanged(cx: &mut Context, log: &mut Log, records: &bytes::Bytes) {
+    let ticket = cx.ticket(NO_REQUEST, Recipient::Followers.item()).pack();
+    for batch in batches(records) {
+        if !log.takes(&batch.header)
+            || log.append_replica(cx.now, &batch, ticket, &mut cx.ops).is_err()
+        {
+            return;
+        }
+    }
+}
+
 impl Partition {
+    /// Continues at the end that the log had before its files were removed. Consumers may have
+    /// passed the offsets that the store lacks, and would skip new records that got them again.
+    fn continue_at(&mut self, cx: &mut Context, former_end: Offset) {
+        let base_offset = self.log.log_end_offset();
+        if former_end <= base_offset || self.log.spec().config.is_mirrored {
+            return;
+        }
+        warn!(
+            target: target::STORAGE,
+            partition = %format_args!("{}-{}", self.topic, self.id.index),
+            "the offsets {base_offset} to {} are lost: their files were removed before their upload",
+            former_end.plus(-1)
+        );
+
+        let leader_epoch = self.log.spec().leader_epoch;
+        let mut empty =
+            BatchBuilder::new(BatchSpec { base_offset, leader_epoch, ..BatchSpec::default() });
+        empty.keep_last_offset_delta(
+            i32::try_from(former_end.0 - base_offset.0).unwrap_or(i32::MAX) - 1,
+        );
+        empty.keep_max_timestamp(cx.now.wall.0);
+        append_unchanged(
+            cx,
+            &mut self.log,
+            &empty.build().expect("an uncompressed batch always builds"),
+        );
+    }
+
     pub(in crate::shard::replicas) fn is_open(&self) -> bool {
         self.is_ready && !self.has_failed && self.log.is_running() && !self.log.is_being_truncated()
     }
 
     /// Returns the replica's assignment, if it is tiered or backed up.
-    fn assignment(&self, cx: &mut Context, is_lost: bool) -> Option<Assignment> {
+    fn assignment(&self, cx: &mut Context, origin: Option<Origin>) -> Option<Assignment> {
         let config = &self.log.spec().config;
-        let is_backed_up = !config.is_copy_disabled
-            && millrace_tier::is_backed_up(&self.topic, config.cleanup_compact);
-        if !self.is_open() || config.tier.is_none() && !is_backed_up {
+        if !self.is_open() || !is_stored(&self.topic, config) {
             return None;
         }
         let info = cx.topics.by_id(&cx.setup, &cx.image, self.id.topic)?;
@@ -76,8 +141,14 @@ impl Partition {
         let is_unclean = known.leader_recovery_state != 0;
         let role = if known.leader != BrokerId(cx.setup.node_id) {
             Role::Follower
-        } else if is_unclean || is_lost && known.isr.len() == 1 {
+        } else if store_id(&cx.image).is_none() {
+            Role::Leader
+        } else if origin == Some(Origin::Store) {
+            Role::RefillingLeader
+        } else if is_unclean || origin == Some(Origin::Missing) && known.isr.len() == 1 {
             Role::IncompleteLeader
+        } else if origin.is_some() {
+            Role::RestartedLeader
         } else {
             Role::Leader
         };
@@ -87,6 +158,7 @@ impl Partition {
             role,
             allows_loss: is_unclean || info.allows_unclean_election,
             has_group_state: millrace_tier::has_group_state(&self.topic),
+            is_only_replica: known.replicas.len() == 1,
             metadata_offset: cx.image.offset(),
         })
     }
@@ -101,35 +173,90 @@ impl Replicas {
         self.schedule_tiering(cx);
     }
 
-    /// Records that startup found no directory for a partition.
-    pub(crate) fn note_lost_log(&mut self, id: PartitionId) {
+    /// Records that startup opens a partition, whose directory may be missing.
+    pub(crate) fn note_log_at_startup(&mut self, id: PartitionId, is_missing: bool) {
         if let Some(tiering) = &mut self.tiering {
-            tiering.lost.insert(id);
+            tiering.unchecked.insert(id, if is_missing { Origin::Missing } else { Origin::Found });
         }
+    }
+
+    /// Lets a log without another replica open with the files that remain, if the store has a copy.
+    pub(crate) fn rely_on_store(
+        &mut self,
+        cx: &Context,
+        id: PartitionId,
+        topic: &str,
+        config: &LogConfig,
+        opening: &mut Opening,
+    ) {
+        if let Some(tiering) = &mut self.tiering
+            && opening.other_replicas == OtherReplicas::None
+            && is_stored(topic, config)
+            && store_id(&cx.image).is_some()
+        {
+            opening.has_stored_copy = true;
+            tiering.former_ends.insert(id, opening.expected_end());
+        }
+    }
+
+    /// Returns whether a partition rejects requests, because the store may still add to its log.
+    pub(crate) fn waits_for_tier(&self, id: PartitionId) -> bool {
+        self.partitions.get(id).is_some_and(|partition| partition.waits_for_tier)
     }
 
     /// Updates the tier after any change of a partition's role, configuration, log or existence.
     pub(crate) fn assign_to_tier(&mut self, cx: &mut Context, id: PartitionId) {
         let Some(tiering) = &mut self.tiering else { return };
         let partition = self.partitions.get(id);
-        match partition
-            .and_then(|it| Some((it.assignment(cx, tiering.lost.contains(&id))?, &it.log)))
+        if let Some((partition, former_end)) = partition.zip(tiering.former_ends.get(&id))
+            && partition.is_open()
+            && partition.log.log_end_offset() < *former_end
         {
-            Some((assignment, log)) => {
-                if log.log_end_offset() > Offset(0) {
-                    tiering.lost.remove(&id);
+            tiering.unchecked.insert(id, Origin::Store);
+        }
+        let origin = tiering.unchecked.get(&id).copied();
+        match partition.and_then(|it| Some((it.assignment(cx, origin)?, &it.log))) {
+            Some((assignment, log)) => tiering.tier.assign(cx.now, assignment, log),
+            None => {
+                tiering.tier.remove(cx.now, key_of(id));
+                if partition.is_none_or(Partition::is_open) {
+                    tiering.unchecked.remove(&id);
+                    tiering.former_ends.remove(&id);
                 }
-                tiering.tier.assign(cx.now, assignment, log);
             }
-            None => tiering.tier.remove(cx.now, key_of(id)),
         }
         self.update_tier_wait(cx, id);
         self.schedule_tiering(cx);
     }
 
-    fn update_tier_wait(&mut self, cx: &Context, id: PartitionId) {
-        if let (Some(tiering), Some(partition)) = (&self.tiering, self.partitions.get_mut(id)) {
-            partition.waits_for_tier = tiering.tier.is_skipping(cx.now, key_of(id));
+    fn update_tier_wait(&mut self, cx: &mut Context, id: PartitionId) {
+        let (Some(tiering), Some(partition)) = (&mut self.tiering, self.partitions.get_mut(id))
+        else {
+            return;
+        };
+        let is_reopening =
+            !partition.is_open() && tiering.unchecked.get(&id) == Some(&Origin::Store);
+        let waits = is_reopening || tiering.tier.is_skipping(cx.now, key_of(id));
+        let has_waited = std::mem::replace(&mut partition.waits_for_tier, waits);
+        if waits || !partition.is_open() {
+            return;
+        }
+
+        let known = cx.image.topic_by_id(id.topic).and_then(|topic| topic.partition(id.index));
+        let me = BrokerId(cx.setup.node_id);
+        let is_leader = known.is_some_and(|it| it.leader == me);
+        let is_in_sync = known.is_some_and(|it| it.isr.len() > 1 && it.isr.contains(&me));
+        if is_leader || is_in_sync && cx.phase >= Phase::Serving {
+            tiering.unchecked.remove(&id);
+        }
+        if has_waited && is_leader && partition.replica.as_ref().is_none_or(|it| it.is_settled) {
+            self.events.push_back(ReplicaEvent::Readable(id));
+        }
+        if is_leader
+            && let Some(former_end) = tiering.former_ends.remove(&id)
+            && let Some(partition) = self.partitions.touch_id(id)
+        {
+            partition.continue_at(cx, former_end);
         }
     }
 
@@ -208,7 +335,7 @@ impl Replicas {
                 Event::Found(key, ticket, found) => {
                     self.on_found(cx, id_of(key), Ticket::unpack(ticket), found);
                 }
-                Event::Rebase(key, end) => self.rebase(cx, id_of(key), end),
+                Event::Change(key, change) => self.change_log(cx, id_of(key), change),
                 Event::Configure(name, value) => {
                     cx.send(ShardId(0), ReplicaNotice::Configure(name, value));
                 }
@@ -221,12 +348,42 @@ impl Replicas {
         }
     }
 
-    fn rebase(&mut self, cx: &mut Context, id: PartitionId, end: TierEnd) {
-        let Some(partition) = self.partitions.touch_id(id) else { return };
+    fn change_log(&mut self, cx: &mut Context, id: PartitionId, change: LogChange) {
+        let (Some(tiering), Some(partition)) = (&mut self.tiering, self.partitions.touch_id(id))
+        else {
+            return;
+        };
         let name = format!("{}-{}", partition.topic, id.index);
-        info!(target: target::STORAGE, partition = name, "the log continues at offset {}, where the tier ends", end.offset);
+        let log = &mut partition.log;
+        match change {
+            // The tier continues from the log's end, so it notices a batch that is rejected.
+            LogChange::Append(records) => return append_unchanged(cx, log, &records),
+            LogChange::Rebase(end) => {
+                info!(target: target::STORAGE, partition = name, "the log continues at offset {}, where the tier ends", end.offset);
+                log.rebase_on(end, &mut cx.ops);
+            }
+            LogChange::RestartAt(offset) => {
+                info!(target: target::STORAGE, partition = name, "the log restarts at offset {offset}, where its backup begins");
+                log.restart_at(offset, &mut cx.ops);
+            }
+            LogChange::TruncateTo(offset) => {
+                info!(target: target::STORAGE, partition = name, "the log is brought back from its backup, and now ends at offset {offset}");
+                log.truncate_to(offset, &mut cx.ops);
+            }
+        }
+
         partition.begin_truncation();
-        partition.log.rebase_on(end, &mut cx.ops);
+        match &partition.replica {
+            Some(replica) if !replica.is_leading() => {}
+            replica => {
+                tiering.unchecked.insert(id, Origin::Store);
+                // A coordinator must load the changed log.
+                self.events.push_back(match replica {
+                    Some(_) => ReplicaEvent::Resigned(id),
+                    None => ReplicaEvent::BecameLeader { id, is_new: false },
+                });
+            }
+        }
         // The replica takes its role again, from the new end, once the log is open.
         if let Some(replica) = &mut partition.replica {
             replica.role = leading::Role::Waiting;
@@ -350,6 +507,7 @@ impl Tiering {
         counters.tier_corruptions.set(gauges.corruptions);
         counters.tier_failing.set(gauges.failing);
         counters.tier_replaced.set(gauges.is_replaced.into());
+        counters.tier_unreadable_partitions.set(gauges.unreadable);
         counters.tier_segments.set(gauges.segments);
         counters.tier_bytes.set(gauges.bytes);
         counters.tier_manifest_bytes.set(gauges.memory_bytes);

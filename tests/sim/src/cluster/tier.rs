@@ -7,6 +7,7 @@
 pub mod backups;
 pub mod boundaries;
 mod client;
+mod damage;
 mod disasters;
 mod model;
 mod store;
@@ -30,6 +31,7 @@ pub const TIERED: &str = "tiered";
 /// The compacted topic. It has one partition.
 pub const COMPACTED: &str = "compacted";
 const CACHE_BYTES: u64 = 3_000;
+const AUDIT_INTERVAL_MS: u64 = 40_000;
 const SWEEP_DELAY_MS: u64 = 2_000;
 
 /// A value, or the description of a violation.
@@ -41,6 +43,9 @@ pub(super) fn settings(rng: &mut Rng) -> Settings {
         chunk_bytes: 128 << rng.index(4),
         part_bytes: 300 << rng.index(3),
         object_bytes: 400 << rng.index(3),
+        provisional_bytes: 400,
+        provisional_max: 4,
+        audit_interval_ms: AUDIT_INTERVAL_MS,
         page_entries: 2 + rng.index(4),
         uploads_max: 1 + rng.index(2),
         cache_bytes: CACHE_BYTES,
@@ -123,6 +128,7 @@ impl Run {
         match self.rng().below(12) {
             0 => self.disable_and_enable(),
             1 => self.delete_topics(),
+            2..=4 => self.damage_and_repair(),
             _ => Ok(()),
         }
     }
@@ -143,6 +149,7 @@ impl Run {
             15 => self.look_up(self.model.timestamp_near(offset))?,
             16 if self.rng().chance(400) => self.delete_records(offset)?,
             17 if nodes > 1 => self.wipe(node)?,
+            17 if self.rng().chance(500) => self.lose_only_replica()?,
             17 => self.lose_unsynced()?,
             18..=20 => {
                 let rng = self.rng();

@@ -12,3 +12,4 @@ mod moves;
 mod seeds;
 mod stops;
 mod tier;
+mod tier_store;

@@ -5,7 +5,7 @@ use millrace_engine::BatchIter;
 use millrace_net::ErrorCode;
 use millrace_net::messages::delete_topics::DeleteTopicsRequest;
 use millrace_sim::cluster::tier::{COMPACTED, Checked, Run, TIERED, play};
-use millrace_tier::format::{INDEX, LOG, Manifest, ObjectId};
+use millrace_tier::format::{LOG, Manifest, ObjectId};
 
 /// The time at which the simulation begins.
 pub(crate) const NOW_MS: i64 = 1_767_225_600_000;
@@ -26,11 +26,11 @@ pub(crate) fn manifest(run: &Run) -> Manifest {
     run.manifest().expect("something is uploaded").clone()
 }
 
-fn set_store_down(run: &Run) {
+pub(crate) fn set_store_down(run: &Run) {
     run.store.lock().faults.unavailable = 1_000;
 }
 
-fn error_at(run: &mut Run, offset: i64) -> Checked<Option<ErrorCode>> {
+pub(crate) fn error_at(run: &mut Run, offset: i64) -> Checked<Option<ErrorCode>> {
     let data = run.fetch(run.leader(TIERED), &[(TIERED, offset)], 1 << 20, false)?;
     Ok(ErrorCode::from_code(data[0].error_code))
 }
@@ -281,8 +281,8 @@ fn a_corrupt_object_fails_its_own_reads_only() -> Checked {
     let mut run = filled(1)?;
     let manifest = manifest(&run);
     let entries: Vec<_> = manifest.entries().collect();
-    for (entry, suffix) in [(entries[0], LOG), (entries[entries.len() - 1], INDEX)] {
-        let key = manifest.prefix.object(entry.id, suffix);
+    let last_index = entries[entries.len() - 1].keys(manifest.prefix).last().unwrap();
+    for key in [entries[0].batches_key(manifest.prefix), last_index] {
         // The batch's own checksum does not cover its first byte.
         run.store
             .lock()

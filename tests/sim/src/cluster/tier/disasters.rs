@@ -41,12 +41,12 @@ impl Run {
         self.continue_from_leaders(self.uploaded())
     }
 
-    fn uploaded(&self) -> [i64; 2] {
+    pub(super) fn uploaded(&self) -> [i64; 2] {
         self.seen.manifests.each_ref().map(|it| it.as_ref().map_or(0, |it| it.end.0))
     }
 
     /// Shortens the model to what the leaders have, which must reach `least` in both topics.
-    fn continue_from_leaders(&mut self, least: [i64; 2]) -> Checked {
+    pub fn continue_from_leaders(&mut self, least: [i64; 2]) -> Checked {
         let ends = [self.list_offset(TIERED, -1)?, self.list_offset(COMPACTED, -1)?];
         if ends[0] < least[0] || ends[1] < least[1] {
             return Err(format!("the logs end at {ends:?}, but {least:?} were uploaded"));
@@ -61,16 +61,18 @@ impl Run {
     pub fn elect_uncleanly(&mut self, is_store_down: bool) -> Checked {
         self.heal();
         self.produce(2)?;
+        self.produce_keyed(1)?;
         self.wait_for_replicas()?;
         self.configure(&[("unclean.leader.election.enable", "true")])?;
         self.cluster.nodes[1].kill(u64::MAX);
         self.produce(10)?;
+        self.produce_keyed(4)?;
         self.end_transactions()?;
         let pause_ms = self.rng().below(1_000);
         self.pass(pause_ms)?;
         self.cluster.nodes[2].kill(u64::MAX);
         self.cluster.nodes[1].pause(0);
-        let least = if is_store_down { 0 } else { self.tier_end() };
+        let least = if is_store_down { [0, 0] } else { self.uploaded() };
         (self.store.lock().faults.unavailable, self.seen.may_truncate) =
             (1_000 * u32::from(is_store_down), true);
         let request =
@@ -79,7 +81,7 @@ impl Run {
             run.call(0, &request, 2)?;
             Ok((run.leader(TIERED) == 1 && run.leader(COMPACTED) == 1).then_some(()))
         })?;
-        self.continue_from_leaders([least, 0])?;
+        self.continue_from_leaders(least)?;
         self.produce(3)?;
         self.cluster.nodes[2].pause(0);
         self.settle()?;

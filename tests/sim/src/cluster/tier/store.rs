@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use millrace_io::{Completion, Now, Op};
 use millrace_replication::controller::tier::tier_id;
-use millrace_tier::format::{INDEX, LOG, Manifest, PAGE, Prefix};
+use millrace_tier::format::{Entry, Manifest, PAGE, Prefix};
 use millrace_tier::task::{Io, Tasks};
 use millrace_tier::{has_group_state, inspect, manifest};
 
@@ -24,6 +24,8 @@ pub(super) struct Seen {
     pub manifests: [Option<Manifest>; 2],
     /// Whether an unclean election is in progress, which may truncate the tier.
     pub may_truncate: bool,
+    /// Whether the store was damaged on purpose, which ends its invariants.
+    pub is_damaged: bool,
     /// The files that commands have written.
     pub files: Vec<(PathBuf, Bytes)>,
 }
@@ -75,6 +77,9 @@ impl Run {
 
     pub(super) fn check_store(&mut self) -> Checked {
         let changed = std::mem::take(&mut self.store.lock().changed);
+        if self.seen.is_damaged {
+            return Ok(());
+        }
         for (slot, name) in
             [TIERED, COMPACTED].into_iter().enumerate().filter(|_| !changed.is_empty())
         {
@@ -120,6 +125,12 @@ impl Run {
         {
             return Err(format!("the entries are not contiguous in {new:?}"));
         }
+        let is_dense =
+            self.cluster.image().topic(TIERED).is_some_and(|it| it.id == new.prefix.partition.0);
+        let is_skipped = |entry: &Entry| entry.bytes == 0 && !self.seen.may_truncate;
+        if is_dense && new.entries().any(is_skipped) {
+            return Err(format!("a gap is committed in {new:?}"));
+        }
         let bucket = self.store.lock();
         let missing = keys_of(new).find(|key| !bucket.objects.contains_key(key));
         missing.map_or(Ok(()), |key| Err(format!("the manifest names {key}, which does not exist")))
@@ -147,8 +158,9 @@ impl Run {
         {
             return Err(format!("the tier starts at {}, after its log", manifest.start));
         }
-        let mut objects =
-            manifest.entries().map(|it| &bucket.objects[&manifest.prefix.object(it.id, LOG)].0);
+        let mut objects = manifest.entries().map(|entry| {
+            &bucket.objects[&entry.batches_key(manifest.prefix)].0[..entry.bytes as usize]
+        });
         let end =
             objects.try_fold(0, |offset, records| self.model.check_records(offset, records))?;
         (end.max(self.model.deletable) >= self.end())
@@ -157,8 +169,7 @@ impl Run {
     }
 }
 
-fn keys_of(manifest: &Manifest) -> impl Iterator<Item = String> {
-    let entries = manifest.entries().flat_map(|it| [(it.id, LOG), (it.id, INDEX)]);
-    let pages = manifest.pages.iter().map(|it| (it.id, PAGE));
-    entries.chain(pages).map(|(id, suffix)| manifest.prefix.object(id, suffix))
+pub(super) fn keys_of(manifest: &Manifest) -> impl Iterator<Item = String> {
+    let pages = manifest.pages.iter().map(|page| manifest.prefix.object(page.id, PAGE));
+    manifest.entries().flat_map(|entry| entry.keys(manifest.prefix)).chain(pages)
 }

@@ -61,6 +61,13 @@ pub fn claim(loaded: &Loaded, machine: &Machine) -> io::Result<()> {
         return Err(io::Error::other(reason));
     }
 
+    if loaded.cluster_id.as_ref().is_some_and(|id| *id != properties.cluster_id) {
+        let id = &properties.cluster_id;
+        return Err(io::Error::other(format!(
+            "its cluster is a new one; give all nodes CLUSTER_ID={id}"
+        )));
+    }
+
     // The shards derive their ids from the same seed.
     let directory_id = Random::new(!machine.seed).uuid();
     if layout.contents != Contents::Partitions {

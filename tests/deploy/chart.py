@@ -269,9 +269,8 @@ def restored() -> None:
     release.millrace("produce orders", text="old\n")
     until("the record is uploaded", lambda: any((WORK / "restored").rglob("*.aux")))
     until("it is committed", lambda: re.search(r"tiered\W+0\W+1\b", release.millrace(f"tier status --url {url}")))
-    release.kubelet.killed |= release.names(0, 1, 2)
+    release.end()
     run("helm", KUBECONFIG, "uninstall", "restored", "--namespace=restored")
-    release.delete(0, 1, 2)
     claims = f"{release.core}/persistentvolumeclaims"
     release.call("DELETE", claims)
     until("the claims are gone", lambda: not release.call("GET", claims)["items"])

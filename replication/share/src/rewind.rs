@@ -5,14 +5,14 @@ use std::ops::Range;
 
 use millrace_io::WallMs;
 
+use crate::ShareKey;
 use crate::record::{Record, Stored};
-use crate::{DeliveryState, ShareKey, ShareState, StateBatch};
 
 #[derive(Clone, Debug, Default)]
 struct Versions {
     latest: Stored,
     /// The state after the last record that may be restored.
-    kept: ShareState,
+    kept: Stored,
 }
 
 /// The replayed state of the share partitions.
@@ -48,11 +48,11 @@ impl Rewind {
         }
 
         // A reset to an earlier offset skips nothing.
-        let latest = &versions.latest.state;
+        let latest = &versions.latest;
         if is_kept {
             versions.kept = latest.clone();
-        } else if latest.start_offset < versions.kept.start_offset {
-            versions.kept = latest.summary();
+        } else if latest.state.start_offset < versions.kept.state.start_offset {
+            versions.kept = Stored { state: latest.state.summary(), ..*latest };
         }
         self.0.insert(share, versions);
     }
@@ -66,21 +66,20 @@ impl Rewind {
         let rewound = self.0.into_iter().filter_map(|(share, Versions { mut latest, kept })| {
             let log = offsets(&share)?;
             let from = latest.state.start_offset;
-            let to = if kept.start_offset < 0 { log.start } else { kept.start_offset };
-            let to = to.min(log.end).min(from);
+            let start =
+                if kept.state.start_offset < 0 { log.start } else { kept.state.start_offset };
+            let before = std::mem::replace(&mut latest.state.batches, kept.state.batches);
+            latest.state.start_offset = start.min(from);
+            latest.state.delivery_complete_count = i32::MAX;
+            latest.state.truncate(log.end);
 
-            let mut batches = kept.batches;
-            batches.retain_mut(|batch| {
-                batch.last_offset = batch.last_offset.min(log.end - 1);
-                batch.first_offset <= batch.last_offset
-            });
-            if to == from && batches == latest.state.batches {
+            let to = latest.state.start_offset;
+            if to == from && before == latest.state.batches {
                 return None;
             }
 
-            latest.state.start_offset = to;
-            latest.state.delivery_complete_count = count_finished(&batches);
-            latest.state.batches = batches;
+            // This time decides which losses of the log the coordinator applies to the state.
+            latest.created = kept.created;
             let (key, value) = latest.next_snapshot(now).encode(&share);
             Some(Rewound { share, from, to, key, value })
         });
@@ -88,18 +87,12 @@ impl Rewind {
     }
 }
 
-fn count_finished(batches: &[StateBatch]) -> i32 {
-    let states = [DeliveryState::Acknowledged as i8, DeliveryState::Archived as i8];
-    let finished = batches.iter().filter(|batch| states.contains(&batch.delivery_state));
-    let count: i64 = finished.map(|batch| batch.last_offset - batch.first_offset + 1).sum();
-    i32::try_from(count).unwrap_or(i32::MAX)
-}
-
 #[cfg(test)]
 mod tests {
     use millrace_wire::Uuid;
 
     use super::*;
+    use crate::{DeliveryState, StateBatch};
 
     /// Replays start offsets, above each of which the next five offsets are acknowledged. Returns
     /// the new start offset and number of finished offsets for a log with the offsets 3 to 49.

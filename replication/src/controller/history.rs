@@ -9,6 +9,7 @@ use std::fmt;
 
 use super::tier::{DELETED, HISTORY, STORE_ID, store_id};
 use crate::image::Image;
+use crate::loss;
 use crate::record::{ConfigRecord, Record};
 use crate::types::ResourceType;
 
@@ -87,7 +88,7 @@ pub fn annotate(image: &Image, records: &mut Vec<Record>, controller: u64) {
 /// Leaders, ISRs and registrations do not count, because a restore replaces them.
 fn is_counted(record: &Record) -> bool {
     if let Record::Config(setting) = record {
-        return !setting.name.starts_with(DELETED);
+        return ![DELETED, loss::SETTING].iter().any(|prefix| setting.name.starts_with(prefix));
     }
     matches!(
         record,

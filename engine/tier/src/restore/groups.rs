@@ -11,6 +11,7 @@ use millrace_coordinator::{COPIED_EPOCH, GroupRecord, OffsetKey, OffsetValue};
 use millrace_engine::{AbortedTxn, BatchBuilder, BatchIter, BatchSpec, OpenBatch, ProducerId};
 use millrace_io::WallMs;
 use millrace_replication::Image;
+use millrace_replication::loss::Losses;
 use millrace_share::{Rewind, SHARE_STATE_TOPIC};
 
 use super::cutoff::Discarded;
@@ -97,9 +98,10 @@ impl Groups {
         let previous = self.commits.remove(&key).and_then(|commit| commit.kept);
         let Some(latest) = value else { return };
 
-        // A reset to an earlier offset skips nothing.
-        let is_reset = previous.as_ref().is_some_and(|kept| latest.offset <= kept.offset);
-        let kept = if is_kept || is_reset { Some(latest.clone()) } else { previous };
+        // A reset to an earlier offset skips nothing, so it is never discarded.
+        let previous =
+            previous.map(|kept| OffsetValue { offset: kept.offset.min(latest.offset), ..kept });
+        let kept = if is_kept { Some(latest.clone()) } else { previous };
         self.commits.insert(key, Commit { latest, kept });
     }
 
@@ -108,7 +110,7 @@ impl Groups {
         for (key, value) in self.pending.remove(&producer).unwrap_or_default() {
             if let Some(commit) = self.commits.get_mut(&(key.group, key.topic, key.partition))
                 && !self.discarded.contains(time_ms)
-                && commit.kept.as_ref().is_none_or(|kept| kept.offset < value.offset)
+                && commit.kept.as_ref().is_none_or(|kept| kept.offset <= value.offset)
             {
                 commit.kept = Some(value);
             }
@@ -125,7 +127,7 @@ impl Groups {
         let commits = self.commits.into_iter().filter_map(|((group, topic, partition), commit)| {
             let log = logs.get(&(image.topic(&topic)?.id, partition))?;
             let from = commit.latest.offset;
-            let value = commit.moved_into(log)?;
+            let value = commit.moved_into(log, &Losses::of(image, &topic, partition))?;
             let key = OffsetKey { group: group.clone(), topic: topic.clone(), partition };
             let moved = MovedOffset { group, topic, partition, from, to: value.offset };
             let record = GroupRecord::Offset(key, Some(value));
@@ -150,11 +152,13 @@ impl Groups {
 
 impl Commit {
     /// Returns the commit that replaces the latest one, if that is too new.
-    fn moved_into(self, log: &Range<i64>) -> Option<OffsetValue> {
+    fn moved_into(self, log: &Range<i64>, losses: &Losses) -> Option<OffsetValue> {
         let Self { latest, kept } = self;
+        let offset = kept.as_ref().map_or(log.start, |kept| {
+            kept.offset.min(losses.limit(kept.commit_timestamp).unwrap_or(i64::MAX))
+        });
         // An offset below the start would make a consumer apply `auto.offset.reset`.
-        let offset =
-            kept.as_ref().map_or(log.start, |kept| kept.offset.max(log.start)).min(log.end);
+        let offset = offset.clamp(log.start, log.end);
         // A mirror updates only the offsets that it has copied.
         let leader_epoch = if latest.leader_epoch == COPIED_EPOCH { COPIED_EPOCH } else { -1 };
         let commit_timestamp = latest.commit_timestamp;

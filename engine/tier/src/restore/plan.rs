@@ -1,6 +1,6 @@
 //! Decides what a restore brings back and lists what it loses. Planning only reads the store.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use millrace_io::WallMs;
@@ -10,6 +10,7 @@ use super::cutoff::{Discarded, Reports};
 use super::settings::{AddedSettings, BrokerDefaults};
 use super::{PARTITIONS_MAX, Survey};
 use crate::backup::{self, Backup, BackupId};
+use crate::format::Prefix;
 use crate::inspect::Catalog;
 use crate::task::{Io, concurrently};
 use crate::{Error, Result, has_group_state};
@@ -99,10 +100,11 @@ impl Plan {
     pub async fn read(io: &Io, options: &Options) -> Result<Self> {
         let catalog = Catalog::read_backup(io, options.backup).await?;
         let chosen = Backup { id: catalog.backup, image: catalog.image.clone() };
-        let mut later = backup::list(io).await?;
-        later.retain(|id| *id > chosen.id);
+        let mut earlier = backup::list(io).await?;
+        let later = earlier.split_off(earlier.partition_point(|id| *id <= chosen.id));
         let newest = Backup::newest(io, &later).await?.unwrap_or_else(|| chosen.clone());
         let mut warnings = compare(&chosen, &newest);
+        warnings.extend(left_behind(io, &chosen, &earlier).await?);
 
         // A running cluster uploads meanwhile, so the reports must be older than the manifests.
         let reports = Reports::read(io, &newest).await?;
@@ -174,6 +176,31 @@ fn compare(chosen: &Backup, newest: &Backup) -> Vec<String> {
         format!("{}: the newest backup lacks it, so its records may have been deleted", topic.name)
     });
     added.chain(changed).chain(removed).collect()
+}
+
+/// Describes the topics that are still in the store, but that only earlier generations have.
+async fn left_behind(io: &Io, chosen: &Backup, earlier: &[BackupId]) -> Result<Vec<String>> {
+    let generations: Vec<_> =
+        earlier.chunk_by(|one, other| one.generation == other.generation).collect();
+    let mut warnings = BTreeMap::new();
+    for ids in generations {
+        if ids[0].generation == chosen.id.generation {
+            break;
+        }
+        let Some(last) = Backup::newest(io, ids).await? else { continue };
+
+        for name in last.topics_unknown_to(&chosen.image) {
+            let topic = last.image.topic(name).expect("the name is from this backup").id;
+            let is_missing = chosen.image.topic_by_id(topic).is_none();
+            if is_missing && !io.list(&Prefix::of_topic(topic, None)).await?.is_empty() {
+                warnings.insert(
+                    topic,
+                    format!("{name}: it is left out, but --backup {} has it", last.id),
+                );
+            }
+        }
+    }
+    Ok(warnings.into_values().collect())
 }
 
 fn empty_topics(partitions: &[Survey]) -> impl Iterator<Item = String> {

@@ -57,6 +57,7 @@ impl Survey {
         for _ in 0..ATTEMPTS {
             survey.manifest = load_what_exists(io, prefix).await?;
             keys = io.list(&prefix.to_string()).await?.into_iter().collect();
+            remove_damaged_end(io, &survey.manifest, &mut keys).await?;
             if is_consistent(&survey.manifest, &keys) {
                 return Ok(survey);
             }
@@ -109,7 +110,9 @@ impl Survey {
         self.manifest.epochs.truncate_from_end(end);
         self.is_shortened = end < stored.end || ids.last().is_some_and(|id| id.base > end);
         if self.is_shortened {
-            self.report(&format!("uploaded offsets from {end} on are lost: objects are missing"));
+            self.report(&format!(
+                "uploaded offsets from {end} on are lost: objects are missing or corrupt"
+            ));
         }
         if let Some(from) = self.unnamed_from {
             self.report(&format!(
@@ -210,6 +213,22 @@ impl Survey {
 
     fn report(&mut self, finding: &str) {
         self.findings.push(format!("{}: {finding}", self.name()));
+    }
+}
+
+/// Treats the last entry as missing if its index is corrupt, because a log continues from that index.
+async fn remove_damaged_end(
+    io: &Io,
+    manifest: &Manifest,
+    keys: &mut BTreeSet<String>,
+) -> Result<()> {
+    match read::last_index(io, manifest).await {
+        Err(error) if error.is_damage() => {
+            let last = manifest.entries().next_back().map(|entry| entry.id);
+            keys.retain(|key| ObjectId::of_key(key) != last);
+            Ok(())
+        }
+        result => result.map(drop),
     }
 }
 

@@ -149,6 +149,21 @@ fn pruning_keeps_the_state_of_idle_partitions_and_drops_deleted_topics() {
 }
 
 #[test]
+fn pruning_keeps_the_history_that_a_restore_needs() {
+    let mut rig = Rig::load(&[]);
+    rig.coordinator = ShareCoordinator::new(CoordinatorConfig { history_ms: 50, ..CONFIG });
+    rig.coordinator.on_loaded(at(0), 0);
+    rig.send(1, INITIALIZE);
+    rig.call(1, StateOperation::Write(state(4, &[]))).unwrap();
+
+    for (ms, log_start) in [(100, 0), (149, 0), (150, 2)] {
+        rig.coordinator.on_timer(at(ms), |_| false);
+        rig.settle();
+        assert_eq!(rig.log_start, log_start);
+    }
+}
+
+#[test]
 fn a_request_that_has_timed_out_gets_one_response_and_is_not_started() {
     let mut rig = Rig::load(&[]);
     rig.send(1, INITIALIZE);

@@ -288,3 +288,30 @@ fn group_returns_to_the_last_report_of_a_broker_that_has_lost_the_store() -> Che
     assert_eq!(moved_to(&mut run)?, Some(10));
     Ok(())
 }
+
+#[test]
+fn truncated_last_index_ends_the_partition_before_its_entry() -> Checked {
+    let mut run = with_many_entries()?;
+    let last = manifest(&run).entries().next_back().unwrap().id;
+    for (key, (content, _)) in &mut run.store.lock().objects {
+        if ObjectId::of_key(key) == Some(last) {
+            content.truncate(10);
+        }
+    }
+
+    restore(&mut run, take_over())?;
+    assert_eq!(run.list_offset(TIERED, -1)?, last.base.0);
+    Ok(())
+}
+
+#[test]
+fn plan_names_the_backup_of_a_topic_that_an_earlier_restore_left_out() -> Checked {
+    let mut run = filled(1)?;
+    run.produce_keyed(3)?;
+    run.settle()?;
+
+    let first = restore(&mut run, Options { excluded: vec![COMPACTED.into()], ..take_over() })?;
+    run.pass(3_000)?;
+    assert!(has_warning(&mut run, &format!("--backup {} has it", first.plan.catalog.backup))?);
+    Ok(())
+}

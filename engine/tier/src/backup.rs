@@ -280,7 +280,8 @@ mod tests {
         }
 
         let ages: Vec<i64> = backups.iter().map(|(id, _)| MINUTES - id.number).collect();
-        assert_eq!(ages[..2], [MINUTES - 7, 4 * 24 * 60 + 1]);
+        // The second one has the state at the start of the retention time.
+        assert_eq!(ages[..2], [MINUTES - 7, 5 * 24 * 60 + 1]);
         for minutes in [0, 9, 31, 5 * 60 + 1, 2 * 24 * 60 + 1] {
             assert!(ages.contains(&minutes), "{minutes}: {ages:?}");
         }

@@ -78,6 +78,10 @@ class Load:
         consumer.close()
         retry(producer.init_transactions)
         for number in itertools.takewhile(lambda _: not self.stopping.is_set(), itertools.count()):
+            # A mirror copies no offset that lies beyond its partition's end.
+            while number > self.rounds:
+                if self.stopping.wait(0.005):
+                    return
             producer.begin_transaction()
             try:
                 for partition in PARTITIONS:
@@ -105,7 +109,7 @@ def retry(call, *arguments):
     return call(*arguments, 30)
 
 
-def roll(it, load, program):
+def roll(it, load, program, after_each=lambda: None):
     """Restarts the nodes with `program`, one at a time. Both producers must make progress after each."""
     for node in it.nodes:
         it.checks.true(f"node {node.id} stops cleanly", node.stop())
@@ -114,16 +118,31 @@ def roll(it, load, program):
         load.wait("the cluster can spare a node", lambda: all(other.get("/insync") for other in it.nodes))
         due = len(load.committed) + 10
         load.wait("transactions commit", lambda due=due: len(load.committed) >= due)
+        after_each()
         print(f"node {node.id} runs {program}: {load.rounds} rounds, {len(load.committed)} commits", flush=True)
 
 
-def rolling_upgrade(it):
+def start_old_nodes(it):
     it.settings["transaction.state.log.num.partitions"] = 3
     for _ in range(3):
         node = it.node()
         node.program = OLD
         it.start(node, *it.nodes[:-1][:1])
     it.wait("three nodes vote", lambda: len(it.voters()) == 3)
+
+
+def verify(it, load):
+    """Checks that a cluster has the records and the group's offset of a load that has finished."""
+    for partition in PARTITIONS:
+        it.holds(numbers(0, load.rounds), name="plain", partition=partition)
+        it.holds([b"%d" % number for number in load.committed], name="transactional", partition=partition)
+    (offset,) = it.consumer().committed([TopicPartition("plain", 0)], 30)
+    it.checks.equal("the group's offset", offset.offset, load.committed[-1])
+    print(f"{load.rounds * len(PARTITIONS)} records, {len(load.committed)} commits and {load.aborted} aborts verified")
+
+
+def rolling_upgrade(it):
+    start_old_nodes(it)
     replicas = [it.nodes[first:] + it.nodes[:first] for first in PARTITIONS]
     for name in ("plain", "transactional"):
         it.topic(*replicas, name=name, min_insync_replicas=2)
@@ -140,13 +159,8 @@ def rolling_upgrade(it):
     )
     roll(it, load, MILLRACE)
     load.finish()
-
-    for partition in PARTITIONS:
-        it.holds(numbers(0, load.rounds), name="plain", partition=partition)
-        it.holds([b"%d" % number for number in load.committed], name="transactional", partition=partition)
-    (offset,) = it.consumer().committed([TopicPartition("plain", 0)], 30)
-    it.checks.equal("the group's offset", offset.offset, load.committed[-1])
-    print(f"{load.rounds * len(PARTITIONS)} records, {len(load.committed)} commits and {load.aborted} aborts verified")
+    verify(it, load)
 
 
-run(lambda folder: play([rolling_upgrade], folder))
+if __name__ == "__main__":
+    run(lambda folder: play([rolling_upgrade], folder))

@@ -145,6 +145,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         &[
             "millrace",
             "millrace-authorizer",
+            "millrace-cli",
             "millrace-codegen",
             "millrace-coordinator",
             "millrace-engine",

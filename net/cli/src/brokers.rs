@@ -6,7 +6,7 @@
 pub(crate) mod disk;
 pub(crate) mod drained;
 pub(crate) mod moves;
-pub(crate) mod plan;
+pub mod plan;
 mod recover;
 pub(crate) mod status;
 pub(crate) mod throttle;

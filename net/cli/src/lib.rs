@@ -56,6 +56,7 @@ use std::process::ExitCode;
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
 
+pub use brokers::plan;
 use connection::Common;
 use error::CliError;
 

@@ -11,8 +11,10 @@
 
 pub mod boundaries;
 mod client;
+mod command;
 mod controller;
 pub mod cost;
+pub mod disaster;
 mod disks;
 pub mod exhaustion;
 pub mod gaps;

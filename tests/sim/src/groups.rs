@@ -12,7 +12,7 @@ mod member;
 mod modern;
 mod offsets;
 mod plan;
-mod wire;
+pub(crate) mod wire;
 mod writer;
 
 use std::collections::{BTreeMap, BTreeSet};

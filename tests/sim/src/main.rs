@@ -11,6 +11,7 @@
 //!   --share         a cluster with the workers of a share group
 //!   --tier          one or three nodes with tiered storage and a faulty object store
 //!   --mirror        one or three nodes that mirror another cluster and are promoted
+//!   --disaster      tiering, a mirror, transactions and groups under an operator's repairs
 //!   --boundaries    boundary values in every field of every request, and restarts
 //!   --bad-source    boundary values in the responses of a mirror's source
 //!   --bad-store     boundary values in the objects of a store
@@ -65,6 +66,7 @@ enum Kind {
     Moves,
     Tier,
     Mirror,
+    Disaster,
     Boundaries,
     BadSource,
     BadStore,
@@ -127,6 +129,7 @@ fn options(mut args: impl Iterator<Item = String>) -> Result<Options, String> {
             "--share" => options.kind = Kind::Share,
             "--tier" => options.kind = Kind::Tier,
             "--mirror" => options.kind = Kind::Mirror,
+            "--disaster" => options.kind = Kind::Disaster,
             "--boundaries" => options.kind = Kind::Boundaries,
             "--bad-source" => options.kind = Kind::BadSource,
             "--bad-store" => options.kind = Kind::BadStore,
@@ -137,7 +140,7 @@ fn options(mut args: impl Iterator<Item = String>) -> Result<Options, String> {
             other => {
                 let known = "--seeds --start --time --broker --log --cluster --quorum --power \
                              --share --transactions --moves --tier --mirror --boundaries \
-                             --bad-source --bad-store --tell --all --plant";
+                             --disaster --bad-source --bad-store --tell --all --plant";
                 return Err(format!("{other} is none of {known}"));
             }
         }
@@ -156,6 +159,7 @@ impl Options {
             Kind::Share => " --share",
             Kind::Tier => " --tier",
             Kind::Mirror => " --mirror",
+            Kind::Disaster => " --disaster",
             Kind::Boundaries => " --boundaries",
             Kind::BadSource => " --bad-source",
             Kind::BadStore => " --bad-store",
@@ -217,6 +221,7 @@ fn play(options: &Options, seed: u64) -> Outcome {
         Kind::Moves => millrace_sim::moves::play(seed, report),
         Kind::Tier => cluster::tier::play(seed, report),
         Kind::Mirror => cluster::mirror::play(seed, report),
+        Kind::Disaster => cluster::disaster::play(seed, options.cluster_plant, report).0,
         Kind::Boundaries => cluster::boundaries::play(seed, options.cluster_plant, report).0,
         Kind::BadSource => cluster::mirror::boundaries::play(seed, report),
         Kind::BadStore => cluster::tier::boundaries::play(seed, report),

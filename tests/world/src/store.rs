@@ -67,6 +67,12 @@ pub struct Bucket {
 }
 
 impl Bucket {
+    /// Returns another bucket with the same objects, and without faults or requests in flight.
+    #[must_use]
+    pub fn snapshot(&self) -> Self {
+        Self { objects: self.objects.clone(), versions: self.versions, ..Self::default() }
+    }
+
     /// Lets the late requests take effect that are due at `time`, in nanoseconds.
     pub fn pass_to(&mut self, time: u64) {
         let due: Vec<_> = self.late.extract_if(.., |it| it.0 <= time).collect();

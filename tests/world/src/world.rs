@@ -73,6 +73,10 @@ pub struct World<M> {
     pub(crate) incarnation: u64,
     listening: u16,
     pub(crate) is_veiled: bool,
+    /// The probability that the available bytes of a stream travel in one piece, per mille.
+    pub(crate) unsplit: u32,
+    /// The longest duration of a turn without a stall.
+    turn_ns_max: u64,
     /// The number of failed syncs, whether or not their completions were delivered.
     pub(crate) sync_failures: u64,
     /// The pending one-time failures and their directories.
@@ -151,6 +155,8 @@ impl<M> World<M> {
             incarnation: 0,
             listening: config.listening,
             is_veiled: config.is_veiled,
+            unsplit: 600,
+            turn_ns_max: 20_000,
             sync_failures: 0,
             breaks: Vec::new(),
             broken: Vec::new(),
@@ -193,7 +199,7 @@ impl<M> World<M> {
             self.submit_one(shard, op);
         }
         // The turn consumed time, during which other events continued.
-        let mut pause = self.rng.between(500, 20_000);
+        let mut pause = self.rng.between(500, self.turn_ns_max);
         if self.rng.chance(self.faults.stall) {
             pause += self.rng.below(self.faults.stall_ms_max.max(1) * 1_000_000);
         }
@@ -354,6 +360,13 @@ impl<M> World<M> {
     /// Returns the simulated disk mutably, to set up or corrupt files.
     pub const fn disk_mut(&mut self) -> &mut Disk {
         &mut self.disk
+    }
+
+    /// Saves turns in a run that is not about framing or fine timing. Streams are not split at
+    /// random, and a turn takes long enough for several completions to arrive.
+    pub const fn coarsen(&mut self) {
+        self.unsplit = 1_000;
+        self.turn_ns_max = 1_000_000;
     }
 
     /// Connects the machine to an object store.

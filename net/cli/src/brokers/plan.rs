@@ -10,8 +10,10 @@ use crate::selector::{Partitions, TopicPartition};
 
 /// A broker that may hold replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Host {
+pub struct Host {
+    /// The broker's id.
     pub id: i32,
+    /// The broker's rack.
     pub rack: Option<String>,
     /// A broker that is down gets no new replicas, but keeps its own because it may only be
     /// restarting.
@@ -20,16 +22,21 @@ pub(crate) struct Host {
 
 /// A partition and its replicas, with the preferred leader first.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Placed {
+pub struct Placed {
+    /// The topic's name.
     pub topic: String,
+    /// The partition's index.
     pub partition: i32,
+    /// The ids of the brokers.
     pub replicas: Vec<i32>,
 }
 
 /// A change to the set or the order of a partition's replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Move {
+pub struct Move {
+    /// The partition with its current replicas.
     pub from: Placed,
+    /// The new replicas.
     pub to: Vec<i32>,
 }
 
@@ -81,7 +88,7 @@ pub(crate) fn replicate(
 
 /// Evens out replicas and leaders. Each partition gets at least `replicas_min` replicas if there
 /// are enough hosts.
-pub(super) fn balance(hosts: &[Host], placed: &[Placed], replicas_min: usize) -> Vec<Move> {
+pub fn balance(hosts: &[Host], placed: &[Placed], replicas_min: usize) -> Vec<Move> {
     let mut plan = Plan::new(hosts, placed, replicas_min);
     plan.even_replicas();
     plan.even_leaders();
@@ -89,7 +96,7 @@ pub(super) fn balance(hosts: &[Host], placed: &[Placed], replicas_min: usize) ->
 }
 
 /// Moves the replicas of `broker` to `hosts`, which must not include it.
-pub(super) fn drain(hosts: &[Host], placed: &[Placed], broker: i32) -> Vec<Move> {
+pub fn drain(hosts: &[Host], placed: &[Placed], broker: i32) -> Vec<Move> {
     let mut moves = Plan::new(hosts, placed, 1).moves(placed);
     moves.retain(|it| it.from.replicas.contains(&broker));
     moves

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use bytes::{Buf, Bytes, BytesMut};
 use millrace_io::ListenerId;
+use millrace_net::ApiKey;
 use millrace_world::{ClientId, Rng};
 
 use super::node::{self, PLAYED};
@@ -44,7 +45,16 @@ enum Packet {
 /// Something of each direction between two machines.
 type Directions = [[u64; PLAYED + 1]; PLAYED + 1];
 
+/// A node whose Fetch requests never reach another node. All other requests do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Starved {
+    pub follower: usize,
+    pub leader: usize,
+}
+
 pub(super) struct Network {
+    /// It requires streams that are not split.
+    pub starved: Option<Starved>,
     /// With the beginning of a frame, where frames are cut.
     peers: BTreeMap<Link, (Peer, BytesMut)>,
     /// By their arrival, and in the order of sending.
@@ -68,6 +78,7 @@ impl Network {
     pub(super) fn new(rng: &mut Rng) -> Self {
         let longest = [MS / 10, MS, 10 * MS][rng.index(3)];
         Self {
+            starved: None,
             peers: BTreeMap::new(),
             packets: BTreeMap::new(),
             sent: 0,
@@ -203,6 +214,9 @@ impl Cluster {
         let Some((peer, buffer)) = self.network.peers.get_mut(&link) else { return Ok(()) };
         let peer = *peer;
         match peer {
+            Peer::Server(to)
+                if self.network.starved == Some(Starved { follower: from, leader: to.0 })
+                    && bytes.get(4..6) == Some(&(ApiKey::Fetch as i16).to_be_bytes()) => {}
             Peer::Server(to) if let Some(rewrite) = self.terms.plant.request_rewriter() => {
                 for frame in frames(buffer, &bytes) {
                     let packet = Packet::Bytes(to, rewrite(&frame).into());

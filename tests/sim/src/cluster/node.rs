@@ -23,7 +23,7 @@ use super::controller::{SESSION_MS, TOPIC};
 use super::cost::Meter;
 use super::terms::{Control, Naming, Scenario, Terms};
 use super::watchdog::Watchdog;
-use super::{SECOND, boundaries};
+use super::{SECOND, boundaries, disaster};
 use crate::{moves, setup};
 
 /// Of the first of [`LISTENERS`]; the other one has the next.
@@ -56,6 +56,10 @@ pub(super) struct Node {
     pub(super) host: String,
     /// The limit on open files of each of its processes.
     pub(super) descriptors_max: Option<usize>,
+    /// Whether `--join` lists all nodes of an existing cluster, so that an empty disk joins it.
+    pub(super) joins_all: bool,
+    /// The `CLUSTER_ID` in the environment of its processes.
+    pub(super) preset_cluster_id: Option<String>,
     /// Processes that were started.
     pub(super) incarnations: u64,
     pub(super) world: World<MessageBatch>,
@@ -103,6 +107,9 @@ impl Node {
             boot_id: 1,
             host: host_of(index),
             descriptors_max: None,
+            joins_all: false,
+            preset_cluster_id: (terms.control == Control::Configured)
+                .then(|| CLUSTER_ID.to_owned()),
             incarnations: 0,
             world,
             shards: Vec::new(),
@@ -127,6 +134,7 @@ impl Node {
         let first = if self.index < nodes { 0 } else { nodes };
         let (controllers, listener) = match control {
             Control::First if self.terms.naming() == Naming::SoleVoter => (0..1, 1),
+            Control::Joined if self.joins_all => (0..nodes, 0),
             Control::First | Control::Joined if self.index == first => return None,
             Control::First | Control::Joined => (first..first + 1, 0),
             Control::Played => (PLAYED..PLAYED + 1, 1),
@@ -139,17 +147,18 @@ impl Node {
             heartbeat_ms: SESSION_MS / 2,
             incarnation: None,
             is_joining: control == Control::Joined,
-            controller_role: controllers.contains(&self.index).then(|| ControllerRole {
-                voters: controllers.map(|index| (id_of(index), address(index))).collect(),
-                has_broker: self.index < self.terms.brokers(),
+            controller_role: (listener > 0 && controllers.contains(&self.index)).then(|| {
+                ControllerRole {
+                    voters: controllers.map(|index| (id_of(index), address(index))).collect(),
+                    has_broker: self.index < self.terms.brokers(),
+                }
             }),
         })
     }
 
-    fn setup(&mut self) -> Setup {
+    fn settings(&self) -> Vec<(&'static str, String)> {
         let contract = if self.terms.is_synced { "group-commit" } else { "page-cache" };
         let session_ms = SESSION_MS.to_string();
-        let is_tiered = self.terms.scenario == Scenario::Tiered;
         let settings = [
             ("millrace.durability", contract),
             ("broker.session.timeout.ms", &session_ms),
@@ -170,10 +179,18 @@ impl Node {
         }
         if self.terms.scenario == Scenario::Boundaries {
             settings.extend(boundaries::SETTINGS.map(|(name, value)| (name, value.to_owned())));
+        } else if self.terms.scenario == Scenario::Disaster {
+            settings.extend(disaster::SETTINGS.map(|(name, value)| (name, value.to_owned())));
         } else if self.terms.is_scripted() {
             // A scripted client writes its own transaction markers.
             settings.push(("transaction.partition.verification.enable", "false".to_owned()));
         }
+        settings
+    }
+
+    fn setup(&mut self) -> Setup {
+        let settings = self.settings();
+        let is_tiered = self.terms.scenario == Scenario::Tiered;
         let endpoint = |(name, port): (&str, u16)| Endpoint {
             name: name.to_owned(),
             host: if port == PORT { self.host.clone() } else { host_of(self.index) },
@@ -192,7 +209,7 @@ impl Node {
         });
         let mut setup = Setup {
             node_id: id_of(self.index).0,
-            cluster_id: (self.terms.control == Control::Configured).then(|| CLUSTER_ID.to_owned()),
+            cluster_id: self.preset_cluster_id.clone(),
             listeners: listeners.collect(),
             controller_endpoints: endpoints.split_off(1),
             endpoints,
@@ -221,6 +238,9 @@ impl Node {
         }
         if self.terms.scenario == Scenario::Boundaries {
             boundaries::extend_setup(&mut setup);
+        }
+        if self.terms.scenario == Scenario::Disaster && self.index < self.terms.nodes {
+            setup.tier = Some(disaster::tier_settings(&mut self.rng));
         }
         setup
     }

@@ -40,11 +40,21 @@ pub enum Plant {
     ForgottenVoters,
     /// A generated member id is not shortened to the limit of a string.
     LongMemberId,
+    /// A restore reports a later end than a partition has.
+    UnderstatedLoss,
+    /// A planned promotion does not wait for the source's records.
+    HastyPromotion,
+    /// Committed offsets stay where they were when a log is shortened.
+    GroupAhead,
+    /// A share group counts reused offsets as finished.
+    ShareGroupAhead,
+    /// A sweep deletes the objects of a compacted topic's backup.
+    SweptBackup,
 }
 
 impl Plant {
     /// The bugs that the seeded modes can find.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 15] = [
         Self::None,
         Self::HastyAck,
         Self::ForgottenEpoch,
@@ -55,6 +65,11 @@ impl Plant {
         Self::CachedProbe,
         Self::ForgottenVoters,
         Self::LongMemberId,
+        Self::UnderstatedLoss,
+        Self::HastyPromotion,
+        Self::GroupAhead,
+        Self::ShareGroupAhead,
+        Self::SweptBackup,
     ];
 
     /// Returns the function that plants the bug in requests between nodes, if it needs one.

@@ -25,16 +25,27 @@ pub(super) trait Script {
         if !self.cluster().nodes[node].is_serving() {
             return Ok(None);
         }
-        let world = &mut self.cluster().nodes[node].world;
-        let mut link = Link::to(world, ListenerId(0));
-        link.send(world, request, version);
+        let mut link = Link::to(&mut self.cluster().nodes[node].world, ListenerId(0));
+        let response = self.call_link(node, &mut link, request, version)?;
+        self.cluster().nodes[node].world.client_close(link.client());
+        Ok(response)
+    }
+
+    /// Like [`Self::call_node`], on a connection that stays open.
+    fn call_link<R: Request>(
+        &mut self,
+        node: usize,
+        link: &mut Link,
+        request: &R,
+        version: i16,
+    ) -> Result<Option<R::Response>, String> {
+        link.send(&mut self.cluster().nodes[node].world, request, version);
         self.cluster().scripted = Some((node, link.client()));
         for pause_ms in 1..400 {
             self.pause(pause_ms)?;
             let world = &mut self.cluster().nodes[node].world;
             let frame = link.receive(world);
             if frame.is_some() || link.has_ended(world) {
-                world.client_close(link.client());
                 return frame.map(|frame| link.take::<R>(&frame)).transpose();
             }
         }

@@ -53,6 +53,8 @@ pub(super) enum Scenario {
     Tiered,
     /// The cluster mirrors another, and `mirror.rs` supplies the client and the faults.
     Mirrored,
+    /// `disaster.rs` supplies the clients, the faults and the operator's steps.
+    Disaster,
     /// There are no faults, and `cost.rs` measures the work of requests on large metadata.
     Measured,
     /// `boundaries.rs` supplies the clients, and there are no faults.
@@ -152,7 +154,11 @@ impl Terms {
     pub(super) const fn is_scripted(&self) -> bool {
         matches!(
             self.scenario,
-            Scenario::Tiered | Scenario::Mirrored | Scenario::Measured | Scenario::Boundaries
+            Scenario::Tiered
+                | Scenario::Disaster
+                | Scenario::Mirrored
+                | Scenario::Measured
+                | Scenario::Boundaries
         )
     }
 

@@ -35,6 +35,7 @@ impl Cluster {
                 Scenario::Mixed
                 | Scenario::TroubledStart
                 | Scenario::Tiered
+                | Scenario::Disaster
                 | Scenario::Boundaries
                 | Scenario::Mirrored => {
                     self.any_trouble(until);

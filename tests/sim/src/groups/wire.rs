@@ -16,7 +16,7 @@ pub(super) type Named = BTreeMap<String, BTreeSet<i32>>;
 /// A subscription as consumers write it.
 ///
 /// - `owned`: what it has, and keeps while it joins.
-pub(super) fn subscription(topics: &[String], owned: &Named) -> Bytes {
+pub(crate) fn subscription(topics: &[String], owned: &Named) -> Bytes {
     let mut writer = Writer::new();
     // Version 1: topics, user data, owned partitions.
     writer.i16(1);

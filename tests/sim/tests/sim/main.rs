@@ -5,6 +5,7 @@ mod boundaries;
 mod cluster;
 mod contract;
 mod crashes;
+mod disaster;
 mod full_disk;
 mod gaps;
 mod log_dirs;

@@ -160,8 +160,11 @@ impl<M> World<M> {
                     let bytes_max =
                         if self.rng.chance(self.faults.trickle) { 8 } else { 16 * 1024 };
                     let there = arrived.len().min(bytes_max);
-                    let length =
-                        if self.rng.chance(600) { there } else { 1 + self.rng.index(there) };
+                    let length = if self.rng.chance(self.unsplit) {
+                        there
+                    } else {
+                        1 + self.rng.index(there)
+                    };
                     let data = arrived.split_to(length).freeze();
                     socket.taken_bytes += length;
                     ready.push_back(Completion::Received { socket: id, data });
@@ -208,7 +211,8 @@ impl<M> World<M> {
             let bytes_max = if self.rng.chance(self.faults.trickle) { 16 } else { 64 * 1024 };
             let there = pipe.unsent.len().min(pipe.room_bytes()).min(bytes_max);
             // Mostly whole, as on a fast network; cut anywhere otherwise.
-            let length = if self.rng.chance(600) { there } else { 1 + self.rng.index(there) };
+            let length =
+                if self.rng.chance(self.unsplit) { there } else { 1 + self.rng.index(there) };
             let bytes = pipe.unsent.split_to(length).freeze();
             pipe.wire_bytes += length;
             events.push(NetEvent::ToServer(client, bytes));
@@ -258,7 +262,8 @@ impl<M> World<M> {
                 return;
             }
             let there = chunk.len().min(room).min(64 * 1024);
-            let length = if self.rng.chance(600) { there } else { 1 + self.rng.index(there) };
+            let length =
+                if self.rng.chance(self.unsplit) { there } else { 1 + self.rng.index(there) };
             let piece = match chunk {
                 Chunk::Bytes(bytes) => socket.sealer.data(bytes.split_to(length)),
                 Chunk::Tls(step) => {

@@ -9,10 +9,9 @@
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use millrace_io::{Completion, Now, Op};
 use millrace_replication::controller::tier::tier_id;
 use millrace_tier::format::{Entry, Manifest, PAGE, Prefix};
-use millrace_tier::task::{Io, Tasks};
+use millrace_tier::task::Io;
 use millrace_tier::{has_group_state, inspect, manifest};
 
 use super::{CACHE_BYTES, COMPACTED, Checked, Run, TIERED};
@@ -32,37 +31,11 @@ pub(super) struct Seen {
 
 impl Run {
     /// Runs a task as a command would, but at once and without faults.
-    #[expect(clippy::wildcard_enum_match_arm, reason = "commands use no other operation")]
     pub(super) fn command<T, F: Future<Output = millrace_tier::Result<T>> + Send + 'static>(
         &mut self,
         task: impl FnOnce(Io) -> F,
     ) -> Checked<T> {
-        let (mut tasks, mut ops) = (Tasks::new(0, self.cluster.now), Vec::<Op<()>>::new());
-        let now: Now = self.cluster.nodes[0].world.now();
-        tasks.spawn(task);
-        loop {
-            if let Some(result) = tasks.run(now, &mut ops) {
-                return result.map_err(|error| error.message);
-            }
-            assert!(!ops.is_empty(), "a command sleeps although nothing fails");
-            for op in ops.drain(..) {
-                tasks.on_completion::<()>(match op {
-                    Op::Store { token, request } => Completion::Stored {
-                        token,
-                        result: Box::new(self.store.lock().execute(*request)),
-                    },
-                    Op::ComputeBulk { token, work } => {
-                        Completion::Computed { token, result: Ok(work.run()) }
-                    }
-                    Op::WriteWhole { token, path, content } => {
-                        self.seen.files.push((path, content));
-                        Completion::Done { token, result: Ok(()) }
-                    }
-                    Op::MakeDir { token, .. } => Completion::Done { token, result: Ok(()) },
-                    other => panic!("a command submits {other:?}"),
-                });
-            }
-        }
+        self.cluster.command(&self.store, &mut self.seen.files, task)
     }
 
     /// Returns the manifest of the tiered topic.

@@ -1,0 +1,125 @@
+//! Creates topics, changes settings and finds coordinators.
+
+use millrace_net::ErrorCode;
+use millrace_net::messages::create_topics::{
+    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
+};
+use millrace_net::messages::find_coordinator::FindCoordinatorRequest;
+use millrace_net::messages::incremental_alter_configs::{
+    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
+};
+use millrace_replication::ResourceType;
+use millrace_world::Rng;
+
+use super::ledger::Policy;
+use super::site::{Side, Site};
+use super::{COMPACTED, Checked, Run, TIERED, Topic};
+
+pub(super) const OFFSETS: Topic = "__consumer_offsets";
+pub(super) const TRANSACTIONS: Topic = "__transaction_state";
+
+/// The name and the value of a setting.
+pub(super) type Setting = (&'static str, &'static str);
+
+/// Returns the settings of every topic. A segment holds two or three batches.
+pub(super) fn common_settings(replicas: usize) -> [Setting; 3] {
+    [
+        ("internal.segment.bytes", "350"),
+        ("file.delete.delay.ms", "0"),
+        ("min.insync.replicas", if replicas > 1 { "2" } else { "1" }),
+    ]
+}
+
+pub(super) fn policy_settings(policy: Policy, rng: &mut Rng) -> Vec<Setting> {
+    match policy {
+        Policy::Local => Vec::new(),
+        Policy::Tiered => vec![
+            ("remote.storage.enable", "true"),
+            ("local.retention.bytes", if rng.chance(500) { "300" } else { "-2" }),
+        ],
+        Policy::Compacted => {
+            vec![("cleanup.policy", "compact"), ("min.cleanable.dirty.ratio", "0.1")]
+        }
+    }
+}
+
+impl Run {
+    pub(super) fn create_topics(&mut self) -> Checked {
+        for (topic, policy) in [(TIERED, Policy::Tiered), (COMPACTED, Policy::Compacted)] {
+            self.site.create_topic(Side::Main, topic, policy)?;
+            self.ledger.add_topic(topic, policy);
+        }
+        Ok(())
+    }
+}
+
+impl Site {
+    pub(super) fn create_topic(&mut self, side: Side, topic: Topic, policy: Policy) -> Checked {
+        let replicas = if side == Side::Main { self.node_count() } else { 1 };
+        let mut settings = policy_settings(policy, self.rng());
+        settings.extend(common_settings(replicas));
+        // A mirror that lags for longer than this stops and needs a new copy.
+        if topic == COMPACTED && self.rng().chance(500) {
+            settings.push(("delete.retention.ms", "500"));
+        }
+
+        let configs = settings.into_iter().map(|(name, value)| CreatableTopicConfig {
+            name: name.to_owned(),
+            value: Some(value.to_owned()),
+        });
+        let topics = vec![CreatableTopic {
+            name: topic.to_owned(),
+            num_partitions: 1,
+            replication_factor: i16::try_from(replicas).expect("there are few nodes"),
+            assignments: Vec::new(),
+            configs: configs.collect(),
+        }];
+
+        let request = CreateTopicsRequest { topics, ..Default::default() };
+        self.retry(side, topic, &request, 5, |response| {
+            unless(ErrorCode::TopicAlreadyExists, response.topics[0].error_code)
+        })
+        .map(drop)
+    }
+
+    /// Changes settings in the main cluster.
+    pub(super) fn configure(
+        &mut self,
+        resource_type: ResourceType,
+        name: &str,
+        settings: &[(&str, &str)],
+    ) -> Checked {
+        let configs = settings.iter().map(|&(name, value)| AlterableConfig {
+            name: name.to_owned(),
+            config_operation: 0,
+            value: Some(value.to_owned()),
+        });
+        let resources = vec![AlterConfigsResource {
+            resource_type: resource_type.id(),
+            resource_name: name.to_owned(),
+            configs: configs.collect(),
+        }];
+
+        let request = IncrementalAlterConfigsRequest { resources, validate_only: false };
+        self.retry(Side::Main, TIERED, &request, 1, |it| it.responses[0].error_code).map(drop)
+    }
+
+    /// Makes the cluster create [`OFFSETS`] or [`TRANSACTIONS`] if it lacks that topic.
+    pub(super) fn find_coordinator(&mut self, side: Side, topic: Topic) -> Checked {
+        if side == Side::Main && self.cluster.image().topic(topic).is_some() {
+            return Ok(());
+        }
+
+        let request = FindCoordinatorRequest {
+            key: "any".to_owned(),
+            key_type: (topic == TRANSACTIONS).into(),
+            ..Default::default()
+        };
+        self.retry(side, topic, &request, 3, |response| response.error_code).map(drop)
+    }
+}
+
+/// Treats the error as a success that says that an earlier attempt has had the effect.
+pub(super) fn unless(harmless: ErrorCode, code: i16) -> i16 {
+    if code == harmless.code() { 0 } else { code }
+}

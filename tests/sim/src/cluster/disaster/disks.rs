@@ -1,0 +1,117 @@
+//! The steps that damage one node's disk. They may lose nothing, because other copies exist.
+
+use std::path::{Path, PathBuf};
+
+use super::admin::{OFFSETS, TRANSACTIONS};
+use super::{Checked, Run};
+use crate::cluster::node::Node;
+use crate::cluster::script::Script as _;
+use crate::setup::LOG_DIR;
+
+/// All files of one node, including its metadata log.
+pub(super) struct DiskCopy {
+    pub node: usize,
+    pub files: Vec<(String, Vec<u8>)>,
+}
+
+/// Turns a machine off, and gives it a disk with these files.
+pub(super) fn replace_disk(node: &mut Node, files: &[(impl AsRef<Path>, impl AsRef<[u8]>)]) {
+    wipe_disk(node);
+    for (path, content) in files {
+        node.world.disk_mut().put(path, content.as_ref().to_vec());
+    }
+}
+
+/// Turns a machine off, and gives it an empty disk.
+pub(super) fn wipe_disk(node: &mut Node) {
+    node.heal();
+    node.lose_power(u64::MAX);
+    node.erase_disk(|name| name == "lost+found");
+}
+
+impl Run {
+    pub(super) fn maybe_copy_disk(&mut self) {
+        if self.old_disk.is_none() || self.rng().chance(300) {
+            let node = self.site.any_node();
+            let files = self.site.cluster.nodes[node].copy_disk();
+            self.old_disk = Some(DiskCopy { node, files });
+        }
+    }
+
+    pub(super) fn wipe(&mut self) -> Checked {
+        let node = self.site.any_node();
+        self.take_down(node)?;
+        wipe_disk(&mut self.site.cluster.nodes[node]);
+        self.bring_back(node)
+    }
+
+    pub(super) fn insert_old_disk(&mut self) -> Checked {
+        let copy = self.old_disk.take().expect("a disk is copied before each step");
+        self.take_down(copy.node)?;
+        replace_disk(&mut self.site.cluster.nodes[copy.node], &copy.files);
+        self.bring_back(copy.node)
+    }
+
+    pub(super) fn remove_file(&mut self) -> Checked {
+        let node = self.site.any_node();
+        self.take_down(node)?;
+
+        let candidates = self.removable_paths(node);
+        if !candidates.is_empty() {
+            let path = &candidates[self.rng().index(candidates.len())];
+            self.site.log(format_args!("{} is removed", path.display()));
+            self.site.cluster.nodes[node].world.disk_mut().erase(path);
+        }
+        self.bring_back(node)
+    }
+
+    /// Chooses a replica, and returns its segments, its other files or its directory.
+    fn removable_paths(&mut self, node: usize) -> Vec<PathBuf> {
+        let mut topics = self.ledger.topics();
+        topics.push([OFFSETS, TRANSACTIONS, "__share_group_state"][self.rng().index(3)]);
+        let topic = topics[self.rng().index(topics.len())];
+        let directory = Path::new(LOG_DIR).join(format!("{topic}-0"));
+
+        let entries = self.site.cluster.nodes[node].world.disk().list(&directory);
+        let Some(entries) = entries else { return Vec::new() };
+        let paths = entries.into_iter().map(|entry| directory.join(entry.name));
+        let (segments, others) = paths.partition(|path| path.extension() == Some("log".as_ref()));
+
+        match self.rng().below(6) {
+            0..=2 if self.site.node_count() > 1 => segments,
+            3 if self.site.node_count() > 1 => vec![directory],
+            _ => others,
+        }
+    }
+
+    /// Stops or kills a node of a healthy cluster. The clients work before that or afterwards.
+    fn take_down(&mut self, node: usize) -> Checked {
+        let works_afterwards = self.site.node_count() > 1 && self.rng().chance(500);
+        if !works_afterwards {
+            self.site.maybe_inject_fault();
+            self.work()?;
+        }
+        self.site.await_health()?;
+
+        let is_clean = self.rng().chance(500);
+        self.site.log(format_args!("node {} ends, cleanly: {is_clean}", node + 1));
+        if is_clean {
+            self.site.cluster.nodes[node].stop();
+            let incarnation = self.site.cluster.nodes[node].incarnations;
+            self.site.wait("the node stops", |site| {
+                let node = &site.cluster.nodes[node];
+                !node.is_up() || node.incarnations > incarnation
+            })?;
+        }
+        self.site.cluster.nodes[node].kill(u64::MAX);
+
+        if works_afterwards { self.work() } else { self.site.pause(10) }
+    }
+
+    /// Starts a node and lets it lead, so that the checks read its replicas.
+    fn bring_back(&mut self, node: usize) -> Checked {
+        self.site.cluster.nodes[node].pause(0);
+        self.site.await_health()?;
+        self.site.make_leader(node)
+    }
+}

@@ -1,0 +1,203 @@
+//! An idempotent and a transactional producer, whose ids come from the cluster.
+
+use std::collections::BTreeMap;
+
+use millrace_engine::{BatchBuilder, BatchFlags, BatchSpec, ProducerId, ProducerStamp};
+use millrace_net::messages::end_txn::EndTxnRequest;
+use millrace_net::messages::init_producer_id::InitProducerIdRequest;
+use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+
+use super::admin::TRANSACTIONS;
+use super::ledger::{Ledger, Policy, Record};
+use super::site::{Side, Site};
+use super::{Checked, Topic};
+use crate::cluster::tier::EARLY_MS;
+use crate::record::RecordId;
+
+const TRANSACTIONAL_ID: &str = "writer";
+const TRANSACTION_TIMEOUT_MS: i32 = 15_000;
+const KEYS: u8 = 8;
+
+/// Returns a record's value. A tombstone has none, so the timestamp holds the id too.
+pub(super) fn value_of(id: u32) -> Vec<u8> {
+    RecordId { producer: 0, number: id }.value(24)
+}
+
+/// One epoch of a producer id.
+struct Session {
+    side: Side,
+    transactional_id: Option<String>,
+    id: i64,
+    epoch: i16,
+    sequences: BTreeMap<Topic, i32>,
+}
+
+impl Session {
+    /// Gets an id. This also aborts the open transaction of a transactional producer.
+    fn begin(site: &mut Site, side: Side, transactional_id: Option<&str>) -> Checked<Self> {
+        site.find_coordinator(side, TRANSACTIONS)?;
+        let request = InitProducerIdRequest {
+            transactional_id: transactional_id.map(str::to_owned),
+            transaction_timeout_ms: TRANSACTION_TIMEOUT_MS,
+            ..Default::default()
+        };
+        let response = site.retry(side, TRANSACTIONS, &request, 5, |it| it.error_code)?;
+
+        Ok(Self {
+            side,
+            transactional_id: request.transactional_id,
+            id: response.producer_id,
+            epoch: response.producer_epoch,
+            sequences: BTreeMap::new(),
+        })
+    }
+
+    /// Writes one batch, and returns its records.
+    fn send(&mut self, site: &mut Site, ledger: &mut Ledger, topic: Topic) -> Checked<Vec<Record>> {
+        let sequence = self.sequences.entry(topic).or_default();
+        let producer =
+            ProducerStamp { id: ProducerId(self.id), epoch: self.epoch, base_sequence: *sequence };
+        let flags =
+            BatchFlags { transactional: self.transactional_id.is_some(), ..BatchFlags::default() };
+        let mut batch = BatchBuilder::new(BatchSpec { flags, producer, ..BatchSpec::default() });
+
+        let mut records = Vec::new();
+        for offset in 0..site.rng().between(1, 3).cast_signed() {
+            let id = ledger.new_id();
+            let key = site.rng().word().to_be_bytes()[0] % KEYS;
+            let is_tombstone = ledger.policy(topic) == Policy::Compacted && site.rng().chance(200);
+            let value = (!is_tombstone).then(|| value_of(id));
+            batch.append(EARLY_MS + i64::from(id), Some(&[key]), value.as_deref(), &[]);
+            records.push(Record { id, offset, key, is_tombstone });
+            *sequence += 1;
+        }
+
+        let bytes = batch.build().expect("an uncompressed batch always builds");
+        let request = ProduceRequest {
+            transactional_id: self.transactional_id.clone(),
+            acks: -1,
+            timeout_ms: 2_000,
+            topic_data: vec![TopicProduceData {
+                name: topic.to_owned(),
+                partition_data: vec![PartitionProduceData { index: 0, records: Some(bytes) }],
+                ..Default::default()
+            }],
+        };
+        let response = site.retry(self.side, topic, &request, 12, |response| {
+            response.responses[0].partition_responses[0].error_code
+        })?;
+
+        for record in &mut records {
+            record.offset += response.responses[0].partition_responses[0].base_offset;
+        }
+        site.log(format_args!("{topic} has {records:?} of {producer:?}"));
+        Ok(records)
+    }
+
+    fn end_transaction(&mut self, site: &mut Site, committed: bool) -> Checked {
+        let request = EndTxnRequest {
+            transactional_id: TRANSACTIONAL_ID.to_owned(),
+            producer_id: self.id,
+            producer_epoch: self.epoch,
+            committed,
+        };
+        let response = site.retry(self.side, TRANSACTIONS, &request, 5, |it| it.error_code)?;
+        site.log(format_args!("{request:?} has succeeded"));
+
+        self.id = response.producer_id;
+        self.epoch = response.producer_epoch;
+        self.sequences.clear();
+        Ok(())
+    }
+}
+
+/// The two producers of one cluster.
+pub(super) struct Producers {
+    side: Side,
+    idempotent: Option<Session>,
+    transactional: Option<Session>,
+    committed_count: u64,
+}
+
+impl Producers {
+    pub(super) const fn new(side: Side) -> Self {
+        Self { side, idempotent: None, transactional: None, committed_count: 0 }
+    }
+
+    pub(super) const fn committed_count(&self) -> u64 {
+        self.committed_count
+    }
+
+    pub(super) fn restart(&mut self) {
+        self.idempotent = None;
+        self.transactional = None;
+    }
+
+    /// Writes batches to the topics, and then commits or aborts a transaction.
+    pub(super) fn write(
+        &mut self,
+        site: &mut Site,
+        ledger: &mut Ledger,
+        topics: &[Topic],
+    ) -> Checked {
+        for _ in 0..site.rng().between(1, 2) {
+            self.resume(site, ledger, topics)?;
+        }
+
+        let session = self.transactional_session(site)?;
+        let mut batches = Vec::new();
+        for &topic in topics {
+            batches.push((topic, session.send(site, ledger, topic)?));
+        }
+        let commits = site.rng().chance(600);
+        session.end_transaction(site, commits)?;
+
+        if commits {
+            self.committed_count += 1;
+            for (topic, records) in batches {
+                ledger.acknowledge(topic, &records, true);
+            }
+        }
+        Ok(())
+    }
+
+    /// Aborts an abandoned transaction, and writes a batch to each topic.
+    pub(super) fn resume(
+        &mut self,
+        site: &mut Site,
+        ledger: &mut Ledger,
+        topics: &[Topic],
+    ) -> Checked {
+        self.transactional_session(site)?;
+        let session = match &mut self.idempotent {
+            Some(session) => session,
+            empty => empty.insert(Session::begin(site, self.side, None)?),
+        };
+
+        for &topic in topics {
+            let records = session.send(site, ledger, topic)?;
+            ledger.acknowledge(topic, &records, false);
+        }
+        Ok(())
+    }
+
+    /// Lets the transactional producer crash after its first batch.
+    pub(super) fn abandon_transaction(
+        &mut self,
+        site: &mut Site,
+        ledger: &mut Ledger,
+        topics: &[Topic],
+    ) -> Checked {
+        let topic = topics[site.rng().index(topics.len())];
+        self.transactional_session(site)?.send(site, ledger, topic)?;
+        self.transactional = None;
+        Ok(())
+    }
+
+    fn transactional_session(&mut self, site: &mut Site) -> Checked<&mut Session> {
+        Ok(match &mut self.transactional {
+            Some(session) => session,
+            empty => empty.insert(Session::begin(site, self.side, Some(TRANSACTIONAL_ID))?),
+        })
+    }
+}

@@ -1,0 +1,138 @@
+//! Reads topics as a `read_committed` consumer does.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use millrace_engine::{BatchIter, BatchView, OpenBatch};
+use millrace_net::messages::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
+use millrace_net::messages::list_offsets::{
+    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
+};
+
+use super::ledger::{Ledger, Record};
+use super::producer::value_of;
+use super::site::{Side, Site};
+use super::{Checked, Topic};
+use crate::cluster::tier::EARLY_MS;
+
+/// An offset for each topic.
+pub(super) type Offsets = BTreeMap<Topic, i64>;
+
+/// Decodes and verifies the records of a batch. A control batch has none.
+pub(super) fn records_of(batch: &BatchView<'_>) -> Checked<Vec<Record>> {
+    let corrupt = || format!("the batch at offset {} is corrupt", batch.header.base_offset);
+    if !batch.is_crc_right() {
+        return Err(corrupt());
+    }
+    if batch.header.is_control() {
+        return Ok(Vec::new());
+    }
+
+    let open = OpenBatch::open(batch, usize::MAX).map_err(|_| corrupt())?;
+    let records = open.records().map(|stored| {
+        let stored = stored.ok()?;
+        let id = u32::try_from(stored.timestamp - EARLY_MS).ok()?;
+        let key = *stored.record.key?.first()?;
+        let value = stored.record.value;
+        let record = Record { id, offset: stored.offset.0, key, is_tombstone: value.is_none() };
+        value.is_none_or(|value| value == value_of(id)).then_some(record)
+    });
+    records.collect::<Option<_>>().ok_or_else(corrupt)
+}
+
+/// Adds the committed records of a response to `found`. Returns the next offset to fetch.
+fn collect_committed(
+    data: PartitionData,
+    mut offset: i64,
+    found: &mut Vec<Record>,
+) -> Checked<i64> {
+    let mut listed = data.aborted_transactions.unwrap_or_default();
+    let mut aborted = BTreeSet::new();
+
+    for batch in BatchIter::new(data.records.as_deref().unwrap_or_default()) {
+        let header = batch.header;
+        let begun = listed.extract_if(.., |it| it.first_offset < header.next_offset().0);
+        aborted.extend(begun.map(|transaction| transaction.producer_id));
+
+        if header.is_control() {
+            aborted.remove(&header.producer_id.0);
+        } else if !header.is_transactional() || !aborted.contains(&header.producer_id.0) {
+            found.extend(records_of(&batch)?.into_iter().filter(|record| record.offset >= offset));
+        }
+        offset = header.next_offset().0;
+    }
+    Ok(offset)
+}
+
+impl Site {
+    /// Returns the high watermarks of the main cluster.
+    pub(super) fn latest_offsets(&mut self, ledger: &Ledger) -> Checked<Offsets> {
+        let topics = ledger.topics().into_iter();
+        topics.map(|topic| Ok((topic, self.latest_offset(Side::Main, topic)?))).collect()
+    }
+
+    /// Reads the topics up to `ends`, and compares them with the ledger.
+    pub(super) fn audit(&mut self, ledger: &mut Ledger, ends: &Offsets) -> Checked {
+        for (&topic, &end) in ends {
+            let found = self.read(topic, end)?;
+            self.log(format_args!("{topic} ends at {end} and serves {found:?}"));
+            ledger.audit(topic, &found)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the committed records up to `end`. It waits for open transactions.
+    fn read(&mut self, topic: Topic, end: i64) -> Checked<Vec<Record>> {
+        let mut found = Vec::new();
+        let mut offset = 0;
+        while offset < end {
+            let mut last_state = None;
+            let result = self.until("a consumer gets further", |site| {
+                let Some(data) = site.fetch(Side::Main, topic, offset)? else { return Ok(None) };
+                last_state = Some([data.error_code.into(), data.last_stable_offset]);
+                let next = collect_committed(data, offset, &mut found)?;
+                Ok((next > offset).then_some(next))
+            });
+            offset = result.map_err(|what| {
+                format!(
+                    "{topic} at {offset} has the error and stable offset {last_state:?}: {what}"
+                )
+            })?;
+        }
+        Ok(found)
+    }
+
+    /// Fetches once. Returns `None` if the leader is down.
+    pub(super) fn fetch(
+        &mut self,
+        side: Side,
+        topic: Topic,
+        fetch_offset: i64,
+    ) -> Checked<Option<PartitionData>> {
+        let partitions = vec![FetchPartition {
+            fetch_offset,
+            partition_max_bytes: 1 << 20,
+            ..Default::default()
+        }];
+        let request = FetchRequest {
+            max_wait_ms: 50,
+            min_bytes: 1,
+            isolation_level: 1,
+            topics: vec![FetchTopic { topic: topic.to_owned(), partitions, ..Default::default() }],
+            ..Default::default()
+        };
+
+        let response = self.call(side, topic, &request, 12)?;
+        Ok(response.and_then(|mut response| response.responses.pop()?.partitions.pop()))
+    }
+
+    /// Returns a topic's high watermark.
+    pub(super) fn latest_offset(&mut self, side: Side, topic: Topic) -> Checked<i64> {
+        let partitions = vec![ListOffsetsPartition { timestamp: -1, ..Default::default() }];
+        let topics = vec![ListOffsetsTopic { name: topic.to_owned(), partitions }];
+        let request = ListOffsetsRequest { replica_id: -1, topics, ..Default::default() };
+
+        let response =
+            self.retry(side, topic, &request, 5, |it| it.topics[0].partitions[0].error_code)?;
+        Ok(response.topics[0].partitions[0].offset)
+    }
+}

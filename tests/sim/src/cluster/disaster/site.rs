@@ -1,0 +1,222 @@
+//! A cluster with its store, and the connections over which the clients reach it.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use millrace_io::ListenerId;
+use millrace_net::{ErrorCode, Request};
+use millrace_world::{Rng, Store, StoreFaults};
+
+use super::{Checked, Topic};
+use crate::cluster::node::{Node, id_of};
+use crate::cluster::script::Script;
+use crate::cluster::terms::{Control, Scenario};
+use crate::cluster::{Cluster, MS, Plant, SECOND, Terms, controller};
+use crate::link::Link;
+
+/// The longest wait for anything. It exceeds the time after which a hanging transaction is aborted.
+const WAIT_NS_MAX: u64 = 40 * SECOND;
+
+/// The cluster that a request goes to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Side {
+    Main,
+    /// The single node that the main cluster mirrors.
+    Source,
+}
+
+pub(super) struct Site {
+    pub cluster: Cluster,
+    pub store: Store,
+    /// The open connection to each node, and the incarnation of the process that accepted it.
+    links: BTreeMap<usize, (u64, Link)>,
+    /// When the injected faults end, in ns.
+    heals_at: Option<u64>,
+}
+
+impl Script for Site {
+    fn cluster(&mut self) -> &mut Cluster {
+        &mut self.cluster
+    }
+
+    fn pause(&mut self, ms: u64) -> Checked {
+        self.cluster.run(ms * MS)?;
+        self.store.lock().pass_to(self.cluster.now);
+
+        if self.heals_at.take_if(|at| *at <= self.cluster.now).is_some() {
+            self.store.lock().faults = StoreFaults::default();
+            self.cluster.nodes.iter_mut().for_each(Node::heal);
+        }
+        Ok(())
+    }
+}
+
+impl Site {
+    pub(super) fn new(seed: u64, nodes: usize, plant: Plant, reports: bool) -> Self {
+        let terms = Terms {
+            plant,
+            control: if nodes > 1 { Control::Joined } else { Control::First },
+            has_moves: false,
+            has_transactions: true,
+            ..Terms::scripted(seed, nodes, Scenario::Disaster)
+        };
+        let mut cluster = Cluster::new(terms, reports);
+
+        let store = Store::default();
+        for node in &mut cluster.nodes {
+            node.world.set_store(store.clone());
+            node.world.coarsen();
+        }
+        Self { cluster, store, links: BTreeMap::new(), heals_at: None }
+    }
+
+    pub(super) const fn rng(&mut self) -> &mut Rng {
+        &mut self.cluster.rng
+    }
+
+    /// Returns the number of nodes without the mirror's source, which is also the source's index.
+    pub(super) const fn node_count(&self) -> usize {
+        self.cluster.terms.nodes
+    }
+
+    pub(super) fn nodes_mut(&mut self) -> &mut [Node] {
+        &mut self.cluster.nodes[..self.cluster.terms.nodes]
+    }
+
+    pub(super) fn any_node(&mut self) -> usize {
+        self.cluster.rng.index(self.cluster.terms.nodes)
+    }
+
+    pub(super) fn has_plant(&self, plant: Plant) -> bool {
+        self.cluster.terms.plant == plant
+    }
+
+    pub(super) fn reports(&self) -> bool {
+        self.cluster.nodes[0].world.trace().reports()
+    }
+
+    /// Adds a line to the trace that `--tell` prints.
+    pub(super) fn log(&mut self, line: fmt::Arguments<'_>) {
+        let now = self.cluster.now;
+        self.cluster.nodes[0].world.trace_mut().line(format_args!("{now} script: {line}"));
+    }
+
+    /// Sometimes starts a short fault of a node, the network or the store.
+    pub(super) fn maybe_inject_fault(&mut self) {
+        let until = self.cluster.now + self.rng().below(SECOND);
+        match self.rng().below(8) {
+            0 => self.cluster.any_trouble(until),
+            1 => {
+                self.store.lock().faults = StoreFaults {
+                    unavailable: 300,
+                    lost_response: 200,
+                    late: 200,
+                    ..StoreFaults::default()
+                };
+            }
+            _ => return,
+        }
+        self.log(format_args!("a fault lasts until {until}"));
+        self.heals_at = self.heals_at.max(Some(until));
+    }
+
+    /// Repeats `attempt` until it returns a value. It is a violation if it never does.
+    pub(super) fn until<T>(
+        &mut self,
+        goal: &str,
+        mut attempt: impl FnMut(&mut Self) -> Checked<Option<T>>,
+    ) -> Checked<T> {
+        let start = self.cluster.now;
+        while self.cluster.now < start + WAIT_NS_MAX {
+            if let Some(value) = attempt(self)? {
+                return Ok(value);
+            }
+            self.pause(10 + (self.cluster.now - start) / MS / 8)?;
+        }
+        Err(format!("it never happens that {goal}: {}", controller::describe(self.cluster.image())))
+    }
+
+    pub(super) fn wait(&mut self, goal: &str, condition: impl Fn(&Self) -> bool) -> Checked {
+        self.until(goal, |site| Ok(condition(site).then_some(())))
+    }
+
+    /// Waits until the faults have ended, all nodes vote and all replicas are in sync.
+    pub(super) fn await_health(&mut self) -> Checked {
+        self.wait("the cluster is healthy", |site| {
+            let image = site.cluster.image();
+            let mut partitions = image.topics().flat_map(|topic| topic.partitions());
+            site.heals_at.is_none()
+                && (0..site.node_count()).all(|index| site.is_full_member(index))
+                && partitions.all(|partition| partition.isr.len() == partition.replicas.len())
+        })?;
+
+        for node in self.nodes_mut() {
+            node.joins_all = true;
+        }
+        Ok(())
+    }
+
+    fn is_full_member(&self, index: usize) -> bool {
+        let node = &self.cluster.nodes[index];
+        let image = self.cluster.image();
+        let has_vote = node.quorum().is_some_and(|quorum| {
+            quorum.is_voter() && quorum.voters().all.len() == self.node_count()
+        });
+
+        node.is_serving()
+            && (has_vote || self.node_count() == 1)
+            && node.image().is_some_and(|own| {
+                own.brokers().eq(image.brokers()) && own.topics().eq(image.topics())
+            })
+            && image.live_brokers().any(|broker| broker.id == id_of(index))
+    }
+
+    /// Sends a request to a topic's leader, or else to any node. Returns `None` if that is down.
+    pub(super) fn call<R: Request>(
+        &mut self,
+        side: Side,
+        topic: Topic,
+        request: &R,
+        version: i16,
+    ) -> Checked<Option<R::Response>> {
+        let partition = self.cluster.image().partition(topic, 0);
+        let leader = partition.and_then(|partition| usize::try_from(partition.leader.0 - 1).ok());
+        let index = match side {
+            Side::Main => leader.unwrap_or_else(|| self.any_node()),
+            Side::Source => self.node_count(),
+        };
+        let node = &mut self.cluster.nodes[index];
+        if !node.is_serving() {
+            return Ok(None);
+        }
+
+        let incarnation = node.incarnations;
+        let mut link = match self.links.remove(&index) {
+            Some((owner, link)) if owner == incarnation && !link.has_ended(&node.world) => link,
+            _ => Link::to(&mut node.world, ListenerId(0)),
+        };
+        let response = self.call_link(index, &mut link, request, version)?;
+        if response.is_some() {
+            self.links.insert(index, (incarnation, link));
+        }
+        Ok(response)
+    }
+
+    /// Repeats a request until `code_of` finds no error in the response.
+    pub(super) fn retry<R: Request>(
+        &mut self,
+        side: Side,
+        topic: Topic,
+        request: &R,
+        version: i16,
+        code_of: impl Fn(&R::Response) -> i16,
+    ) -> Checked<R::Response> {
+        let mut last_error = None;
+        let result = self.until("it succeeds", |site| {
+            let response = site.call(side, topic, request, version)?;
+            last_error = response.as_ref().map(&code_of).and_then(ErrorCode::from_code);
+            Ok(response.filter(|_| last_error == Some(ErrorCode::None)))
+        });
+        result.map_err(|what| format!("{:?} for {topic} got {last_error:?}: {what}", R::KEY))
+    }
+}

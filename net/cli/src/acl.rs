@@ -288,6 +288,10 @@ impl Remove {
             self.authorization.entries(&self.user, permission)?.into_iter().map(filter).collect()
         };
         let mut cluster = self.common.connect()?;
+        if self.all {
+            crate::irreversible::list_acls(&cluster, &self.user, self.deny);
+        }
+
         let response = cluster.bootstrap.call(&DeleteAclsRequest { filters })?;
         let mut count = 0;
         for result in response.filter_results {

@@ -13,7 +13,7 @@ use crate::cluster::{Cluster, check_topic};
 use crate::error::CliError;
 use crate::offsets::{EARLIEST, LATEST, offsets};
 use crate::selector::{Selector, indexes};
-use crate::{group, output};
+use crate::{acl, group, output};
 
 /// How long a command waits for its look-ups. A stalled broker must not hold it up.
 const LOOKUP_TIME_MAX: Duration = Duration::from_secs(5);
@@ -83,6 +83,16 @@ pub(crate) fn list_offsets(cluster: &Cluster, name: &str, selector: Option<Selec
             }
         }
         Ok(lines)
+    });
+}
+
+/// Lists a user's ACL entries, or only those that deny.
+pub(crate) fn list_acls(cluster: &Cluster, user: &str, only_denying: bool) {
+    let user = user.to_owned();
+    list(cluster, "the ACL entries to remove", move |cluster| {
+        let mut entries = acl::list(cluster, Some(&user))?;
+        entries.retain(|entry| !only_denying || entry["permission"] == "deny");
+        Ok(entries.iter().map(|entry| format!("this ACL entry is removed: {entry}")).collect())
     });
 }
 

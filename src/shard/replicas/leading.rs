@@ -285,7 +285,9 @@ impl Replicas {
                     partition.log.set_high_watermark(Offset(mark));
                 }
                 let mark = partition.log.high_watermark().0;
-                proposal = leading.propose(&cx.image, (committed, mark), times);
+                if !self.losses.delays_isr_change(cx.now.mono, id) {
+                    proposal = leading.propose(&cx.image, (committed, mark), times);
+                }
                 if !replica.is_listed && !leading.is_replicated_to(committed) {
                     replica.is_listed = true;
                     self.reports.lagging.push(id);

@@ -56,6 +56,13 @@ pub(super) struct SuspectedLosses {
 }
 
 impl SuspectedLosses {
+    /// Whether the leader must not propose an ISR change yet. That would end the partition's recovering
+    /// state, from which the next leader learns of the loss if this one fails.
+    #[inline]
+    pub(super) fn delays_isr_change(&self, now: Mono, id: PartitionId) -> bool {
+        self.suspects.get(&id).is_some_and(|suspect| suspect.holds_appends(now))
+    }
+
     /// Returns the queue in which a request must wait, if it would append to a suspected log.
     #[inline]
     pub(super) fn queue_for(
@@ -211,6 +218,7 @@ impl Replicas {
         for (ticket, request) in held {
             self.request_locally(cx, id, ticket, request);
         }
+        self.advance_replica(cx, id);
     }
 }
 

@@ -3,6 +3,7 @@
 
 mod losses;
 mod proxy;
+mod restores;
 mod security;
 
 use std::time::{Duration, Instant};

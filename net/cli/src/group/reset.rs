@@ -154,6 +154,11 @@ impl Reset {
             after.insert(topic.clone(), found);
         }
         if self.execute && is_share {
+            if !before.is_empty() {
+                crate::output::warn(&format!(
+                    "group {name} loses the acknowledgements and delivery counts of what is reset"
+                ));
+            }
             share::alter(cluster, node, name, &after)?;
         } else if self.execute {
             GroupMember::new(name).commit(cluster.node(node)?, &after)?;

@@ -36,6 +36,36 @@ fn groups_of_a_shortened_log_get_the_records_that_were_written_before_they_retur
 }
 
 #[test]
+fn groups_are_moved_back_after_a_wiped_only_replica_and_after_a_recovery() {
+    let mut first = start("");
+    // The offsets topic is created while there is only one node.
+    connect(&first).create_topic("shared", 1, &[]);
+    write(&first, "shared", &["a"]);
+    commit(&first, "ahead", "shared", 3);
+    let mut second = start(&format!("--join {} --set node.id=2", first.listen));
+    second.wait_ready();
+    ok(&first, "partition move shared --to 1,2 --execute");
+    ok(&first, "topic create single --replication-factor 1");
+    ok(&first, "partition move single --to 2 --execute");
+    first.ok(&["produce", "single"], b"a\nb\n");
+    commit(&first, "readers", "single", 2);
+
+    second.end("TERM");
+    std::fs::remove_dir_all(second.data.path()).unwrap();
+    second.start_again();
+    wait_until("the group is at the empty log's end", || committed(&first, "readers") == Some(0));
+    assert_eq!(committed(&first, "ahead"), Some(3));
+
+    first.end("KILL");
+    second.end("KILL");
+    let recover = format!("cluster recover --execute --data-dir {}", first.data.path().display());
+    assert!(crate::cli::broker::run(&words(&recover), b"").status.success());
+    first.start_again();
+    first.ok(&["produce", "shared"], b"b\nc\nd\n");
+    wait_until("the group is at the recovered end", || committed(&first, "ahead") == Some(1));
+}
+
+#[test]
 fn an_unknown_lag_is_not_zero_and_a_forced_promotion_lists_it() {
     let (mut source, mut copy) = (source_with_records(""), start(""));
     follow(&copy, &source.listen, "--exclude own");

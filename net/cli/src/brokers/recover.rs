@@ -110,6 +110,11 @@ fn show_losses(plan: &Plan) -> Result<(), CliError> {
              until millrace.tier.superseded.backup is set",
         )?;
     }
+    output::line(
+        "not checked: a transaction whose marker or state is lost stays open, even if it was \
+         committed. Once the node runs, find it with `millrace doctor`, and give up its records \
+         with `millrace transaction abort-hanging`",
+    )?;
     output::line("a group that is beyond the end of a shortened log continues at that end")
 }
 

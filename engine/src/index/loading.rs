@@ -234,7 +234,10 @@ impl Log {
         if !is_active {
             built.index_time();
         }
-        segment.max_timestamp = built.max_timestamp.or(segment.max_timestamp);
+        // A search by timestamp must not pass over the records that could not be read.
+        if segment.quarantined_from.is_none() || segment.max_timestamp.is_none() {
+            segment.max_timestamp = built.max_timestamp;
+        }
         segment.first_timestamp = segment.first_timestamp.or(built.first_timestamp);
         segment.time_indexed = built.time_indexed;
         segment.offsets = built.offsets;

@@ -1,6 +1,6 @@
 //! Tests of a log that has lost a sealed segment or a part of one.
 
-use millrace_engine::{LogConfig, Offset, Opening, ReadError};
+use millrace_engine::{LogConfig, Offset, Opening, ReadError, TimestampOutcome};
 
 use super::T;
 use super::changed::{ENDS, End, base_of, end_of, logs, unreplicated};
@@ -151,4 +151,19 @@ fn the_batches_after_a_corrupt_header_are_served() {
 
     rig.reopen(opening);
     assert_eq!(unreadable(&mut rig), [0, 10]);
+}
+
+#[test]
+fn a_search_by_timestamp_fails_in_a_segment_that_was_lost_with_its_indexes() {
+    let mut rig = filled(false);
+    let opening = end_of(&mut rig, End::Stopped);
+    let name = logs(&rig).remove(1);
+    for suffix in [".log", ".index", ".timeindex"] {
+        rig.remove(&name.replace(".log", suffix));
+    }
+    rig.reopen(opening);
+    let lost = unreadable(&mut rig);
+
+    let outcome = rig.log.offset_for_timestamp(rig.world.now(), T + lost[5] / 2, 0, &mut rig.ops);
+    assert_eq!(outcome, TimestampOutcome::Failed(ReadError::Corrupt));
 }

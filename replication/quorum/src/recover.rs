@@ -125,7 +125,10 @@ pub fn plan(
             losses.push(PartitionLoss { topic, index: partition.partition_id, loss });
         }
     }
-    let tracked = losses.iter().filter(|it| loss::is_tracked(&it.topic));
+    // A share coordinator must know that its states may differ from those that the groups list.
+    let tracked = losses
+        .iter()
+        .filter(|it| loss::is_tracked(&it.topic) || &*it.topic == "__share_group_state");
     records.extend(tracked.map(|it| loss::suspect(&image, &it.topic, it.index)));
 
     let files = new_files(&records, own, end, now)?;

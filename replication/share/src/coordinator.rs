@@ -93,6 +93,8 @@ struct Busy {
 pub struct ShareCoordinator {
     config: CoordinatorConfig,
     is_loaded: bool,
+    /// Whether the log and the groups' own records may have been shortened to different times.
+    is_after_loss: bool,
     stored: BTreeMap<ShareKey, Stored>,
     busy: BTreeMap<ShareKey, Busy>,
     effects: VecDeque<Effect>,
@@ -117,6 +119,7 @@ impl ShareCoordinator {
         Self {
             config,
             is_loaded: false,
+            is_after_loss: false,
             stored: BTreeMap::new(),
             busy: BTreeMap::new(),
             effects: VecDeque::new(),
@@ -151,6 +154,12 @@ impl ShareCoordinator {
     pub fn on_loaded(&mut self, now: Now, end_offset: i64) {
         (self.is_loaded, self.end_offset) = (true, end_offset);
         self.prune_at = Some(now.mono.plus_ms(self.config.prune_interval_ms));
+    }
+
+    /// Records that the cluster was restored or recovered. A group may then list a state that is
+    /// missing here, or initialize one that exists. Neither may stop it or make it skip records.
+    pub const fn suspect_loss(&mut self) {
+        self.is_after_loss = true;
     }
 
     /// Runs a request. `losses` are those of its partition, or `None` if that does not exist.
@@ -221,6 +230,24 @@ impl ShareCoordinator {
             None => return Ok(stored.map(|it| it.next_snapshot(now.wall))),
             Some(StateOperation::ReadSummary) => return Ok(None),
             Some(StateOperation::Delete) => return Ok(stored.map(|_| Record::Tombstone)),
+            Some(StateOperation::Initialize { start_offset: -1, .. })
+                if self.is_after_loss && stored.is_some() =>
+            {
+                return Ok(None);
+            }
+            Some(&StateOperation::Read { leader_epoch })
+                if self.is_after_loss && stored.is_none() =>
+            {
+                let state = ShareState {
+                    leader_epoch,
+                    state_epoch: 0,
+                    start_offset: 0,
+                    delivery_complete_count: 0,
+                    batches: Vec::new(),
+                };
+                let created = WallMs(job.losses.stamp(now.wall.0));
+                Stored { state, snapshot_epoch: -1, created, updates: 0 }.next_snapshot(now.wall)
+            }
             Some(&StateOperation::Initialize { state_epoch, start_offset }) => {
                 let current = stored.map_or(state_epoch, |it| it.state.state_epoch);
                 check_epoch(state_epoch, current, ErrorCode::FencedStateEpoch)?;

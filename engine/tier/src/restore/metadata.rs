@@ -6,7 +6,8 @@ use std::sync::Arc;
 use millrace_io::WallMs;
 use millrace_replication::controller::tier::{DISCARDED_COMMITS, REHEARSAL, SUPERSEDED};
 use millrace_replication::record::{ConfigRecord, ProducerIdsRecord};
-use millrace_replication::{BrokerId, Image, Record, ResourceType};
+use millrace_replication::{BrokerId, Image, Record, ResourceType, loss};
+use millrace_share::SHARE_STATE_TOPIC;
 
 use super::{Mode, Plan, Restored};
 
@@ -41,6 +42,11 @@ pub(super) fn image(plan: &Plan, partitions: &[Restored], now: WallMs) -> Arc<Im
         _ => true,
     });
     records.extend(added_settings(plan, now));
+
+    // A share coordinator must know that its states may differ from those that the groups list.
+    for restored in partitions.iter().filter(|it| *it.topic == *SHARE_STATE_TOPIC) {
+        records.push(loss::suspect(image, SHARE_STATE_TOPIC, restored.manifest.prefix.partition.1));
+    }
 
     let used =
         partitions.iter().map(|it| it.producer_id_max).fold(image.next_producer_id(), i64::max);

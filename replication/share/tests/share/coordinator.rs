@@ -107,6 +107,18 @@ fn a_loss_moves_the_state_back_once() {
 }
 
 #[test]
+fn after_a_loss_a_missing_state_starts_at_zero_and_a_forgotten_one_is_kept() {
+    let mut rig = Rig::load(&[]);
+    rig.call(1, StateOperation::Initialize { state_epoch: 5, start_offset: 40 }).unwrap();
+    assert!(rig.call(2, READ).is_err());
+
+    rig.coordinator.suspect_loss();
+    assert_eq!(rig.call(2, READ).unwrap().start_offset, 0);
+    rig.call(1, StateOperation::Initialize { state_epoch: 1, start_offset: -1 }).unwrap();
+    assert_eq!(rig.call(1, READ).unwrap().start_offset, 40);
+}
+
+#[test]
 fn a_read_fences_the_previous_leader_at_the_next_coordinator_too() {
     let mut rig = Rig::load(&[]);
     rig.send(1, INITIALIZE);

@@ -111,7 +111,15 @@ impl CoordinatorsMut<'_> {
         let key = &request.key;
         let topic = self.cx.image.topic_by_id(key.topic).filter(|_| partition_exists(self.cx, key));
         let losses = topic.map(|topic| Losses::of(&self.cx.image, &topic.name, key.partition));
-        self.with_share_coordinator(id, |it, now| it.on_request(now, ticket, request, losses));
+        let is_after_loss =
+            Losses::of(&self.cx.image, SHARE_STATE_TOPIC, id.index) != Losses::default();
+
+        self.with_share_coordinator(id, |coordinator, now| {
+            if is_after_loss {
+                coordinator.suspect_loss();
+            }
+            coordinator.on_request(now, ticket, request, losses);
+        });
     }
 
     /// Handles the response to a read or an append of a share coordinator.

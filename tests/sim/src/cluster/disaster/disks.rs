@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use super::admin::{OFFSETS, TRANSACTIONS};
-use super::{Checked, Run};
+use super::{COMPACTED, Checked, Run, TIERED};
 use crate::cluster::node::Node;
 use crate::cluster::script::Script as _;
 use crate::setup::LOG_DIR;
@@ -53,6 +53,10 @@ impl Run {
     }
 
     pub(super) fn remove_file(&mut self) -> Checked {
+        if self.site.node_count() == 1 && self.rng().chance(400) {
+            return self.remove_only_replica();
+        }
+
         let node = self.site.any_node();
         self.take_down(node)?;
 
@@ -63,6 +67,19 @@ impl Run {
             self.site.cluster.nodes[node].world.disk_mut().erase(path);
         }
         self.bring_back(node)
+    }
+
+    /// Removes a single node's directory of a partition that is completely in the bucket.
+    fn remove_only_replica(&mut self) -> Checked {
+        self.work()?;
+        self.check()?;
+        self.await_complete_backup()?;
+        self.end_process(0)?;
+
+        let topic = [TIERED, COMPACTED][self.rng().index(2)];
+        self.site.log(format_args!("the only replica of {topic} is removed"));
+        self.site.cluster.nodes[0].world.disk_mut().erase(format!("{LOG_DIR}/{topic}-0"));
+        self.bring_back(0)
     }
 
     /// Chooses a replica, and returns its segments, its other files or its directory.
@@ -93,6 +110,11 @@ impl Run {
         }
         self.site.await_health()?;
 
+        self.end_process(node)?;
+        if works_afterwards { self.work() } else { self.site.pause(10) }
+    }
+
+    fn end_process(&mut self, node: usize) -> Checked {
         let is_clean = self.rng().chance(500);
         self.site.log(format_args!("node {} ends, cleanly: {is_clean}", node + 1));
         if is_clean {
@@ -104,8 +126,7 @@ impl Run {
             })?;
         }
         self.site.cluster.nodes[node].kill(u64::MAX);
-
-        if works_afterwards { self.work() } else { self.site.pause(10) }
+        Ok(())
     }
 
     /// Starts a node and lets it lead, so that the checks read its replicas.

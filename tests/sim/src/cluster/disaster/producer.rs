@@ -133,6 +133,11 @@ impl Producers {
         self.transactional = None;
     }
 
+    /// Starts the transactional producer, so that its coordinator ends the transaction that it knows.
+    pub(super) fn initialize(&mut self, site: &mut Site) -> Checked {
+        self.transactional_session(site).map(drop)
+    }
+
     /// Writes batches to the topics, and then commits or aborts a transaction.
     pub(super) fn write(
         &mut self,

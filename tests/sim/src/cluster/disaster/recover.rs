@@ -5,6 +5,10 @@ use std::path::Path;
 
 use bytes::Bytes;
 use millrace_engine::partition_metadata::{META_PROPERTIES_FILE, read_meta_properties};
+use millrace_net::messages::describe_producers::{DescribeProducersRequest, TopicRequest};
+use millrace_net::messages::write_txn_markers::{
+    WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest,
+};
 use millrace_quorum::METADATA_DIRECTORY;
 use millrace_quorum::recover::{self, Plan};
 use millrace_replication::ResourceType;
@@ -13,7 +17,8 @@ use millrace_replication::controller::tier::SUPERSEDED;
 
 use super::disks::wipe_disk;
 use super::reader::Offsets;
-use super::{Checked, Run};
+use super::site::Side;
+use super::{Checked, Run, Topic};
 use crate::cluster::network::Starved;
 use crate::cluster::node::Node;
 use crate::cluster::rules::Rules;
@@ -51,7 +56,47 @@ impl Run {
         self.site.await_health()?;
         self.supersede_newer_backup()?;
         self.repair_mirror()?;
-        self.restart_clients()
+        self.restart_clients()?;
+
+        self.producers.initialize(&mut self.site)?;
+        self.writable_topics().into_iter().try_for_each(|topic| self.abort_hanging(topic))
+    }
+
+    /// Runs `millrace transaction abort-hanging`, as the recovery advises. The coordinator has no
+    /// open transaction at this point.
+    fn abort_hanging(&mut self, topic: Topic) -> Checked {
+        self.site.latest_offset(Side::Main, topic)?;
+        let topics = vec![TopicRequest { name: topic.to_owned(), partition_indexes: vec![0] }];
+        let request = DescribeProducersRequest { topics };
+        let response = self
+            .site
+            .retry(Side::Main, topic, &request, 0, |it| it.topics[0].partitions[0].error_code)?;
+
+        let producers = &response.topics[0].partitions[0].active_producers;
+        for producer in producers.iter().filter(|it| it.current_txn_start_offset >= 0) {
+            self.site.log(format_args!("{topic} has a hanging transaction: {producer:?}"));
+            self.ledger.report_loss(topic, producer.current_txn_start_offset);
+
+            let markers = vec![WritableTxnMarker {
+                producer_id: producer.producer_id,
+                producer_epoch: i16::try_from(producer.producer_epoch).expect("it is an epoch"),
+                transaction_result: false,
+                topics: vec![WritableTxnMarkerTopic {
+                    name: topic.to_owned(),
+                    partition_indexes: vec![0],
+                }],
+                coordinator_epoch: producer.coordinator_epoch.max(0),
+                ..Default::default()
+            }];
+            self.site.retry(
+                Side::Main,
+                topic,
+                &WriteTxnMarkersRequest { markers },
+                1,
+                |response| response.markers[0].topics[0].partitions[0].error_code,
+            )?;
+        }
+        Ok(())
     }
 
     /// Follows the advice that the cluster logs if the bucket has metadata that the survivor lacks.

@@ -224,7 +224,7 @@ impl Run {
                 continue;
             }
 
-            let end = self.ledger.end(topic);
+            let end = self.site.latest_offset(Side::Main, topic)?;
             self.site.until(&format!("{topic} is uploaded up to {end}"), |site| {
                 let catalog = site.catalog()?;
                 let partition = catalog.partitions().into_iter().find(|(name, _)| **name == *topic);

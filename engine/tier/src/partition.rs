@@ -232,7 +232,11 @@ impl Partition {
         }
         self.compare_with_store(control, log);
         let has_lookups = self.advance_lookups(env, control, log, ops);
-        let expired = log.local_retention_end(now, ops);
+        // Once a damaged segment has left the disk, its records are read from the tier.
+        let damaged = damaged_end(env, log).filter(|end| {
+            self.assignment.prefix.tier.is_some() && Some(*end) <= self.common_end(log)
+        });
+        let expired = log.local_retention_end(now, ops).max(damaged);
         let uploaded = self.offloadable_end(log);
         if let Some(end) = expired.min(uploaded).filter(|_| !has_lookups) {
             log.offload(now, end, ops);
@@ -383,4 +387,9 @@ impl Partition {
     pub(crate) fn is_unavailable(&self, control: &Control) -> bool {
         self.failures > 0 || control.identity.is_none() && control.failures > 0
     }
+}
+
+/// Returns the end of the last local segment that has corrupt or missing data.
+fn damaged_end(env: &Env, log: &Log) -> Option<Offset> {
+    log.quarantined_segments().last().map(|base| log.backlog(env.now, base).segment_end)
 }

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use millrace_engine::{Backlog, Log, Offset};
 use millrace_io::{Mono, Op};
 
-use super::{Done, Partition, Role, audit, history};
+use super::{Done, Partition, Role, audit, damaged_end, history};
 use crate::control::Control;
 use crate::format::{Entry, Manifest};
 use crate::service::Env;
@@ -162,6 +162,9 @@ impl Partition {
                     return self.claim(env, control, log, current);
                 }
             }
+            (Some(Stage::Claimed), Some(current)) if self.is_replaceable_by_backup(log) => {
+                return self.advance_refill(env, log, current);
+            }
             (Some(Stage::Claimed), Some(current)) => {
                 let start =
                     if is_backup { current.start } else { retention_start(env, log, &current) };
@@ -199,6 +202,7 @@ impl Partition {
             self.leader.as_ref().is_none_or(|it| it.is_compared || it.has_written(current));
         if is_known
             || self.refill.is_some()
+            || damaged_end(env, log) > Some(last)
             || current.leader_epoch != self.assignment.epoch
             || last < first.max(log.superseding_end())
         {
@@ -504,6 +508,13 @@ impl Partition {
             self.failures = 0;
             return env.end_upload(key);
         }
+        // The upload slot must not wait for the repair of a segment.
+        if log
+            .quarantined_segments()
+            .any(|base| log.backlog(env.now, base).segment_end == backlog.segment_end)
+        {
+            return env.end_upload(key);
+        }
         if !env.begin_upload(key) {
             return;
         }
@@ -559,6 +570,9 @@ async fn commit(io: &Io, current: &Manifest, draft: Manifest, page_entries: usiz
 /// Returns whether the log has the records of all provisional entries, untouched by compaction.
 fn has_provisional_records(env: &Env, log: &Log, manifest: &Manifest) -> bool {
     let from = manifest.sealed_end().max(log.log_start_offset());
+    if from < manifest.end && damaged_end(env, log) > Some(from) {
+        return false;
+    }
     if manifest.end <= from || manifest.prefix.tier.is_some() {
         return log.local_start_offset() <= from;
     }

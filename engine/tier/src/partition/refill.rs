@@ -41,7 +41,22 @@ impl Partition {
         };
 
         self.refill.is_some()
+            || self.is_replaceable_by_backup(log)
             || self.common_end(log) == Some(log_end) && (log_end < manifest.end || lacks_markers())
+    }
+
+    /// Returns whether the only replica has a damaged segment, and its backup has the whole log.
+    pub(super) fn is_replaceable_by_backup(&self, log: &Log) -> bool {
+        let log_end = log.log_end_offset();
+        let is_complete = |backup: &Arc<Manifest>| {
+            backup.start <= log.log_start_offset() && !backup.entries().any(Entry::is_lost)
+        };
+
+        self.assignment.is_only_replica
+            && self.assignment.prefix.tier.is_none()
+            && log.quarantined_segments().any(|base| base < log_end)
+            && self.common_end(log) == Some(log_end)
+            && self.manifest.as_ref().is_some_and(is_complete)
     }
 
     /// Takes the next step. [`Self::needs_refill`] must hold.
@@ -68,6 +83,13 @@ impl Partition {
             }
             self.spawn(env, |io| async move {
                 next_batches(&io, &settings, &current, log_end).await.map(append)
+            });
+        } else if self.is_replaceable_by_backup(log) {
+            let change = LogChange::TruncateTo(log.local_start_offset());
+            self.spawn(env, |io| async move {
+                count_records(&io, &settings, &current, current.start)
+                    .await
+                    .map(|_| Done::Change(change))
             });
         } else if log_end == current.end {
             let producers = log.producers().clone();

@@ -253,3 +253,27 @@ fn a_removed_directory_comes_back_and_no_offset_is_assigned_twice() -> Checked {
     assert_eq!(run.list_offset(COMPACTED, -1)?, 22);
     Ok(())
 }
+
+#[test]
+fn a_lost_segment_of_the_only_replica_comes_back_from_the_store() -> Checked {
+    let mut run = started(1)?;
+    run.configure(&[("local.retention.bytes", "-2")])?;
+    run.configure_topic(COMPACTED, &[("min.compaction.lag.ms", "864000000")])?;
+    run.produce(40)?;
+    run.end_transactions()?;
+    run.produce_keyed(20)?;
+    run.pass(10_000)?;
+
+    let mut files = run.copy_logs();
+    files.sort();
+    for topic in [TIERED, COMPACTED] {
+        let is_segment = |path: &str| path.contains(topic) && path.ends_with(LOG);
+        let second = (0..files.len()).filter(|index| is_segment(&files[*index].0)).nth(1);
+        files.remove(second.unwrap());
+    }
+    run.replace_logs(files, true);
+    run.pass(3_000)?;
+
+    run.read_all()?;
+    run.check_keyed()
+}

@@ -81,7 +81,11 @@ impl Run {
             self.cluster.nodes[0].lose_power(self.cluster.now);
         }
         self.continue_from_leaders(self.uploaded())?;
+        self.check_keyed()
+    }
 
+    /// Checks that the compacted topic has the latest value of every key.
+    pub fn check_keyed(&mut self) -> Checked {
         let end = self.list_offset(COMPACTED, -1)?;
         let found = self.read_keyed(end)?;
         if latest_values(&found) != latest_values(&self.model.keyed) {

@@ -42,6 +42,29 @@ pub(crate) struct Report {
     pub expires_at: WallMs,
     /// The store has all records that were appended before this time.
     pub complete_until: WallMs,
+    /// The last period whose commits the shard had lost and has taken back from the store. What the
+    /// applications wrote before them may be lost for good. Later processes keep the period.
+    pub doubtful: Period,
+}
+
+/// A range of Unix milliseconds. The default is empty.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Period {
+    pub start: i64,
+    pub end: i64,
+}
+
+impl Period {
+    /// Returns the union with a later period if the two overlap, and otherwise the later one.
+    pub(crate) fn followed_by(self, later: Self) -> Self {
+        if later == Self::default() {
+            self
+        } else if later.start <= self.end {
+            Self { start: self.start.min(later.start), end: self.end.max(later.end) }
+        } else {
+            later
+        }
+    }
 }
 
 impl Report {
@@ -52,27 +75,38 @@ impl Report {
     /// Returns `None` if the object is missing or corrupt.
     pub(crate) async fn read(io: &Io, key: &str) -> Result<Option<Self>> {
         let Some((bytes, _)) = io.find(key).await? else { return Ok(None) };
-        let report = decode(key, &bytes, |reader| {
+        Ok(Self::decode(key, &bytes))
+    }
+
+    fn decode(key: &str, bytes: &bytes::Bytes) -> Option<Self> {
+        let report = decode(key, bytes, |reader| {
             Ok(Self {
                 broker_epoch: reader.i64()?,
                 shards: reader.u32()?,
                 expires_at: WallMs(reader.i64()?),
                 complete_until: WallMs(reader.i64()?),
+                doubtful: Period { start: reader.i64()?, end: reader.i64()? },
             })
         });
-        Ok(report.ok())
+        report.ok()
     }
 
     /// The write is conditional, so that a delayed one cannot replace a later report.
-    async fn write(self, io: &Io, key: &str, mut version: Option<String>) -> Result<Written> {
-        if version.is_none() {
-            version = io.find(key).await?.map(|(_, version)| version);
+    async fn write(mut self, io: &Io, key: &str, mut version: Option<String>) -> Result<Written> {
+        if version.is_none()
+            && let Some((bytes, found)) = io.find(key).await?
+        {
+            let inherited = Self::decode(key, &bytes).map(|stored| stored.doubtful);
+            self.doubtful = inherited.unwrap_or_default().followed_by(self.doubtful);
+            version = Some(found);
         }
         let body = encode(key, |writer| {
             writer.i64(self.broker_epoch);
             writer.u32(self.shards);
             writer.i64(self.expires_at.0);
             writer.i64(self.complete_until.0);
+            writer.i64(self.doubtful.start);
+            writer.i64(self.doubtful.end);
             writer.i64(io.random().cast_signed());
         });
         let version = io.swap(key, version, body).await?;
@@ -241,6 +275,7 @@ impl Progress {
             is_renewed
                 || complete_until < report.complete_until
                 || broker.epoch != report.broker_epoch
+                || env.doubtful_commits != report.doubtful
         });
         if !is_due {
             return;
@@ -251,6 +286,7 @@ impl Progress {
             shards: view.shards.into(),
             expires_at: WallMs(now.wall.0 + (renewal_ms(env) + GRACE_MS).cast_signed()),
             complete_until,
+            doubtful: env.doubtful_commits,
         };
         let key = Report::key(generation, view.node, view.shard.into());
         let previous = self.written.as_ref().filter(|written| written.key == key);
@@ -268,6 +304,7 @@ impl Progress {
         self.is_busy = false;
         match result {
             Ok(written) => {
+                env.doubtful_commits = written.report.doubtful.followed_by(env.doubtful_commits);
                 self.written = Some(written);
                 self.failures = 0;
             }

@@ -14,7 +14,7 @@ use crate::cleanup;
 use crate::control::{self, ClusterView, Control};
 use crate::defaults::Defaults;
 use crate::partition::{self, Partition};
-use crate::progress::{self, Progress};
+use crate::progress::{self, Period, Progress};
 use crate::task::{Io, TaskId, Tasks, Traffic};
 use crate::{
     Assignment, Error, ErrorKind, Event, Found, Lookup, PartitionKey, Result, Role, Settings,
@@ -36,6 +36,8 @@ pub(crate) struct Env {
     pub settings: Arc<Settings>,
     /// [`Settings::provisional_max`], or zero while a broker would ignore provisional entries.
     pub provisional_max: usize,
+    /// The period that the next progress report names as doubtful.
+    pub doubtful_commits: Period,
     pub tasks: Tasks<Output>,
     pub events: VecDeque<Event>,
     visits: Deadlines<PartitionKey>,
@@ -157,6 +159,7 @@ impl Tier {
             now: Now::default(),
             settings: Arc::new(settings),
             provisional_max: 0,
+            doubtful_commits: Period::default(),
             tasks: Tasks::new(owner, seed),
             events: VecDeque::new(),
             visits: Deadlines::default(),

@@ -16,6 +16,7 @@ use millrace_io::Mono;
 use super::leader::LOG_WAIT_MS;
 use super::{Done, Partition};
 use crate::format::{Entry, Manifest};
+use crate::progress::Period;
 use crate::service::Env;
 use crate::task::Io;
 use crate::{Error, Event, LogChange, Result, Settings, read};
@@ -100,6 +101,9 @@ impl Partition {
         } else if current.prefix.tier.is_some() {
             self.read_tier_end(env, current);
         } else {
+            if self.assignment.has_group_state {
+                doubt_latest_commits(env, &current);
+            }
             let local = log.local_start_offset()..log_end;
             self.spawn(env, |io| async move { prepare(&io, &settings, &current, local).await });
         }
@@ -115,6 +119,16 @@ impl Refill {
     pub(super) const fn on_failure(&mut self) {
         self.previous_end = None;
     }
+}
+
+/// A disk that lacks uploaded commits may also lack the records that were still waiting for their
+/// upload, so a later restore must not trust the last commits.
+fn doubt_latest_commits(env: &mut Env, backup: &Manifest) {
+    let history_ms = env.settings.group_history_ms().cast_signed();
+    let last_ms = backup.entries().next_back().map_or(0, |entry| entry.uploaded_ms);
+    let period =
+        Period { start: last_ms.saturating_sub(history_ms), end: last_ms.saturating_add(1) };
+    env.doubtful_commits = env.doubtful_commits.followed_by(period);
 }
 
 const fn append(batches: Bytes) -> Done {

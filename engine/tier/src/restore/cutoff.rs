@@ -74,6 +74,22 @@ impl<'a> Reports<'a> {
         Ok(Self { image: &newest.image, shards })
     }
 
+    /// Adds the periods that the shards report as doubtful.
+    pub(super) fn add_doubtful(&self, mut discarded: Discarded) -> Discarded {
+        let reports = self.shards.iter().filter_map(|(_, report)| *report);
+        let mut periods: Vec<_> = reports.map(|it| it.doubtful.start..it.doubtful.end).collect();
+        periods.retain(|period| !period.is_empty());
+        periods.sort_by_key(|period| period.start);
+
+        for period in periods {
+            match discarded.0.last_mut().filter(|last| last.contains(&period.start)) {
+                Some(last) => last.end = last.end.max(period.end),
+                None => discarded.0.push(period),
+            }
+        }
+        discarded
+    }
+
     /// Returns the time from which commits are discarded, if any are. Adds to `warnings` what
     /// cannot be checked.
     pub(super) fn cutoff(

@@ -121,7 +121,7 @@ impl Plan {
         let settings = defaults.apply(&partitions, options, io.now().wall, &mut warnings);
 
         let mut cutoff = reports.cutoff(&partitions, &mut warnings);
-        let mut discarded = Discarded::of(&newest.image);
+        let mut discarded = reports.add_doubtful(Discarded::of(&newest.image));
         if options.keeps_latest_offsets {
             discarded = Discarded::default();
             if cutoff.take().is_some() {

@@ -251,10 +251,13 @@ impl Partition {
         {
             return self.spawn(env, |io| async move { check.run(&io).await.map(Done::Audited) });
         }
-        if self.leader.is_some() && !control.is_writable() {
-            self.lead_without_writing(env, control, log, ops);
-        } else if self.leader.is_some() {
-            if let Err(error) = self.lead(env, control, log, expired, ops) {
+        if self.leader.is_some() {
+            let result = if control.is_writable() {
+                self.lead(env, control, log, expired, ops)
+            } else {
+                self.lead_without_writing(env, control, log, ops)
+            };
+            if let Err(error) = result {
                 self.on_done(env, control, Err(error));
             }
         } else {

@@ -4,6 +4,7 @@ use millrace_engine::Log;
 use millrace_io::Op;
 
 use super::{Partition, RELOAD_MS};
+use crate::Result;
 use crate::access::Access;
 use crate::control::Control;
 use crate::service::Env;
@@ -15,7 +16,7 @@ impl Partition {
         control: &Control,
         log: &mut Log,
         ops: &mut Vec<Op<M>>,
-    ) {
+    ) -> Result<()> {
         let prefix = self.assignment.prefix;
         env.end_upload(prefix.partition);
 
@@ -29,6 +30,16 @@ impl Partition {
             }
         }
 
+        // New records would otherwise take the uploaded offsets, and replace them in the store once
+        // the cluster may write. A refill only reads.
+        if let Some(manifest) = self.manifest.clone()
+            && manifest.leader_epoch < self.assignment.epoch
+            && self.is_skipping(env.now.mono)
+            && self.needs_refill(log)
+        {
+            return self.advance_refill(env, log, manifest);
+        }
+
         let due = self.loaded_at.map_or(env.now.mono, |at| at.plus_ms(RELOAD_MS));
         let is_needed = prefix.tier.is_some() || self.is_skipping(env.now.mono);
         if !is_needed || self.manifest.is_some() && !self.is_outdated {
@@ -38,5 +49,6 @@ impl Partition {
         } else {
             env.visit_at(due, prefix.partition);
         }
+        Ok(())
     }
 }

@@ -21,6 +21,12 @@ use super::SECOND;
 use super::controller::{PARTITIONS, partitions_of};
 use super::node::{Node, id_of};
 
+/// The voters of a quorum's leader, and the end of its log at the same time.
+struct VoterSet {
+    ids: Vec<BrokerId>,
+    log_end: i64,
+}
+
 pub(super) struct Rules {
     newest: Image,
     images: BTreeMap<i64, Image>,
@@ -29,6 +35,8 @@ pub(super) struct Rules {
     /// How far each node's metadata log was synced when it last ran.
     synced: BTreeMap<BrokerId, i64>,
     metadata_committed: i64,
+    /// The voters of each epoch after its leader's previous turn.
+    voters: BTreeMap<i32, VoterSet>,
     /// The offset of the image that each node was last seen with.
     seen: BTreeMap<usize, i64>,
     /// Each partition below its highest watermark: that, and the bytes.
@@ -49,6 +57,7 @@ impl Default for Rules {
             leaders: BTreeMap::new(),
             synced: BTreeMap::new(),
             metadata_committed: 0,
+            voters: BTreeMap::new(),
             seen: BTreeMap::new(),
             committed: (0..PARTITIONS).map(|index| (index, (0, Vec::new()))).collect(),
             marks: BTreeMap::new(),
@@ -144,14 +153,22 @@ impl Rules {
             return Err(format!("the leader of epoch {epoch} does not give up"));
         }
         let mark = quorum.high_watermark().unwrap_or(0);
+        let current = VoterSet {
+            ids: quorum.voters().all.iter().map(|voter| voter.id).collect(),
+            log_end: quorum.log().end().offset,
+        };
         if mark > self.metadata_committed {
             self.metadata_committed = mark;
-            let voters = quorum.voters();
-            let having = voters.all.iter().filter(|it| self.synced.get(&it.id) >= Some(&mark));
-            if having.count() < voters.majority() {
+            let has_committed = |voters: &VoterSet| {
+                let having = voters.ids.iter().filter(|id| self.synced.get(id) >= Some(&mark));
+                mark <= voters.log_end && having.count() > voters.ids.len() / 2
+            };
+            // One turn may commit the earlier records and then append a new voter set.
+            if !has_committed(&current) && !self.voters.get(&epoch).is_some_and(has_committed) {
                 return Err(format!("metadata below {mark} is committed, and not on a majority"));
             }
         }
+        self.voters.insert(epoch, current);
         Ok(())
     }
 

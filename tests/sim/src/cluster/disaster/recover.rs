@@ -50,11 +50,14 @@ impl Run {
         }
 
         self.site.cluster.rules = Rules::default();
+        self.site.cluster.nodes[survivor].pause(0);
+        self.site.wait("the survivor serves", |site| site.cluster.nodes[survivor].is_serving())?;
+        self.supersede_newer_backup()?;
+
         for node in self.site.nodes_mut() {
             node.pause(0);
         }
         self.site.await_health()?;
-        self.supersede_newer_backup()?;
         self.repair_mirror()?;
         self.restart_clients()?;
 

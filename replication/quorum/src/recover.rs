@@ -14,8 +14,10 @@ use millrace_engine::{BatchIter, BatchView, MetaProperties};
 use millrace_io::WallMs;
 use millrace_replication::control::{self, Voter};
 use millrace_replication::controller::tier;
-use millrace_replication::record::{AbortTransactionRecord, PartitionRecord};
-use millrace_replication::{BrokerId, Image, ImageDraft, Record, loss};
+use millrace_replication::record::{
+    AbortTransactionRecord, ConfigRecord, PartitionRecord, ProducerIdsRecord,
+};
+use millrace_replication::{BrokerId, Image, ImageDraft, Record, ResourceType, loss};
 use millrace_wire::Uuid;
 
 use crate::election::FILE_NAME;
@@ -28,6 +30,10 @@ use crate::{ElectionState, LogEnd, METADATA_DIRECTORY, RECOVERY_EPOCHS, Voters};
 const OFFSET_JUMP: i64 = 1 << 32;
 const PARTITION_EPOCH_JUMP: i32 = 10_000;
 const PRODUCER_ID_JUMP: i64 = 1 << 32;
+
+const TRANSACTION_TOPIC: &str = "__transaction_state";
+/// A setting of that topic. Its prefix, [`loss::SETTING`], hides it from clients.
+const FIRST_PRODUCER_ID: &str = "millrace.loss.producers";
 
 /// What a partition loses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -115,8 +121,6 @@ pub fn plan(
     for record in &mut records {
         if let Record::RegisterBroker(broker) = record {
             broker.fenced |= lost.contains(&broker.broker_id);
-        } else if let Record::ProducerIds(ids) = record {
-            ids.next_producer_id += PRODUCER_ID_JUMP;
         } else if let Record::Partition(partition) = record
             && let Some(loss) = recover_partition(partition, me, &lost)
         {
@@ -131,9 +135,37 @@ pub fn plan(
         .filter(|it| loss::is_tracked(&it.topic) || &*it.topic == "__share_group_state");
     records.extend(tracked.map(|it| loss::suspect(&image, &it.topic, it.index)));
 
+    skip_producer_ids(&image, &mut records);
+
     let files = new_files(&records, own, end, now)?;
     let has_store = tier::store_id(&image).is_some();
     Ok(Plan { end_offset: end.offset, lost, losses, has_store, files })
+}
+
+/// Skips the producer ids that the lost nodes may have assigned, and marks all earlier ones.
+fn skip_producer_ids(image: &Image, records: &mut Vec<Record>) {
+    let next_producer_id = image.next_producer_id().max(0) + PRODUCER_ID_JUMP;
+    records.retain(|record| !matches!(record, Record::ProducerIds(_)));
+    records.push(Record::ProducerIds(ProducerIdsRecord {
+        broker_id: BrokerId::NONE,
+        broker_epoch: -1,
+        next_producer_id,
+    }));
+
+    if image.topic(TRANSACTION_TOPIC).is_some() {
+        records.push(Record::Config(ConfigRecord {
+            resource_type: ResourceType::Topic.id(),
+            resource_name: TRANSACTION_TOPIC.to_owned(),
+            name: FIRST_PRODUCER_ID.to_owned(),
+            value: Some(next_producer_id.to_string()),
+        }));
+    }
+}
+
+/// Returns the first producer id after the cluster's last recovery, or 0 if it has had none.
+pub fn first_producer_id(image: &Image) -> i64 {
+    let settings = image.topic_config(TRANSACTION_TOPIC);
+    settings.and_then(|settings| settings.get(FIRST_PRODUCER_ID)?.parse().ok()).unwrap_or(0)
 }
 
 fn lost_brokers(

@@ -81,13 +81,16 @@ impl TxnCoordinator {
         if txn.change.is_some() {
             return Err(ErrorCode::ConcurrentTransactions);
         }
+        let needs_new_id = |producer: Producer| {
+            producer.epoch >= EPOCH_LAST || (0..self.config.first_trusted_id).contains(&producer.id)
+        };
         let is_it = |expected: &Producer| {
             // The producer may not know yet that its epochs ran out and it was given a new id.
             let is_old = expected.id == txn.value.previous_producer_id;
             current.epoch < 0
                 || expected.id == current.id
                 || expected.id == txn.value.next_producer_id
-                || (is_old && expected.epoch >= EPOCH_LAST)
+                || (is_old && needs_new_id(*expected))
         };
         if expected.is_some_and(|expected| !is_it(&expected)) {
             return Err(ErrorCode::ProducerFenced);
@@ -109,7 +112,7 @@ impl TxnCoordinator {
         let is_successor = |it: Producer| {
             it.epoch == current.epoch || current.epoch > EPOCH_LAST && it.epoch == txn.last_epoch
         };
-        let is_last = current.epoch >= EPOCH_LAST && expected.is_none_or(is_successor);
+        let is_last = needs_new_id(current) && expected.is_none_or(is_successor);
         let (producer, last_epoch) = if is_last {
             let id = ids.next().ok_or(ErrorCode::CoordinatorLoadInProgress)?;
             let last_epoch = expected.map_or(-1, |it| it.epoch);

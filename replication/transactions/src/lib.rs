@@ -74,6 +74,9 @@ pub struct TxnConfig {
     pub version: i16,
     /// Whether the log has other replicas, one of which may have taken over without this coordinator knowing.
     pub is_replicated: bool,
+    /// The producer ids below this one are from before `cluster recover`. Partitions may know later
+    /// epochs of them than the coordinator does.
+    pub first_trusted_id: i64,
 }
 
 /// An action that the coordinator's owner must perform. The owner must eventually report the result
@@ -576,8 +579,11 @@ impl TxnCoordinator {
         let Some((id, _)) = self.ids.get_key_value(id) else { return };
         let id = Arc::clone(id);
         let Some(txn) = self.ids.get_mut(&id) else { return };
+        let is_trusted = txn.value.producer_id >= self.config.first_trusted_id;
         match marked {
-            Marked::Done => {
+            Marked::Refused if is_trusted => {}
+            // The partition has a later epoch, so it got its marker before the recovery.
+            Marked::Done | Marked::Refused => {
                 txn.unmarked.remove(place);
                 if txn.unmarked.is_empty() {
                     self.mark(&id);
@@ -589,7 +595,6 @@ impl TxnCoordinator {
                     self.check_soon();
                 }
             }
-            Marked::Refused => {}
         }
     }
 

@@ -39,6 +39,7 @@ const CONFIG: TxnConfig = TxnConfig {
     expiration_check_ms: 3_600_000,
     timeout_ms: 100,
     version: 2,
+    first_trusted_id: 0,
     is_replicated: false,
 };
 
@@ -558,4 +559,18 @@ proptest! {
         let now = Now { mono: Mono(u64::MAX / 2), wall: WallMs(i64::MAX) };
         coordinator.on_timer(now, &mut (0..1));
     }
+}
+
+#[test]
+fn producer_from_before_a_recovery_finishes_its_transaction_and_gets_a_new_id() {
+    let mut bench = Bench::new(&[PREPARE_ABORT]);
+    bench.coordinator.set_config(TxnConfig { first_trusted_id: 1002, ..CONFIG });
+    for (place, ..) in std::mem::take(&mut bench.marks) {
+        bench.coordinator.on_marked(bench.now(), "ledger-open", &place, Marked::Refused);
+    }
+    bench.holds = false;
+    bench.pump();
+
+    assert_eq!(bench.init(None), Ok((1002, 0)));
+    assert_eq!(bench.init(None), Ok((1002, 1)));
 }

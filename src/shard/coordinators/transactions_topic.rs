@@ -40,6 +40,7 @@ pub(crate) fn config(view: &View<'_>, image: &Image) -> TxnConfig {
         expiration_check_ms: time("transaction.remove.expired.transaction.cleanup.interval.ms"),
         timeout_ms: time("add.partitions.to.txn.retry.backoff.max.ms"),
         version: image.feature_level("transaction.version"),
+        first_trusted_id: millrace_quorum::recover::first_producer_id(image),
         is_replicated: image
             .topic(TRANSACTION_TOPIC)
             .is_some_and(|topic| topic.partitions().any(|it| it.replicas.len() > 1)),

@@ -172,9 +172,10 @@ impl Inventory {
                 });
             let is_at_start = base <= first && found_bytes == 0;
             let is_conclusive = !is_at_start || self.is_exact || start_rule == StartRule::Strict;
-            // Recovery finds other recent gaps by their offsets.
-            let needs_indexes =
-                is_at_start && !has(LOG_SUFFIX) || is_compacted && self.has_all_writes;
+            // Recovery finds other recent gaps by their offsets. A reboot may empty a file, but
+            // does not remove it and keep its indexes, which are younger.
+            let needs_indexes = (is_at_start || is_compacted) && !has(LOG_SUFFIX)
+                || is_compacted && self.has_all_writes;
             let has_evidence = was_safe && is_comparable && is_conclusive
                 || (was_safe || needs_indexes) && files.has_only_indexes(base);
             let is_lost = has_evidence && !(is_at_start && start_rule == StartRule::Removable);

@@ -4,7 +4,7 @@
 //! transaction index lists the aborted ones, and all others were committed.
 //!
 //! Aborted records are removed immediately. A marker is removed `delete.retention.ms` after a pass
-//! finds none of its transaction's records. That pass also drops an abort marker's entry from the
+//! finds none of its transaction's batches. That pass also drops an abort marker's entry from the
 //! `.txnindex`. A consumer that receives the entry skips the producer up to the marker, so the
 //! entry must never outlive the marker. Source: KIP-98.
 
@@ -48,7 +48,7 @@ impl Aborted {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Fates {
     aborted: Aborted,
-    /// The producers that have records in the log since their last marker.
+    /// The producers that have batches in the log since their last marker.
     with_records: BTreeSet<ProducerId>,
 }
 
@@ -63,9 +63,8 @@ impl Fates {
             return BatchFate::Live;
         }
         if !header.is_control() {
-            if header.record_count > 0 {
-                self.with_records.insert(header.producer_id);
-            }
+            // An empty batch counts too, because it opens a transaction on a new replica.
+            self.with_records.insert(header.producer_id);
             return self.aborted.fate_of(header);
         }
         let has_records = self.with_records.remove(&header.producer_id);
@@ -125,6 +124,13 @@ mod tests {
         assert_eq!(fates, [live, gone, gone, live, live, gone, gone, live]);
         assert_eq!(known.fate_of(&data(6, 12)), live, "of another producer");
         assert_eq!(known.fate_of(&data(8, 12)), live, "of another producer");
+    }
+
+    #[test]
+    fn marker_stays_as_long_as_the_empty_last_batch_of_its_transaction() {
+        let mut fates = Fates::default();
+        fates.next(&BatchHeader { record_count: 0, ..data(1, 0) }, true);
+        assert_eq!(fates.next(&marker(1, 1), false), BatchFate::Live);
     }
 
     #[test]

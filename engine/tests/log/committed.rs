@@ -112,9 +112,11 @@ fn aborted_records_go_and_supersede_nothing_and_markers_go_when_nobody_needs_the
     }
     fill(&mut rig);
     compact(&mut rig).expect("dirty");
-    assert_eq!(batches_of(&mut rig, 1), [(3, false)]);
-    assert_eq!(rig.log.aborted_transactions().unwrap_or_default(), []);
-    assert_eq!(batches_of(&mut rig, 2), [(7, false)]);
+    // Without its marker, an empty batch would open a transaction for ever on a new replica.
+    assert_eq!(batches_of(&mut rig, 1), [(3, false), (4, true)]);
+    assert_eq!(batches_of(&mut rig, 2), [(7, false), (8, true)]);
+    let indexed = rig.log.aborted_transactions().unwrap_or_default();
+    assert_eq!(indexed.iter().map(|txn| txn.last_offset.0).collect::<Vec<_>>(), [4]);
     // An index entry without its marker would hide this transaction.
     rig.append(&in_transaction((1, 2), "later", Some("committed"))).unwrap();
     rig.append(&marker(1, 0, TxnOutcome::Committed)).unwrap();

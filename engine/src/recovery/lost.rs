@@ -147,15 +147,29 @@ impl Log {
             recovery.report.losses.push(loss);
         }
 
+        // The files of a restored disk may look new. A follower then believes its newest record,
+        // so that it notices how far it is behind compaction. A mirror would stop needlessly.
+        let config = &self.spec.config;
+        let doubts_file_times = config.cleanup_compact
+            && !config.is_mirrored
+            && !recovery.opening.is_same_boot
+            && recovery.opening.other_replicas != OtherReplicas::None;
+        let timestamps = self.segments.iter().filter_map(|it| Some(it.max_timestamp?.timestamp));
+        let newest_ms = timestamps.max().filter(|ms| doubts_file_times && *ms >= 0);
+
         for segment in &mut self.segments {
             let known = inventory.segment(segment.base_offset);
             let known = known.filter(|known| known.bytes <= segment.bytes);
             segment.abort_count = known.map_or(0, |known| known.abort_count);
 
+            // Retention needs the file's time for a segment without timestamps.
+            let has_timestamps = segment.max_timestamp.is_some_and(|max| max.timestamp >= 0);
+            let record_ms = newest_ms.filter(|_| has_timestamps || segment.bytes == 0);
+            let modified_ms = recovery.previous.modified_ms.into_iter().chain(record_ms).min();
+
             // A replay or a rewrite must not hide how long the log has had no append.
             let unchanged = known.filter(|known| known.bytes == segment.bytes);
-            let written_ms =
-                unchanged.map(|known| known.touched_ms).or(recovery.previous.modified_ms);
+            let written_ms = unchanged.map(|known| known.touched_ms).or(modified_ms);
             segment.touched_ms = segment.touched_ms.min(written_ms.unwrap_or(i64::MAX));
         }
         for marker in recovery.recent_aborts.range(self.segments[0].base_offset..) {

@@ -356,19 +356,20 @@ fn a_fetch_whose_state_does_not_fit_neither_waits_nor_gets_a_session() {
     let node = Node::with_topic("2", 1);
     let mut request = fetch_request(TOPIC, &vec![0; 10_000], 0, i32::MAX);
     request.session_epoch = 0;
-    let frame = request_frame(&request, FETCH_VERSION, 0, None);
-    let mut waiting = Vec::new();
-    while node.backpressure("fetch_memory") == 0 {
-        let before = node.reserved("fetches");
-        assert!(before < 16 * MIB, "the fetches hold {before} bytes");
-        waiting.push(node.send_only(&frame));
-        wait_until("the fetch has started", || {
-            node.reserved("fetches") > before || node.backpressure("fetch_memory") > 0
-        });
+
+    // The fetches that fit wait until the broker ends.
+    let (sender, responses) = std::sync::mpsc::channel();
+    for _ in 0..12 {
+        let mut connection = node.connect();
+        let request = request.clone();
+        let sender = sender.clone();
+        std::thread::spawn(move || drop(sender.send(connection.request(&request, FETCH_VERSION))));
     }
 
-    let response = node.connect().request(&request, FETCH_VERSION).unwrap();
+    let response = responses.recv().unwrap().unwrap();
     assert_eq!((response.error_code, response.session_id), (0, 0));
+    assert!(node.backpressure("fetch_memory") > 0);
+    wait_until("the waiting fetches fit", || node.reserved("fetches") < 8 * MIB);
 
     request.max_wait_ms = 0;
     request.topics[0].partitions.truncate(1);

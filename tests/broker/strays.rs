@@ -65,7 +65,7 @@ fn strays_are_renamed_and_leftovers_removed_on_each_driver() {
                 stray_of(path, directory).unwrap_or_else(|| panic!("{directory} is no stray"));
             let count = std::fs::read_dir(path.join(&stray)).expect("a directory").count();
             assert!(count > 0, "{stray} keeps what it held");
-            assert!(broker.said().iter().any(|line| line.contains(&stray)), "it is told");
+            broker.wait_for_log(&stray);
         }
         for directory in ["not a partition", "holiday-2024", "swapped-0"] {
             assert!(path.join(directory).is_dir(), "{directory}");

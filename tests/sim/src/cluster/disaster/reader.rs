@@ -14,6 +14,10 @@ use super::site::{Side, Site};
 use super::{Checked, Topic};
 use crate::cluster::tier::EARLY_MS;
 
+/// The timestamps with which ListOffsets requests either end of a log.
+const EARLIEST: i64 = -2;
+const LATEST: i64 = -1;
+
 /// An offset for each topic.
 pub(super) type Offsets = BTreeMap<Topic, i64>;
 
@@ -83,7 +87,8 @@ impl Site {
     /// Returns the committed records up to `end`. It waits for open transactions.
     fn read(&mut self, topic: Topic, end: i64) -> Checked<Vec<Record>> {
         let mut found = Vec::new();
-        let mut offset = 0;
+        // The start moves if a segment that compaction has emptied is removed. No record is lost then.
+        let mut offset = self.list_offset(Side::Main, topic, EARLIEST)?;
         while offset < end {
             let mut last_state = None;
             let result = self.until("a consumer gets further", |site| {
@@ -127,7 +132,11 @@ impl Site {
 
     /// Returns a topic's high watermark.
     pub(super) fn latest_offset(&mut self, side: Side, topic: Topic) -> Checked<i64> {
-        let partitions = vec![ListOffsetsPartition { timestamp: -1, ..Default::default() }];
+        self.list_offset(side, topic, LATEST)
+    }
+
+    fn list_offset(&mut self, side: Side, topic: Topic, timestamp: i64) -> Checked<i64> {
+        let partitions = vec![ListOffsetsPartition { timestamp, ..Default::default() }];
         let topics = vec![ListOffsetsTopic { name: topic.to_owned(), partitions }];
         let request = ListOffsetsRequest { replica_id: -1, topics, ..Default::default() };
 

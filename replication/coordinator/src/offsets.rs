@@ -83,12 +83,13 @@ impl Offsets {
     ) -> Option<ErrorCode> {
         let slot = self.topics.get(topic)?.get(&copy.partition_index)?;
         match &slot.committed {
+            Some(old) if slot.in_flight == 0 && !is_current(&cx.image, topic, old) => None,
             Some(old) if old.leader_epoch != COPIED_EPOCH => Some(ErrorCode::UnknownMemberId),
             Some(old) if slot.in_flight == 0 => {
-                let is_current = old.offset == copy.committed_offset
+                let is_unchanged = old.offset == copy.committed_offset
                     && *old.metadata == *copy.committed_metadata.as_deref().unwrap_or_default()
                     && cx.now.wall.0.saturating_sub(old.commit_timestamp) < COPY_RENEWAL_MS;
-                is_current.then_some(ErrorCode::None)
+                is_unchanged.then_some(ErrorCode::None)
             }
             _ => Some(ErrorCode::UnstableOffsetCommit),
         }
@@ -395,13 +396,15 @@ impl Group {
             topic: topic.name.clone(),
             partition: partition.partition_index,
         };
+        let topic_id =
+            if topic.topic_id.is_zero() { id_of(&cx.image, &topic.name) } else { topic.topic_id };
         let value = OffsetValue {
             offset: partition.committed_offset,
             leader_epoch: partition.committed_leader_epoch,
             metadata: partition.committed_metadata.clone().unwrap_or_default(),
             commit_timestamp: Losses::of(&cx.image, &key.topic, key.partition).stamp(now),
             expire_timestamp,
-            topic_id: topic.topic_id,
+            topic_id,
         };
         GroupRecord::Offset(key, Some(value))
     }
@@ -645,6 +648,16 @@ fn may_be(committed: Uuid, meant: Uuid) -> bool {
     committed == meant || committed.is_zero() || meant.is_zero()
 }
 
+fn id_of(image: &Image, topic: &str) -> Uuid {
+    image.topic(topic).map_or(Uuid::ZERO, |known| known.id)
+}
+
+/// Whether a commit belongs to the topic that has this name now. A restore or a recovery can lose a
+/// topic without deleting its offsets.
+pub(super) fn is_current(image: &Image, topic: &str, commit: &OffsetValue) -> bool {
+    may_be(commit.topic_id, id_of(image, topic))
+}
+
 /// Returns where a group continues: at its commit, unless the log has since lost records below it.
 pub(super) fn position(image: &Image, topic: &str, index: i32, commit: &OffsetValue) -> i64 {
     let limit = Losses::of(image, topic, index).limit(commit.commit_timestamp);
@@ -673,7 +686,9 @@ pub(super) fn fetch(
             };
         }
         let value = offsets.and_then(|offsets| offsets.get(topic, partition_index));
-        let value = value.filter(|value| may_be(value.topic_id, id));
+        let value = value.filter(|value| {
+            if id.is_zero() { is_current(image, topic, value) } else { may_be(value.topic_id, id) }
+        });
         let offset = value.map_or(-1, |value| position(image, topic, partition_index, value));
         OffsetFetchResponsePartitions {
             partition_index,
@@ -700,12 +715,13 @@ pub(super) fn fetch(
                     .collect(),
             })
             .collect(),
-        None => fetch_all(offsets, read),
+        None => fetch_all(image, offsets, read),
     };
     OffsetFetchResponseGroup { group_id: request.group_id.clone(), topics, error_code: 0 }
 }
 
 fn fetch_all(
+    image: &Image,
     offsets: Option<&Offsets>,
     read: impl Fn(&str, Uuid, i32) -> OffsetFetchResponsePartitions,
 ) -> Vec<OffsetFetchResponseTopics> {
@@ -715,6 +731,7 @@ fn fetch_all(
         // A partition with only an in-flight commit is listed only if it must be reported as
         // unstable.
         let value = offsets.and_then(|offsets| offsets.get(topic, index));
+        let value = value.filter(|value| is_current(image, topic, value));
         let reported = read(topic, Uuid::ZERO, index);
         if value.is_none() && reported.error_code == ErrorCode::None.code() {
             continue;

@@ -11,7 +11,7 @@ use millrace_wire::Uuid;
 use super::GroupCoordinator;
 use super::group::Group;
 use super::group_types::Summary;
-use super::offsets::position;
+use super::offsets::{is_current, position};
 
 /// The metrics data of one group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,7 +60,9 @@ impl GroupCoordinator {
 
 impl Group {
     fn report(&self, image: &Image, offsets_max: usize) -> GroupReport {
-        let offsets = self.offsets.committed().take(offsets_max).map(|(topic, index, commit)| {
+        let current =
+            self.offsets.committed().filter(|(topic, _, commit)| is_current(image, topic, commit));
+        let offsets = current.take(offsets_max).map(|(topic, index, commit)| {
             (Arc::clone(topic), index, position(image, topic, index, commit))
         });
         let Summary { state, members, .. } = self.summary();

@@ -98,6 +98,10 @@ impl Groups {
         let previous = self.commits.remove(&key).and_then(|commit| commit.kept);
         let Some(latest) = value else { return };
 
+        // Compaction may have removed the tombstone between two topics of the same name.
+        let previous = previous.filter(|kept| {
+            kept.topic_id == latest.topic_id || kept.topic_id.is_zero() || latest.topic_id.is_zero()
+        });
         // A reset to an earlier offset skips nothing, so it is never discarded.
         let previous =
             previous.map(|kept| OffsetValue { offset: kept.offset.min(latest.offset), ..kept });
@@ -125,7 +129,16 @@ impl Groups {
         now: WallMs,
     ) -> Vec<(MovedOffset, Bytes)> {
         let commits = self.commits.into_iter().filter_map(|((group, topic, partition), commit)| {
-            let log = logs.get(&(image.topic(&topic)?.id, partition))?;
+            let mut id = commit.latest.topic_id;
+            if id.is_zero() {
+                id = image.topic(&topic).map_or(id, |known| known.id);
+            } else if !logs.contains_key(&(id, 0)) {
+                // Coordinators never apply this commit to another topic of the same name.
+                return None;
+            }
+            // A partition that is left out may be created again.
+            let log = logs.get(&(id, partition)).unwrap_or(&(0..0));
+
             let from = commit.latest.offset;
             let value = commit.moved_into(log, &Losses::of(image, &topic, partition))?;
             let key = OffsetKey { group: group.clone(), topic: topic.clone(), partition };

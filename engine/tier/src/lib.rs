@@ -63,6 +63,15 @@ pub enum Event {
     Found(PartitionKey, u64, Found),
     /// The store has records that the replica lacks, so its log must change.
     Change(PartitionKey, LogChange),
+    /// The store has other records than the leader, and groups may have read them.
+    Diverged {
+        /// The partition.
+        key: PartitionKey,
+        /// The first offset that may differ.
+        from: Offset,
+        /// The time of the last upload in Unix milliseconds.
+        uploaded_ms: i64,
+    },
     /// The controller must set or remove this cluster-wide setting.
     Configure(String, Option<String>),
     /// The operator must learn of this problem of a partition, or of the whole store.

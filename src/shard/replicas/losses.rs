@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use millrace_engine::{Durability, Log, Opening, OtherReplicas, RecoveryReport};
+use millrace_engine::{Durability, Log, Offset, Opening, OtherReplicas, RecoveryReport};
 use millrace_io::Mono;
 use millrace_io::slab::Key;
 use millrace_io::ticket::Ticket;
@@ -122,6 +122,36 @@ impl Replicas {
         } else if topic.partition(id.index).is_some_and(|it| it.leader_recovery_state != 0) {
             self.suspect_loss(cx, id);
         }
+    }
+
+    /// Has a loss recorded that a leader has noticed only after it reused the offsets from `end` on.
+    /// Nothing is needed if a loss was recorded after `intact_ms`.
+    pub(super) fn report_past_loss(
+        &mut self,
+        cx: &Context,
+        id: PartitionId,
+        end: Offset,
+        intact_ms: i64,
+    ) {
+        // The topic may have been deleted since the comparison.
+        let Some(topic) = cx.image.topic_by_id(id.topic) else { return };
+        let Some(known) = topic.partition(id.index) else { return };
+        let losses = Losses::of(&cx.image, &topic.name, id.index);
+        let is_recorded = losses.limit(intact_ms.saturating_add(loss::CLOCK_MARGIN_MS)).is_some();
+        if is_recorded || !loss::is_tracked(&topic.name) {
+            return;
+        }
+
+        let report = LossReport {
+            topic: id.topic.0,
+            index: id.index,
+            leader_epoch: known.leader_epoch,
+            end: end.0,
+            last_epoch: None,
+            time_ms: cx.now.wall.0.max(intact_ms),
+        };
+        self.losses.suspects.entry(id).or_default().measured.get_or_insert((report, cx.now.mono));
+        self.check_losses_at(cx, cx.now.mono);
     }
 
     fn add_suspect(&mut self, cx: &Context, id: PartitionId) {

@@ -267,7 +267,7 @@ impl Partition {
             ..(*current).clone()
         };
         let kept =
-            if diverges { self.permit_truncation(env, common..current.end)? } else { current.end };
+            if diverges { self.permit_truncation(env, &current, common)? } else { current.end };
         let local_start = log.local_start_offset();
         let covered = kept.max(log.log_start_offset());
         let has_gap = covered < local_start;
@@ -309,16 +309,22 @@ impl Partition {
         Ok(())
     }
 
-    /// Returns the start of `lost`, if the tier may drop those records. They were committed, so the
+    /// Returns `from`, if the tier may drop its records from there on. They were committed, so the
     /// rule is that of a follower.
     fn permit_truncation(
         &mut self,
         env: &mut Env,
-        lost: std::ops::Range<Offset>,
+        current: &Manifest,
+        from: Offset,
     ) -> Result<Offset> {
         self.skips_until = None;
+        if let Some(&Entry { uploaded_ms, .. }) = current.entries().next_back() {
+            let key = current.prefix.partition;
+            env.events.push_back(Event::Diverged { key, from, uploaded_ms });
+        }
+
         let lack =
-            format!("the leader lacks the uploaded offsets {} to {}", lost.start, lost.end.0 - 1);
+            format!("the leader lacks the uploaded offsets {from} to {}", current.end.plus(-1));
         if !self.assignment.allows_loss {
             return Err(Error::conflict(format!(
                 "{lack}. The tier keeps them, and uploads stop. To discard them, set \
@@ -326,7 +332,7 @@ impl Partition {
             )));
         }
         self.report(env, format!("{lack} after an unclean election; the tier discards them"));
-        Ok(lost.start)
+        Ok(from)
     }
 
     /// Fails unless the gap results from an unclean election that the operator has allowed. In any

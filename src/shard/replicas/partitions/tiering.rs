@@ -336,6 +336,9 @@ impl Replicas {
                     self.on_found(cx, id_of(key), Ticket::unpack(ticket), found);
                 }
                 Event::Change(key, change) => self.change_log(cx, id_of(key), change),
+                Event::Diverged { key, from, uploaded_ms } => {
+                    self.report_past_loss(cx, id_of(key), from, uploaded_ms);
+                }
                 Event::Configure(name, value) => {
                     cx.send(ShardId(0), ReplicaNotice::Configure(name, value));
                 }

@@ -53,6 +53,21 @@ impl Prefix {
     pub fn object(self, id: ObjectId, suffix: &str) -> String {
         format!("{self}{:020}-{}-{:016x}.{suffix}", id.base.0, id.sequence, id.nonce)
     }
+
+    pub(crate) fn write(self, writer: &mut Writer) {
+        let (topic, index) = self.partition;
+        writer.uuid(topic);
+        writer.i32(index);
+        writer.bool(self.tier.is_some());
+        writer.i64(self.tier.unwrap_or(0).cast_signed());
+    }
+
+    pub(crate) fn read(reader: &mut Reader<'_>) -> Parsed<Self> {
+        let partition = (reader.uuid()?, reader.i32()?);
+        let is_tiered = reader.bool()?;
+        let tier = reader.i64()?.cast_unsigned();
+        Ok(Self { partition, tier: is_tiered.then_some(tier) })
+    }
 }
 
 impl fmt::Display for Prefix {

@@ -13,7 +13,7 @@ use millrace_io::{Mono, WallMs};
 use millrace_replication::BrokerId;
 
 use crate::control::ClusterView;
-use crate::format::{Manifest, decode, encode};
+use crate::format::{Manifest, Prefix, decode, encode, read_array, write_array};
 use crate::partition::Partition;
 use crate::service::{Env, Output};
 use crate::task::Io;
@@ -32,12 +32,16 @@ fn renewal_ms(env: &Env) -> u64 {
     ms - ms % env.settings.check_interval_ms()
 }
 
+/// The end of each partition's manifest when a report was written.
+type Ends = Vec<(Prefix, Offset)>;
+
 /// The state of the partitions that one shard leads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Report {
     pub broker_epoch: i64,
     /// The number of the broker's shards.
     pub shards: u32,
+    pub written_at: WallMs,
     /// A shard that has not renewed a report with a limit by then is down or cannot reach the store.
     pub expires_at: WallMs,
     /// The store has all records that were appended before this time.
@@ -73,40 +77,55 @@ impl Report {
     }
 
     /// Returns `None` if the object is missing or corrupt.
-    pub(crate) async fn read(io: &Io, key: &str) -> Result<Option<Self>> {
+    pub(crate) async fn read(io: &Io, key: &str) -> Result<Option<(Self, Ends)>> {
         let Some((bytes, _)) = io.find(key).await? else { return Ok(None) };
         Ok(Self::decode(key, &bytes))
     }
 
-    fn decode(key: &str, bytes: &bytes::Bytes) -> Option<Self> {
+    fn decode(key: &str, bytes: &bytes::Bytes) -> Option<(Self, Ends)> {
         let report = decode(key, bytes, |reader| {
-            Ok(Self {
+            let report = Self {
                 broker_epoch: reader.i64()?,
                 shards: reader.u32()?,
+                written_at: WallMs(reader.i64()?),
                 expires_at: WallMs(reader.i64()?),
                 complete_until: WallMs(reader.i64()?),
                 doubtful: Period { start: reader.i64()?, end: reader.i64()? },
-            })
+            };
+            let ends =
+                read_array(reader, |reader| Ok((Prefix::read(reader)?, Offset(reader.i64()?))))?;
+            Ok((report, ends))
         });
         report.ok()
     }
 
     /// The write is conditional, so that a delayed one cannot replace a later report.
-    async fn write(mut self, io: &Io, key: &str, mut version: Option<String>) -> Result<Written> {
+    async fn write(
+        mut self,
+        io: &Io,
+        key: &str,
+        mut version: Option<String>,
+        ends: Ends,
+    ) -> Result<Written> {
         if version.is_none()
             && let Some((bytes, found)) = io.find(key).await?
         {
-            let inherited = Self::decode(key, &bytes).map(|stored| stored.doubtful);
+            let inherited = Self::decode(key, &bytes).map(|(stored, _)| stored.doubtful);
             self.doubtful = inherited.unwrap_or_default().followed_by(self.doubtful);
             version = Some(found);
         }
         let body = encode(key, |writer| {
             writer.i64(self.broker_epoch);
             writer.u32(self.shards);
+            writer.i64(self.written_at.0);
             writer.i64(self.expires_at.0);
             writer.i64(self.complete_until.0);
             writer.i64(self.doubtful.start);
             writer.i64(self.doubtful.end);
+            write_array(writer, &ends, |(prefix, end), writer| {
+                prefix.write(writer);
+                writer.i64(end.0);
+            });
             writer.i64(io.random().cast_signed());
         });
         let version = io.swap(key, version, body).await?;
@@ -129,6 +148,8 @@ struct Samples {
     uploaded_until: Option<WallMs>,
     /// The log's entry in [`Progress::incomplete`].
     complete_until: Option<WallMs>,
+    /// The end of the log's manifest, once that is read.
+    stored_end: Option<(Prefix, Offset)>,
 }
 
 impl Samples {
@@ -176,6 +197,8 @@ pub(crate) struct Progress {
     /// For each log with the state of groups, an offset and the time when it may be uploaded.
     held: BTreeMap<PartitionKey, (Offset, Mono)>,
     written: Option<Written>,
+    /// Whether a manifest's end has changed since the last report was started.
+    has_new_ends: bool,
     has_other_brokers: bool,
     is_busy: bool,
     retry_at: Mono,
@@ -191,7 +214,10 @@ impl Progress {
         }
         let key = assignment.prefix.partition;
         let waiting = VecDeque::from([(env.now.wall, log.log_end_offset())]);
-        self.logs.insert(key, Samples { waiting, uploaded_until: None, complete_until: None });
+        self.logs.insert(
+            key,
+            Samples { waiting, uploaded_until: None, complete_until: None, stored_end: None },
+        );
         self.incomplete.insert((None, key));
     }
 
@@ -211,6 +237,10 @@ impl Progress {
             if samples.complete_until != Some(NEVER) {
                 self.incomplete.insert((samples.complete_until, key));
             }
+
+            let stored_end = partition.manifest.as_ref().map(|stored| (stored.prefix, stored.end));
+            self.has_new_ends |= stored_end != samples.stored_end;
+            samples.stored_end = stored_end;
         } else if partition.leader.is_some() {
             self.hold_back(env, partition, log);
         }
@@ -273,6 +303,7 @@ impl Progress {
             let is_old = at.plus_ms(renewal_ms(env).max(check_ms) - check_ms / 2) <= now.mono;
             let is_renewed = report.complete_until != NEVER && (is_old || complete_until == NEVER);
             is_renewed
+                || is_old && self.has_new_ends
                 || complete_until < report.complete_until
                 || broker.epoch != report.broker_epoch
                 || env.doubtful_commits != report.doubtful
@@ -284,6 +315,7 @@ impl Progress {
         let report = Report {
             broker_epoch: broker.epoch,
             shards: view.shards.into(),
+            written_at: now.wall,
             expires_at: WallMs(now.wall.0 + (renewal_ms(env) + GRACE_MS).cast_signed()),
             complete_until,
             doubtful: env.doubtful_commits,
@@ -291,8 +323,13 @@ impl Progress {
         let key = Report::key(generation, view.node, view.shard.into());
         let previous = self.written.as_ref().filter(|written| written.key == key);
         let version = previous.map(|written| written.version.clone());
+        let ends = self.logs.values().filter_map(|samples| samples.stored_end).collect();
+        self.has_new_ends = false;
         self.is_busy = true;
-        env.spawn(|io| async move { report.write(&io, &key, version).await }, Output::Reported);
+        env.spawn(
+            |io| async move { report.write(&io, &key, version, ends).await },
+            Output::Reported,
+        );
     }
 
     /// Makes the next report due, because the store may get a new generation.

@@ -209,11 +209,13 @@ impl Opened {
 
 /// Describes a partition, unless it is an empty one of an internal topic.
 fn row(topic: &str, manifest: &Manifest) -> Option<Vec<Value>> {
-    let kind = match (manifest.prefix.tier, &manifest.version) {
+    // A restore may have rebuilt a manifest that is not stored.
+    let is_stored = manifest.version.is_some() || manifest.sequence > 0;
+    let kind = match (manifest.prefix.tier, is_stored) {
         (Some(_), _) => "tiered",
-        (None, Some(_)) => "backup",
-        (None, None) if topic.starts_with("__") => return None,
-        (None, None) => "settings only",
+        (None, true) => "backup",
+        (None, false) if topic.starts_with("__") => return None,
+        (None, false) => "settings only",
     };
     let (segments, bytes) = manifest.size();
     let uploaded =

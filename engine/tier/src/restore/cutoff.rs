@@ -1,17 +1,19 @@
 //! Finds the time up to which the store has all records. A group's later commits are discarded,
 //! because what the application wrote before them may be lost.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Range;
 
+use millrace_engine::Offset;
 use millrace_io::WallMs;
 use millrace_replication::controller::tier::DISCARDED_COMMITS;
 use millrace_replication::{BrokerId, Image};
 
 use super::Survey;
 use crate::backup::Backup;
-use crate::format::Manifest;
+use crate::format::{Manifest, Prefix};
+use crate::inspect::Catalog;
 use crate::progress::{NEVER, Report, last_record_time};
 use crate::task::Io;
 use crate::{Result, has_group_state};
@@ -55,23 +57,52 @@ impl fmt::Display for Discarded {
 pub(super) struct Reports<'a> {
     image: &'a Image,
     shards: Vec<(BrokerId, Option<Report>)>,
+    /// The latest reported end of each partition, and the index of the shard that has reported it.
+    ends: BTreeMap<Prefix, (Offset, usize)>,
 }
 
 impl<'a> Reports<'a> {
     pub(super) async fn read(io: &Io, newest: &'a Backup) -> Result<Self> {
         let brokers: Vec<BrokerId> = newest.image.brokers().map(|broker| broker.id).collect();
         let mut shards = Vec::new();
+        let mut listed = Vec::new();
         for broker in brokers {
             for shard in 0.. {
                 let key = Report::key(newest.id.generation, broker, shard);
-                let report = Report::read(io, &key).await?;
+                let (report, ends) = Report::read(io, &key).await?.unzip();
+                listed.push((shards.len(), ends.unwrap_or_default()));
                 shards.push((broker, report));
                 if report.is_none_or(|report| shard + 1 >= report.shards) {
                     break;
                 }
             }
         }
-        Ok(Self { image: &newest.image, shards })
+
+        listed.sort_by_key(|(shard, _)| shards[*shard].1.map(|report| report.written_at));
+        let mut ends = BTreeMap::new();
+        for (shard, own) in listed {
+            ends.extend(own.into_iter().map(|(prefix, end)| (prefix, (end, shard))));
+        }
+        Ok(Self { image: &newest.image, shards, ends })
+    }
+
+    /// Finds the partitions that are older than their reports, and the reports that are older than
+    /// their partitions. A copy of a live bucket has both.
+    pub(super) fn check_ends(&mut self, catalog: &Catalog, partitions: &mut [Survey]) {
+        for survey in partitions {
+            let prefix = survey.manifest.prefix;
+            let reported = self.ends.get(&prefix).filter(|_| catalog.has_records(prefix));
+            let Some(&(end, shard)) = reported else { continue };
+
+            survey.check_end(end);
+            if let (_, Some(report)) = &mut self.shards[shard]
+                && end < survey.manifest.end
+                && report.complete_until == NEVER
+            {
+                report.complete_until = report.written_at;
+                report.expires_at = NEVER;
+            }
+        }
     }
 
     /// Adds the periods that the shards report as doubtful.

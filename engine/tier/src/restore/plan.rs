@@ -107,13 +107,14 @@ impl Plan {
         warnings.extend(left_behind(io, &chosen, &earlier).await?);
 
         // A running cluster uploads meanwhile, so the reports must be older than the manifests.
-        let reports = Reports::read(io, &newest).await?;
+        let mut reports = Reports::read(io, &newest).await?;
         let mut selected = catalog.partitions();
         selected.retain(|(topic, _)| options.selects(topic));
-        let partitions = concurrently(PARTITIONS_MAX, selected, |(topic, prefix)| {
+        let mut partitions = concurrently(PARTITIONS_MAX, selected, |(topic, prefix)| {
             Survey::read(io, &catalog, topic, prefix)
         })
         .await?;
+        reports.check_ends(&catalog, &mut partitions);
         warnings.extend(partitions.iter().flat_map(|survey| survey.findings.clone()));
         warnings.extend(empty_topics(&partitions));
 
@@ -155,7 +156,8 @@ impl Plan {
         }
         Err(Error::conflict(format!(
             "{} lacks the objects for offset {}, and a restore would delete its later records; put \
-             the objects back, leave the topic out with --exclude, or add --discard-after-gap",
+             the objects back, give up only the missing offsets with `millrace tier repair`, leave \
+             the topic out with --exclude, or add --discard-after-gap",
             survey.name(),
             survey.manifest.end,
         )))

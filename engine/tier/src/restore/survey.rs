@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use millrace_engine::{BatchIter, EpochEntry, Offset};
 
-use crate::format::{Entry, Manifest, ObjectId, PAGE, PROVISIONAL, Page, Prefix};
+use crate::format::{Entry, INDEX, LOG, Manifest, ObjectId, PAGE, PROVISIONAL, Page, Prefix};
 use crate::inspect::Catalog;
 use crate::task::Io;
 use crate::{Error, Result, manifest, read};
@@ -74,7 +74,9 @@ impl Survey {
     async fn rebuild(&mut self, io: &Io, keys: &BTreeSet<String>) -> Result<()> {
         let stored = self.manifest.clone();
         let prefix = stored.prefix;
-        let ids: BTreeSet<ObjectId> = keys.iter().filter_map(|key| ObjectId::of_key(key)).collect();
+        let mut ids: BTreeSet<_> = keys.iter().filter_map(|key| ObjectId::of_key(key)).collect();
+        // These objects were removed from the end of the log, and are waiting for their deletion.
+        ids.retain(|id| id.base < stored.end || id.sequence > stored.sequence);
         let (provisional, ordinary): (BTreeSet<_>, BTreeSet<_>) =
             ids.iter().partition(|id| keys.contains(&prefix.object(**id, PROVISIONAL)));
         let named: BTreeMap<Offset, Entry> =
@@ -83,6 +85,9 @@ impl Survey {
         let first_object = ids.first().filter(|_| stored.version.is_none());
         self.manifest.reset(first_object.map_or(stored.start, |id| id.base));
         self.manifest.sequence = ids.iter().map(|id| id.sequence).fold(stored.sequence, i64::max);
+        if let Some(id) = first_object.filter(|id| id.base > Offset(0)) {
+            self.report(&format!("it is unknown whether it had records below offset {}", id.base));
+        }
 
         loop {
             let end = self.manifest.end;
@@ -99,11 +104,17 @@ impl Survey {
             {
                 continue;
             }
-            let Some((resumed, _)) = complete else { break };
-            if !self.bridge_gap(named.get(&end), resumed) {
+
+            let Some(resumed) = self.next_complete(&ids, keys) else { break };
+            let missing = named.get(&end).filter(|_| complete.is_some());
+            if !self.bridge_gap(missing, resumed) {
                 self.discards_entries = true;
                 break;
             }
+        }
+        // A log continues from the index of its last entry.
+        while let Some(last) = self.manifest.recent.pop_if(|last| !exists(prefix, last, keys)) {
+            self.manifest.end = last.id.base;
         }
 
         let end = self.manifest.end;
@@ -120,6 +131,32 @@ impl Survey {
             ));
         }
         Ok(())
+    }
+
+    /// Returns the first offset after a gap at which an entry has all its objects.
+    fn next_complete(&self, ids: &BTreeSet<ObjectId>, keys: &BTreeSet<String>) -> Option<Offset> {
+        let Manifest { prefix, end, .. } = self.manifest;
+        let sealed_end = self.manifest.sealed_end();
+
+        let mut later = ids.range(ObjectId { base: end, sequence: 0, nonce: 0 }..);
+        let complete = later.find(|id| {
+            let has = |suffix| keys.contains(&prefix.object(**id, suffix));
+            id.base > end && has(PROVISIONAL) || id.base > sealed_end && has(LOG) && has(INDEX)
+        });
+        complete.map(|id| id.base)
+    }
+
+    /// Compares the log's end with the one that its leader has reported. Nothing else reveals that a
+    /// partition's manifest and objects are all missing, or were all copied earlier than the rest.
+    pub(super) fn check_end(&mut self, reported: Offset) {
+        let end = self.manifest.end;
+        if end < reported && !self.is_shortened {
+            self.is_shortened = true;
+            self.report(&format!(
+                "the uploaded offsets {end} to {} are lost: this copy of the store lacks them",
+                reported.plus(-1)
+            ));
+        }
     }
 
     fn push(&mut self, entry: Entry) {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use millrace_sim::cluster::tier::{COMPACTED, Checked, Run, TIERED};
-use millrace_tier::format::{Entry, ObjectId};
+use millrace_tier::format::{Entry, Manifest, ObjectId};
 use millrace_tier::restore::{Mode, Options, Outcome};
 
 use crate::tier::{NOW_MS, filled, manifest};
@@ -15,6 +15,11 @@ fn objects(run: &Run) -> BTreeMap<String, (Bytes, u64)> {
 
 fn remove_objects(run: &Run, id: ObjectId) {
     run.store.lock().objects.retain(|key, _| ObjectId::of_key(key) != Some(id));
+}
+
+fn manifest_of(run: &mut Run, topic: &str) -> Checked<Manifest> {
+    let mut surveys = run.plan_restore()?.partitions.into_iter();
+    Ok(surveys.find(|survey| *survey.topic == *topic).expect("the topic exists").manifest)
 }
 
 fn has_warning(run: &mut Run, words: &str) -> Checked<bool> {
@@ -246,6 +251,84 @@ fn missing_object_never_costs_the_later_ones_without_consent() -> Checked {
 
     let (outcome, _) = run.run_restore(Options { discards_after_gap: true, ..take_over() })?;
     assert!(outcome.partitions.iter().any(|it| it.manifest.end.0 == run.end()));
+    Ok(())
+}
+
+#[test]
+fn gap_without_a_manifest_never_costs_the_later_objects_without_consent() -> Checked {
+    for topic in [TIERED, COMPACTED] {
+        let mut run = with_many_entries()?;
+        run.configure_topic(COMPACTED, &[("min.compaction.lag.ms", "86400000000000")])?;
+        run.produce_keyed(30)?;
+        run.settle()?;
+        let stored = manifest_of(&mut run, topic)?;
+        remove_objects(&run, stored.entries().nth(1).unwrap().id);
+        run.store.lock().objects.remove(&stored.prefix.manifest());
+
+        let before = objects(&run);
+        assert!(run.run_restore(take_over()).is_err_and(|why| why.contains("tier repair")));
+        assert_eq!(objects(&run), before);
+    }
+    Ok(())
+}
+
+#[test]
+fn group_returns_when_its_output_or_the_report_was_copied_earlier() -> Checked {
+    for is_report_old in [false, true] {
+        let mut run = filled(1)?;
+        run.produce_keyed(2)?;
+        run.commit_and_upload(10)?;
+        run.pass(3_000)?;
+        let earlier = objects(&run);
+
+        run.produce_batch(0, NOW_MS)?;
+        run.produce_keyed(2)?;
+        run.commit_and_upload(20)?;
+        run.pass(3_000)?;
+        assert_eq!(moved_to(&mut run)?, None);
+
+        let output = manifest_of(&mut run, COMPACTED)?.prefix.to_string();
+        let is_old =
+            |key: &str| key.starts_with(&output) || is_report_old && key.starts_with("progress/");
+        run.store.lock().objects.retain(|key, _| !is_old(key));
+        run.store.lock().objects.extend(earlier.into_iter().filter(|(key, _)| is_old(key)));
+
+        assert!(moved_to(&mut run)?.is_some_and(|offset| offset <= 10));
+        assert_eq!(has_warning(&mut run, "this copy of the store lacks them")?, !is_report_old);
+    }
+    Ok(())
+}
+
+#[test]
+fn offset_of_a_topic_that_was_left_out_does_not_apply_to_its_successor() -> Checked {
+    let mut run = filled(1)?;
+    run.commit_and_upload(10)?;
+    assert_eq!(run.committed_offset()?, 10);
+
+    restore(&mut run, Options { excluded: vec![TIERED.into()], ..take_over() })?;
+    run.create_topics(1)?;
+    assert_eq!(run.committed_offset()?, -1);
+    Ok(())
+}
+
+#[test]
+fn group_does_not_skip_the_records_that_an_old_disk_took_without_the_store() -> Checked {
+    let mut run = with_many_entries()?;
+    run.commit_and_upload(10)?;
+    let old_disk = run.copy_logs();
+    let old_end = run.end();
+    (0..3).try_for_each(|_| run.produce_batch(0, NOW_MS))?;
+    run.commit_and_upload(run.end())?;
+    run.settle()?;
+
+    run.store.lock().faults.unavailable = 1_000;
+    run.replace_logs(old_disk, false);
+    run.continue_from_leaders([0, 0])?;
+    (0..6).try_for_each(|_| run.produce_batch(0, NOW_MS))?;
+    run.store.lock().faults.unavailable = 0;
+    run.pass(20_000)?;
+
+    assert_eq!(run.committed_offset()?, old_end);
     Ok(())
 }
 

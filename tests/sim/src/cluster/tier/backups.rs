@@ -7,6 +7,7 @@ use millrace_net::messages::incremental_alter_configs::{
 use millrace_net::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
+use millrace_net::messages::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestTopic};
 use millrace_replication::controller::tier::SUPERSEDED;
 use millrace_tier::restore::{self, Mode, Options, Outcome, Plan};
 
@@ -53,12 +54,11 @@ impl Run {
         self.wait("the node serves", |run| run.cluster.nodes[0].is_serving())
     }
 
-    /// Makes the checks expect a restore that has shortened the tiered topic.
+    /// Makes the checks expect a restore that has shortened the tiered topic, or left it out.
     pub fn expect_end(&mut self, outcome: &Outcome) {
-        let restored =
-            outcome.partitions.iter().find(|it| &*it.topic == TIERED).expect("it exists");
-        self.model.truncate(restored.manifest.end.0);
-        self.seen.manifests[0] = Some(restored.manifest.clone());
+        let restored = outcome.partitions.iter().find(|it| &*it.topic == TIERED);
+        self.model.truncate(restored.map_or(0, |it| it.manifest.end.0));
+        self.seen.manifests[0] = restored.map(|it| it.manifest.clone());
     }
 
     /// Takes the store from one node.
@@ -116,6 +116,18 @@ impl Run {
         self.until("the commit is uploaded", |run| {
             Ok((run.uploaded_commits()? > before).then_some(()))
         })
+    }
+
+    /// Returns the offset of the tiered topic at which a single node lets the group continue.
+    pub fn committed_offset(&mut self) -> Checked<i64> {
+        let topic = OffsetFetchRequestTopic { name: TIERED.into(), partition_indexes: vec![0] };
+        let request = OffsetFetchRequest {
+            group_id: GROUP.into(),
+            topics: Some(vec![topic]),
+            ..Default::default()
+        };
+        let response = self.retry(TIERED, &request, 7, |it| (it.error_code == 0).then_some(it))?;
+        Ok(response.topics[0].partitions[0].committed_offset)
     }
 
     fn uploaded_commits(&mut self) -> Checked<i64> {

@@ -72,6 +72,11 @@ impl Run {
         let find =
             FindCoordinatorRequest { key: "sim".to_owned(), key_type: 1, ..Default::default() };
         self.retry(TIERED, &find, 3, |it| (it.error_code == 0).then_some(()))?;
+        self.create_topics(replicas)
+    }
+
+    /// Creates those of the two topics that do not exist.
+    pub fn create_topics(&mut self, replicas: usize) -> Checked {
         let broker_ids: Vec<i32> =
             (0..self.cluster.terms.nodes).rev().take(replicas).map(|it| id_of(it).0).collect();
         // A follower that is away for longer than this misses tombstones, with or without a tier.

@@ -196,6 +196,9 @@ pub(crate) struct Progress {
     incomplete: BTreeSet<(Option<WallMs>, PartitionKey)>,
     /// For each log with the state of groups, an offset and the time when it may be uploaded.
     held: BTreeMap<PartitionKey, (Offset, Mono)>,
+    /// For each log that this shard has stopped leading while records waited: the time up to which it
+    /// was uploaded, and the time by which the next leader has reported it.
+    handed_over: BTreeMap<PartitionKey, (WallMs, Mono)>,
     written: Option<Written>,
     /// Whether a manifest's end has changed since the last report was started.
     has_new_ends: bool,
@@ -221,10 +224,16 @@ impl Progress {
         self.incomplete.insert((None, key));
     }
 
-    pub(crate) fn remove(&mut self, key: PartitionKey) {
+    pub(crate) fn remove(&mut self, env: &Env, key: PartitionKey) {
         self.held.remove(&key);
-        if let Some(samples) = self.logs.remove(&key) {
-            self.incomplete.remove(&(samples.complete_until, key));
+        let Some(samples) = self.logs.remove(&key) else { return };
+
+        let was_incomplete = self.incomplete.remove(&(samples.complete_until, key));
+        if let Some(time) = samples.complete_until
+            && was_incomplete
+            && self.has_other_brokers
+        {
+            self.handed_over.insert(key, (time, env.now.mono.plus_ms(renewal_ms(env) + GRACE_MS)));
         }
     }
 
@@ -312,12 +321,14 @@ impl Progress {
             return;
         }
 
+        self.handed_over.retain(|_, (_, until)| now.mono < *until);
+        let handed_over = self.handed_over.values().map(|(time, _)| *time);
         let report = Report {
             broker_epoch: broker.epoch,
             shards: view.shards.into(),
             written_at: now.wall,
             expires_at: WallMs(now.wall.0 + (renewal_ms(env) + GRACE_MS).cast_signed()),
-            complete_until,
+            complete_until: handed_over.fold(complete_until, WallMs::min),
             doubtful: env.doubtful_commits,
         };
         let key = Report::key(generation, view.node, view.shard.into());

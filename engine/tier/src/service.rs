@@ -201,7 +201,7 @@ impl Tier {
     pub fn remove(&mut self, now: Now, key: PartitionKey) {
         self.env.now = now;
         if let Some(partition) = self.partitions.remove(&key) {
-            self.progress.remove(key);
+            self.progress.remove(&self.env, key);
             partition.close(&mut self.env, &mut self.control);
         }
     }

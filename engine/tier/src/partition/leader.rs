@@ -303,6 +303,10 @@ impl Partition {
                 upload::skip_to(&io, &mut draft, local_start, &snapshot).await?;
             }
             let claimed = manifest::commit(&io, &current, draft, settings.page_entries).await?;
+            // A restore fences only the manifests that it finds, and this one may have come too late.
+            if claimed.entries().next().is_none() {
+                identity.confirm(&io).await?;
+            }
             let swept = manifest::sweep(&io, &claimed, keys).await;
             Ok(Done::Claimed(claimed, swept, missing))
         });

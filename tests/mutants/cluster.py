@@ -108,7 +108,7 @@ MUTANTS = [
            "(end.epoch..=self.epoch)", "(end.epoch..=if @ { i32::MAX } else { self.epoch })",
            test=("quorum", "a_batch_of_a_newer")),
     Mutant("KAFKA-19850", "a removed voter joins again by itself", f"{QUORUM}/change.rs",
-           "&& !self.voters.has_known(self.me)", "&& (@ || !self.voters.has_known(self.me))",
+           "&& !self.voters.was_last(self.me)", "&& (@ || !self.voters.was_last(self.me))",
            test=("quorum", "who_was_removed")),
     Mutant("KAFKA-20895", "pre-votes are refused after a resignation", f"{QUORUM}/follow.rs",
            "now.plus_ms(wait_ms);\n            following.hears_leader = false;", "now.plus_ms(wait_ms); following.hears_leader &= @;",

@@ -272,10 +272,11 @@ impl Quorum {
             let is_news = voters.kraft_version == 0 || recorded != own;
             return is_news.then(|| Request::UpdateVoter { epoch: self.epoch, voter: own.clone() });
         }
-        // A former voter does not rejoin automatically, because it was removed deliberately.
+        // A former voter does not rejoin automatically, because it was removed deliberately. One
+        // that another disk has replaced meanwhile takes the place of that disk.
         let joins = self.config.joining == Joining::ByItself
             && voters.kraft_version > 0
-            && !self.voters.has_known(self.me)
+            && !self.voters.was_last(self.me)
             && !self.is_stopping;
         joins.then(|| match voters.by_id(self.me.id) {
             Some(before) => Request::RemoveVoter(key_of(before)),

@@ -135,10 +135,11 @@ impl History {
         }
     }
 
-    /// Whether this key has been a voter at any point since the start of the log.
-    pub(crate) fn has_known(&self, key: VoterKey) -> bool {
-        let all = self.versions.iter().map(|version| &version.voters);
-        all.chain([&self.first]).any(|voters| voters.all.iter().any(|it| key_of(it) == key))
+    /// Whether the latest voter with this key's id, since the start of the log, had this key.
+    pub(crate) fn was_last(&self, key: VoterKey) -> bool {
+        let newest_first = self.versions.iter().rev().map(|version| &version.voters);
+        let last = newest_first.chain([&self.first]).find_map(|voters| voters.by_id(key.id));
+        last.is_some_and(|voter| key_of(voter) == key)
     }
 }
 

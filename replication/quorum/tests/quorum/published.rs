@@ -249,6 +249,15 @@ fn who_was_removed_does_not_ask_for_its_vote_again() {
     );
 }
 
+#[test]
+fn voter_whose_earlier_disk_returns_joins_again() {
+    let mut node = Node::following();
+    let other_disk = Voter { directory_id: Uuid(7), ..voter(1) };
+    let replaced = Control::Voters(vec![other_disk, voter(2), voter(3)]);
+    node.response(2, (1, Some(2)), records(vec![first_batch(1, vec![replaced])]));
+    assert!(node.quorum.wants_vote());
+}
+
 /// KAFKA-20895.
 #[test]
 fn a_resignation_frees_pre_votes_at_once() {

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Checked, Topic};
+use super::{Checked, MIRRORED, Topic};
 
 /// How a topic keeps its records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -159,6 +159,12 @@ impl Ledger {
             }
         }
 
+        // A mirror never gets what its source has compacted, so it cannot fall back on that record.
+        let lost = history.entries.values().filter(|entry| {
+            topic == MIRRORED && entry.status != Status::Stored && !found.contains(&entry.record)
+        });
+        let last_lost: BTreeMap<_, _> = lost.map(|it| (it.record.key, it.record.id)).collect();
+
         for entry in history.entries.values_mut() {
             let record = entry.record;
             entry.is_missing = !found.contains(&record);
@@ -171,6 +177,9 @@ impl Ledger {
 
             if !entry.is_obsolete {
                 return Err(format!("{topic} has lost {record:?} without a report"));
+            }
+            if last_lost.get(&record.key).is_some_and(|id| *id > record.id) {
+                continue;
             }
             let latest = found.iter().rfind(|other| other.key == record.key);
             if let Some(stale) = latest.filter(|it| it.id < record.id && !it.is_tombstone) {

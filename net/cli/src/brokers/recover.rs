@@ -115,6 +115,10 @@ fn show_losses(plan: &Plan) -> Result<(), CliError> {
          committed. Once the node runs, find it with `millrace doctor`, and give up its records \
          with `millrace transaction abort-hanging`",
     )?;
+    output::line(
+        "restart the idempotent and transactional producers afterwards: one whose acknowledged \
+         records are lost gets OUT_OF_ORDER_SEQUENCE_NUMBER, which is fatal in librdkafka",
+    )?;
     output::line("a group that is beyond the end of a shortened log continues at that end")
 }
 

@@ -58,8 +58,10 @@ fn groups_are_moved_back_after_a_wiped_only_replica_and_after_a_recovery() {
 
     first.end("KILL");
     second.end("KILL");
-    let recover = format!("cluster recover --execute --data-dir {}", first.data.path().display());
-    assert!(crate::cli::broker::run(&words(&recover), b"").status.success());
+    let recover = format!("cluster recover --data-dir {}", first.data.path().display());
+    let plan = crate::cli::broker::run(&words(&recover), b"");
+    assert!(text(&plan.stdout).contains("restart the idempotent and transactional producers"));
+    assert!(crate::cli::broker::run(&words(&format!("{recover} --execute")), b"").status.success());
     first.start_again();
     first.ok(&["produce", "shared"], b"b\nc\nd\n");
     wait_until("the group is at the recovered end", || committed(&first, "ahead") == Some(1));

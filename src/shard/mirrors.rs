@@ -4,7 +4,7 @@
 //! | --- | --- | --- |
 //! | Each shard | Fetches the mirrored partitions that it leads | `fetcher.rs`, `partition.rs` |
 //! | Each shard | Prepares them for producers at a promotion | `seal.rs` |
-//! | Shard 0 of each broker | Copies the offsets of the groups that the broker coordinates | `groups.rs` |
+//! | Shard 0 of each broker | Copies the offsets of the groups that the broker coordinates | `groups.rs`, `source_ends.rs` |
 //! | Shard 0 of the first live broker | Compares the topics with the source's | `discovery.rs` |
 //!
 //! All of them report to the active controller (`task.rs`), which makes every decision
@@ -17,6 +17,7 @@ mod groups;
 mod partition;
 mod seal;
 mod source;
+mod source_ends;
 mod task;
 
 use std::collections::BTreeMap;

@@ -10,6 +10,7 @@
 
 mod controller;
 mod definition;
+pub mod offset_gate;
 pub mod protocol;
 mod security;
 mod topic;

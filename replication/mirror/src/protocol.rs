@@ -100,7 +100,7 @@ pub struct Progress {
     /// The high watermark in this cluster.
     pub end: i64,
     /// The number of offsets up to the last known high watermark of the source. It is `None` if
-    /// that is unknown, and is never zero without a connection.
+    /// that is unknown, and is zero only if the source has just confirmed its end.
     pub lag: Option<u64>,
     /// The number of offsets after `end` that the source's compaction appears to have removed.
     #[serde(default)]
@@ -134,7 +134,7 @@ pub struct Discovery {
 pub struct GroupSync {
     /// The partitions of `__consumer_offsets` that the round covered.
     pub partitions: Vec<i32>,
-    /// The [`Ends::drained_since`] with which the round began.
+    /// The [`Ends::drained_since`] with which the round began, unless its offsets are held back.
     pub drained_since: Option<u64>,
     /// The number of groups whose offsets are the source's.
     pub copied: u64,
@@ -164,6 +164,46 @@ pub struct Ends {
     pub offsets: BTreeMap<String, BTreeMap<i32, i64>>,
     /// Identifies the period in which a draining mirror has had all records.
     pub drained_since: Option<u64>,
+    /// Each partition whose leader has reported. Earlier versions do not send this.
+    #[serde(default)]
+    pub copied: BTreeMap<String, BTreeMap<i32, Copied>>,
+}
+
+/// How much of a partition the mirror has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Copied {
+    /// The ISR has the source's records below this offset.
+    pub end: i64,
+    /// Whether the other records can be expected.
+    pub health: Health,
+}
+
+/// Whether a partition can copy records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Health {
+    /// It has no error, though it may be slow.
+    Working,
+    /// It retries after an error, has no report, or does not exist here.
+    Stalled,
+    /// It needs the operator.
+    Failed,
+}
+
+impl Ends {
+    /// Returns the high watermark of a partition, if it follows the source.
+    pub fn offset(&self, topic: &str, index: i32) -> Option<i64> {
+        self.offsets.get(topic)?.get(&index).copied()
+    }
+
+    /// Returns how much of a partition the mirror is known to have.
+    pub fn copied(&self, topic: &str, index: i32) -> Copied {
+        let reported = self.copied.get(topic).and_then(|partitions| partitions.get(&index));
+        match (reported, self.offset(topic, index)) {
+            (Some(copied), _) => *copied,
+            (None, Some(end)) => Copied { end, health: Health::Working },
+            (None, None) => Copied { end: 0, health: Health::Stalled },
+        }
+    }
 }
 
 /// A mirror and its progress.

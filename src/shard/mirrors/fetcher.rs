@@ -16,13 +16,15 @@ use millrace_wire::Uuid;
 
 use crate::shard::context::PartitionId;
 use crate::shard::mirrors::env::Env;
-use crate::shard::mirrors::partition::{Mirrored, Want};
+use crate::shard::mirrors::partition::{LATEST, Mirrored, Want};
 use crate::shard::network::{Sent, SourceChannel};
 
 /// How long a fetch waits for a partition that is not ready to be part of it.
 const RECHECK_MS: u16 = 100;
 /// The shortest interval between fetches that bring nothing, for a source that responds at once.
 const FRUITLESS_MS: u64 = 20;
+/// While the throttle delays fetches, the source's ends are requested at this interval.
+const REFRESH_MS: u64 = 500;
 
 pub(super) type Partitions = BTreeMap<PartitionId, Mirrored>;
 
@@ -65,6 +67,9 @@ pub(super) struct Fetcher {
     requested: BTreeMap<PartitionId, FetchPartition>,
     /// The partitions and timestamps of the ListOffsets request in flight.
     seeking: Vec<(PartitionId, i64)>,
+    /// Whether that request only refreshes the source's ends.
+    is_refreshing: bool,
+    refreshed_at: Mono,
     /// The local id and the name of each topic, by its id in the session.
     topics: BTreeMap<Uuid, (Uuid, Arc<str>)>,
     /// Whether the source has no id for one of the topics.
@@ -94,6 +99,8 @@ impl Fetcher {
             active: BTreeSet::new(),
             requested: BTreeMap::new(),
             seeking: Vec::new(),
+            is_refreshing: false,
+            refreshed_at: Mono(0),
             topics: BTreeMap::new(),
             session: ClientSession::default(),
             uses_names: false,
@@ -125,6 +132,11 @@ impl Fetcher {
         self.members.is_empty()
     }
 
+    /// Returns when the broker last responded, if the fetches include this partition.
+    pub(super) fn fetched_at(&self, id: PartitionId) -> Option<Mono> {
+        self.requested.contains_key(&id).then_some(self.heard_at)
+    }
+
     /// Examines a partition again, because its log or its state has changed.
     pub(super) fn activate(&mut self, id: PartitionId, now: Mono) {
         self.active.insert(id);
@@ -138,7 +150,16 @@ impl Fetcher {
             return;
         }
         let now = env.now();
-        let earliest = self.not_before.max(now.plus_ms(throttle.wait_ms(now)));
+        let throttled_ms = throttle.wait_ms(now);
+        let is_refresh_due = self.heard_at.max(self.refreshed_at).plus_ms(REFRESH_MS) <= now;
+        self.is_refreshing = throttled_ms > 0 && is_refresh_due && !self.is_empty();
+        if self.is_refreshing {
+            self.refreshed_at = now;
+            self.seeking = self.members.iter().map(|id| (*id, LATEST)).collect();
+            return env.call(self.channel, &list_offsets(all, &self.seeking), i16::MAX);
+        }
+
+        let earliest = self.not_before.max(now.plus_ms(throttled_ms));
         if earliest > now {
             self.wake_at = Some(earliest);
             return;
@@ -289,7 +310,12 @@ impl Fetcher {
             let Some(partition) = all.get_mut(id) else { continue };
             let topic = Arc::clone(&partition.topic);
             let found = offsets.get(&(&*topic, id.index)).copied();
-            partition.on_offset(env, found.unwrap_or(Err(ErrorCode::OffsetNotAvailable.code())));
+            if !self.is_refreshing {
+                partition
+                    .on_offset(env, found.unwrap_or(Err(ErrorCode::OffsetNotAvailable.code())));
+            } else if let Some(Ok(end)) = found {
+                partition.on_source_end(env.now(), end);
+            }
         }
     }
 

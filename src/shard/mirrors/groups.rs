@@ -2,7 +2,9 @@
 //!
 //! 1. The controller supplies the high watermarks of the mirrored partitions.
 //! 2. Each broker of the source lists its groups, and returns their offsets.
-//! 3. The offsets are committed here, but never above a high watermark. After a forced promotion,
+//! 3. The source returns its own high watermarks. Until the mirror has reached them, the
+//!    [`OffsetGate`] holds the offsets back for a later round.
+//! 4. The offsets are committed here, but never above a high watermark. After a forced promotion,
 //!    a higher one would make the group skip new records.
 //!
 //! The coordinator stores only changes, and never replaces the commit of a client.
@@ -15,9 +17,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 use millrace_client::error_name;
 use millrace_coordinator::{COPIED_EPOCH, GroupRequest, GroupResponse, Requester};
+use millrace_mirror::offset_gate::{OffsetGate, Release, Snapshot, SourceEnds};
 use millrace_mirror::protocol::{Ends, GroupSync};
 use millrace_mirror::visibility::{self, HIDDEN_GROUPS, PROBE};
-use millrace_mirror::{Filter, Settings, literal_names};
+use millrace_mirror::{Filter, Mirror, Settings, literal_names};
 use millrace_net::messages::list_groups::{ListGroupsRequest, ListedGroup};
 use millrace_net::messages::metadata::{MetadataRequest, MetadataResponseTopic};
 use millrace_net::messages::offset_commit::{
@@ -30,6 +33,7 @@ use crate::shard::context::{OFFSETS_TOPIC, OwnerRequest};
 use crate::shard::coordinators::{CoordinatorsMut, coordinator_of};
 use crate::shard::mirrors::env::{Env, Pending};
 use crate::shard::mirrors::source::{Source, metadata_request};
+use crate::shard::mirrors::source_ends::EndsQuery;
 use crate::shard::network::{Sent, SourceChannel};
 
 /// The last version of OffsetFetch for a single group, which all supported sources have in common.
@@ -60,25 +64,49 @@ fn coordinators_of(topic: Option<&MetadataResponseTopic>) -> Coordinators {
     partitions.map(|it| (it.partition_index, (it.leader_id, it.leader_epoch))).collect()
 }
 
+type GroupOffsets = Vec<OffsetCommitRequestTopic>;
+
+/// What the rounds of one mirror pass on to each other.
+#[derive(Debug, Default)]
+pub(super) struct History {
+    gate: OffsetGate<GroupOffsets>,
+    /// The result of the last round that did not hold back all offsets.
+    last_result: GroupSync,
+}
+
+impl History {
+    /// Returns the history for the mirror's next version.
+    pub(super) fn carry_over(&mut self) -> Self {
+        self.gate.discard_held();
+        std::mem::take(self)
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Step {
+    ReadingOffsets,
+    ReadingEnds,
+    Committing,
+    HeldBack,
+}
+
 #[derive(Debug)]
 pub(super) struct Round {
+    step: Step,
     settings: Settings,
     ends: Ends,
     coordinators: Coordinators,
     queues: BTreeMap<i32, Queue>,
     listed: BTreeSet<String>,
+    offsets: BTreeMap<String, GroupOffsets>,
+    query: EndsQuery,
     /// The number of commits in flight.
     commits: usize,
-    pub result: GroupSync,
+    result: GroupSync,
 }
 
 impl Round {
-    pub(super) fn begin(
-        env: &mut Env<'_>,
-        source: &Source,
-        settings: Settings,
-        ends: Ends,
-    ) -> Self {
+    pub(super) fn begin(env: &mut Env<'_>, source: &Source, mirror: &Mirror, ends: Ends) -> Self {
         let all = env.cx.image.topic(OFFSETS_TOPIC).into_iter().flat_map(|it| it.partitions());
         let own = all.filter(|it| it.leader.0 == env.cx.setup.node_id).map(|it| it.index);
         // The groups of a partition without a leader are missing from all lists.
@@ -96,11 +124,14 @@ impl Round {
         let queues =
             nodes.map(|node| (*node, Queue { confirmations, ..Queue::default() })).collect();
         let round = Self {
-            settings,
+            step: Step::ReadingOffsets,
+            settings: mirror.settings.clone(),
             ends,
             coordinators,
             queues,
             listed: BTreeSet::new(),
+            offsets: BTreeMap::new(),
+            query: EndsQuery::new(mirror.name.clone()),
             commits: 0,
             result,
         };
@@ -108,8 +139,57 @@ impl Round {
         round
     }
 
-    pub(super) fn is_done(&self) -> bool {
-        self.queues.is_empty() && self.commits == 0
+    pub(super) const fn is_done(&self) -> bool {
+        matches!(self.step, Step::Committing | Step::HeldBack) && self.commits == 0
+    }
+
+    /// Returns the report of a round that is done.
+    pub(super) fn finish(mut self, history: &mut History) -> GroupSync {
+        if self.step == Step::HeldBack {
+            self.result.copied = history.last_result.copied;
+            self.result.skipped.clone_from(&history.last_result.skipped);
+        } else {
+            history.last_result.clone_from(&self.result);
+        }
+
+        self.result.warnings.get_or_insert_default().extend(history.gate.warnings());
+        self.result
+    }
+
+    /// Takes the next step if all responses of the current one have arrived.
+    pub(super) fn advance(&mut self, env: &mut Env<'_>, history: &mut History, interval_ms: u64) {
+        if self.step == Step::ReadingOffsets && self.queues.is_empty() {
+            self.step = Step::ReadingEnds;
+            if !self.offsets.is_empty() {
+                self.query.begin(env);
+            }
+        }
+        if self.step != Step::ReadingEnds || !self.query.is_done() {
+            return;
+        }
+
+        let groups = std::mem::take(&mut self.offsets);
+        let has_no_groups = groups.is_empty() && self.result.error.is_none();
+        let source_ends = self.query.take_ends().or_else(|| has_no_groups.then(SourceEnds::new));
+        let release = if let Some(source_ends) = source_ends {
+            history.gate.advance(Snapshot { groups, source_ends }, &self.ends, interval_ms)
+        } else {
+            self.result.error.get_or_insert_with(|| "the source does not list its topics".into());
+            Release::Nothing
+        };
+
+        if !matches!(release, Release::Latest(_)) {
+            self.result.drained_since = None;
+        }
+        match release {
+            Release::Latest(groups) | Release::Earlier(groups) => {
+                self.step = Step::Committing;
+                for (group, topics) in groups {
+                    self.commit(env, group, topics);
+                }
+            }
+            Release::Nothing => self.step = Step::HeldBack,
+        }
     }
 
     /// Asks a broker for its groups, if its connection is ready.
@@ -190,6 +270,7 @@ impl Round {
     }
 
     pub(super) fn on_lost(&mut self, node: i32, error: String) {
+        self.query.on_lost(node);
         if self.queues.remove(&node).is_some() {
             self.result.error = Some(error);
         }
@@ -210,7 +291,11 @@ impl Round {
         sent: Sent,
         frame: &Bytes,
     ) {
-        let Some(mut queue) = self.queues.remove(&node) else { return };
+        let Some(mut queue) = self.queues.remove(&node) else {
+            return self.query.on_response(env, node, filter, sent, frame);
+        };
+        self.query.on_connected(node);
+
         let channel = SourceChannel::Groups(node);
         if sent.key == ApiKey::Metadata {
             queue.confirmations = queue.confirmations.saturating_sub(1);
@@ -245,7 +330,7 @@ impl Round {
         }
     }
 
-    fn on_source_offsets(&mut self, env: &mut Env<'_>, group: String, all: OffsetFetchResponse) {
+    fn on_source_offsets(&mut self, env: &Env<'_>, group: String, all: OffsetFetchResponse) {
         let (mut topics, mut code) = (Vec::new(), all.error_code);
         for topic in all.topics {
             let known = self.ends.offsets.get(&topic.name).zip(env.cx.image.topic(&topic.name));
@@ -253,13 +338,12 @@ impl Round {
             code =
                 topic.partitions.iter().map(|it| it.error_code).find(|it| *it != 0).unwrap_or(code);
             let committed = topic.partitions.into_iter().filter(|it| it.committed_offset >= 0);
-            let partitions = committed.filter_map(|it| {
-                Some(OffsetCommitRequestPartition {
-                    partition_index: it.partition_index,
-                    committed_offset: it.committed_offset.min(*ends.get(&it.partition_index)?),
-                    committed_leader_epoch: COPIED_EPOCH,
-                    committed_metadata: Some(it.metadata.unwrap_or_default()),
-                })
+            let followed = committed.filter(|it| ends.contains_key(&it.partition_index));
+            let partitions = followed.map(|partition| OffsetCommitRequestPartition {
+                partition_index: partition.partition_index,
+                committed_offset: partition.committed_offset,
+                committed_leader_epoch: COPIED_EPOCH,
+                committed_metadata: Some(partition.metadata.unwrap_or_default()),
             });
             let partitions = partitions.collect();
             topics.push(OffsetCommitRequestTopic {
@@ -270,9 +354,29 @@ impl Round {
         }
         self.check(code, format_args!("the source does not return the offsets of group {group}"));
         topics.retain(|it| !it.partitions.is_empty());
-        let Some(id) = coordinator_of(env.cx, &group).filter(|_| !topics.is_empty()) else {
+        if !topics.is_empty() {
+            self.offsets.insert(group, topics);
+        }
+    }
+
+    fn commit(&mut self, env: &mut Env<'_>, group: String, mut topics: GroupOffsets) {
+        // While the offsets were held, a partition may have stopped, a topic may have been
+        // recreated, and the group may have moved to another coordinator.
+        topics.retain_mut(|topic| {
+            topic.partitions.retain_mut(|partition| {
+                let Some(end) = self.ends.offset(&topic.name, partition.partition_index) else {
+                    return false;
+                };
+                partition.committed_offset = partition.committed_offset.min(end);
+                true
+            });
+            !topic.partitions.is_empty() && env.cx.image.topic_by_id(topic.topic_id).is_some()
+        });
+        let coordinator = coordinator_of(env.cx, &group).filter(|_| !topics.is_empty());
+        let Some(id) = coordinator.filter(|it| self.result.partitions.contains(&it.index)) else {
             return;
         };
+
         let commit = OffsetCommitRequest { group_id: group.clone(), topics, ..Default::default() };
         let requester =
             Requester { version: OffsetCommitRequest::VERSION_MAX, ..Default::default() };

@@ -37,8 +37,10 @@ use crate::shard::replicas::batches;
 const BACKOFF_MS: u64 = 100;
 /// A partition that either cluster holds up for so long reports an error.
 const BLOCKED_MS_MAX: u64 = 5_000;
+/// The source's end is outdated when its confirmation is overdue by this long.
+const OVERDUE_MS_MAX: u64 = 1_500;
 /// The special timestamps of ListOffsets.
-const LATEST: i64 = -1;
+pub(super) const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
 /// The limit on the source's offsets. It leaves room for the records after a promotion.
 const OFFSET_MAX: i64 = i64::MAX / 2;
@@ -112,6 +114,8 @@ pub(super) struct Mirrored {
     gate: i64,
     source_start: i64,
     source_end: Option<i64>,
+    /// When a response last stated the source's end.
+    source_end_at: Mono,
     /// The source has no records from this log's end up to this offset.
     pub gap_end: i64,
     /// The end of a suspected gap, and the next step of its check.
@@ -151,6 +155,7 @@ impl Mirrored {
             gate: 0,
             source_start: 0,
             source_end: None,
+            source_end_at: Mono(0),
             gap_end: 0,
             gap_check: None,
             starved_since: None,
@@ -382,6 +387,7 @@ impl Mirrored {
         }
         (self.is_connected, self.error) = (true, None);
         (self.source_start, self.source_end) = (data.log_start_offset, Some(data.high_watermark));
+        self.source_end_at = now;
         let valid = batches(&data.records).take_while(is_current_format);
         let mut new: Vec<_> = valid.skip_while(|it| it.header.next_offset() <= end).collect();
         let Some(first) = new.first().map(|it| it.header) else {
@@ -482,6 +488,14 @@ impl Mirrored {
         }
     }
 
+    /// Handles the source's latest offset, which was requested in place of a fetch.
+    pub(super) fn on_source_end(&mut self, now: Mono, end: i64) {
+        if (0..OFFSET_MAX).contains(&end) {
+            self.source_end = self.source_end.max(Some(end));
+            self.source_end_at = now;
+        }
+    }
+
     fn on_log_start(&mut self, env: &mut Env<'_>, start: i64) {
         let State::Seeking(offset) = self.state else { return };
         let Some(log) = env.replicas.mirrored_log(self.id) else { return self.disconnect() };
@@ -516,19 +530,24 @@ impl Mirrored {
         env.replicas.trim_mirrored(env.cx, self.id, self.source_start);
     }
 
-    /// Returns the partition's report. `heard_at` is when the source's leader last responded, and
+    /// Returns the partition's report. `heard_at` is when a fetch of it was last answered, and
     /// the partition is idle if nothing had changed for `quiet_ms` by then.
     pub(super) fn progress(&mut self, env: &Env<'_>, heard_at: Mono, quiet_ms: u64) -> Progress {
         let (now, log) = (env.now(), env.replicas.mirrored_log(self.id));
         let end = log.map_or(-1, |it| it.high_watermark().0);
         let is_replicated = log.map(Log::log_end_offset).is_some_and(|it| it.0 == end);
         let reached = if is_replicated { end.max(self.gap_end) } else { end };
+
+        // A fetch session omits the partitions whose end has not changed.
+        let confirmed_at = self.source_end_at.max(heard_at);
+        let wait_ms = u64::from(env.cx.setup.replicas.wait_ms_max.unsigned_abs());
+        let is_current = self.is_connected && now <= confirmed_at.plus_ms(wait_ms + OVERDUE_MS_MAX);
         let lag = log
             .and(self.source_end)
             .map(|it| u64::try_from(it.saturating_sub(reached)).unwrap_or(0))
-            // The source may have grown since the connection was lost.
-            .filter(|lag| *lag > 0 || self.is_connected);
-        let current = self.source_end.filter(|_| self.is_connected).map(|it| (it, heard_at));
+            // The source may have grown since it last confirmed its end.
+            .filter(|lag| *lag > 0 || is_current);
+        let current = self.source_end.filter(|_| self.is_connected).map(|it| (it, confirmed_at));
         for (_, at) in self.goal.into_iter().chain(current).filter(|it| it.0 <= reached) {
             self.caught_up_at = self.caught_up_at.max(Some(at));
         }

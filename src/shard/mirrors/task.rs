@@ -22,7 +22,7 @@ use crate::shard::coordinators::offsets_topic;
 use crate::shard::mirrors::discovery::Comparison;
 use crate::shard::mirrors::env::{Env, Pending};
 use crate::shard::mirrors::fetcher::{Fetcher, Partitions, Throttle};
-use crate::shard::mirrors::groups::Round;
+use crate::shard::mirrors::groups::{History, Round};
 use crate::shard::mirrors::partition::{Leader, Mirrored};
 use crate::shard::mirrors::source::{Source, metadata_request};
 use crate::shard::network::{PeerEvent, Sent, SourceChannel};
@@ -87,6 +87,7 @@ pub(super) struct Task {
     discovery: Option<Discovery>,
     round_at: Mono,
     round: Option<Round>,
+    history: History,
     /// The progress that did not fit into the last report.
     unreported: Vec<(u128, i32, Progress)>,
     /// Whether a request to the controller is in flight.
@@ -104,7 +105,8 @@ impl Task {
     /// Creates a task. It takes over the last known lag from the mirror's task in `ended`.
     pub(super) fn new(cx: &Context, mirror: Mirror, ended: &mut [Self]) -> Self {
         let now = cx.now.mono;
-        let previous = ended.iter_mut().find(|it| it.mirror.name == mirror.name);
+        let mut previous = ended.iter_mut().find(|it| it.mirror.name == mirror.name);
+        let history = previous.as_mut().map(|it| it.history.carry_over()).unwrap_or_default();
         let mut partitions =
             previous.map(|it| std::mem::take(&mut it.partitions)).unwrap_or_default();
         for partition in partitions.values_mut() {
@@ -128,6 +130,7 @@ impl Task {
             discovery: None,
             round_at: now,
             round: None,
+            history,
             unreported: Vec::new(),
             is_reporting: false,
             gauges: Gauges::default().with_unknown_lag(),
@@ -213,8 +216,8 @@ impl Task {
         let all = self.partitions.values_mut().map(|it| {
             it.trim(env);
             let fetcher = it.leader.and_then(|leader| self.fetchers.get(&leader.node));
-            let mut progress =
-                it.progress(env, fetcher.map_or(Mono(0), |it| it.heard_at), quiet_ms);
+            let fetched_at = fetcher.and_then(|fetcher| fetcher.fetched_at(it.id));
+            let mut progress = it.progress(env, fetched_at.unwrap_or(Mono(0)), quiet_ms);
             if it.leader.is_none() && progress.error.is_none() {
                 progress.error.clone_from(&self.source.error);
             }
@@ -243,7 +246,7 @@ impl Task {
 
     fn report(&mut self, env: &mut Env<'_>) {
         self.is_reporting = true;
-        let groups = self.round.take_if(|it| it.is_done()).map(|it| it.result);
+        let groups = self.round.take_if(|it| it.is_done()).map(|it| it.finish(&mut self.history));
         if let Some(groups) = &groups {
             self.gauges.group_errors = groups.error.is_some().into();
         }
@@ -289,8 +292,8 @@ impl Task {
             }
             Some(ends) => {
                 self.round_at = env.now().plus_ms(self.interval_ms() * 9 / 10);
-                self.round =
-                    Some(Round::begin(env, &self.source, self.mirror.settings.clone(), ends));
+                self.round = Some(Round::begin(env, &self.source, &self.mirror, ends));
+                self.advance_round(env);
             }
             None => {}
         }
@@ -411,6 +414,14 @@ impl Task {
                 round.on_lost(node, env.failure(channel));
                 env.close(channel);
             }
+        }
+        self.advance_round(env);
+    }
+
+    fn advance_round(&mut self, env: &mut Env<'_>) {
+        let interval_ms = self.interval_ms();
+        if let Some(round) = &mut self.round {
+            round.advance(env, &mut self.history, interval_ms);
         }
     }
 

@@ -1,5 +1,6 @@
 //! Lists what a promotion loses, and what it could not check.
 
+use millrace_mirror::offset_gate::STUCK_MS;
 use millrace_mirror::protocol::Status;
 
 use super::status;
@@ -38,7 +39,10 @@ pub(super) fn of_forced_promotion(status: &Status) -> Vec<String> {
         };
         lines.extend(loss.map(|loss| format!("{topic}-{index}: {loss}")));
         if progress.in_transaction {
-            lines.push(format!("{topic}-{index}: its open transactions are aborted"));
+            lines.push(format!(
+                "{topic}-{index}: its open transactions are aborted; if the source had just \
+                 committed one, its group may skip that input"
+            ));
         }
     }
 
@@ -47,5 +51,15 @@ pub(super) fn of_forced_promotion(status: &Status) -> Vec<String> {
     }
     lines.push("not checked: records, topics and group offsets that the source got since the last contact \
          are lost".to_owned());
+    lines.push(format!(
+        "not checked: a group skips input if it wrote the output to a topic outside this mirror, or \
+         to a lagging partition that has failed or had errors for {} s",
+        STUCK_MS / 1_000
+    ));
+    lines.push(
+        "a group without copied offsets starts at its auto.offset.reset, and skips records unless \
+         that is earliest"
+            .to_owned(),
+    );
     lines
 }

@@ -6,12 +6,16 @@ use std::collections::BTreeMap;
 use millrace_replication::image::{Partition, Topic};
 use millrace_replication::{BrokerId, Image};
 
-use crate::protocol::{Discovery, Ends, GroupSync, Progress, Report, Stage, Status};
+use crate::protocol::{
+    Copied, Discovery, Ends, GroupSync, Health, Progress, Report, Stage, Status,
+};
 use crate::visibility::OFFSETS_TOPIC;
 use crate::{Mirror, MirroredTopic, State};
 
 /// A report on a partition is discarded at about this age.
 const REPORT_MS_MAX: u64 = 10_000;
+/// An older report no longer shows that a partition has no lag. Reports are a second apart at most.
+const CURRENT_MS_MAX: u64 = 3_000;
 
 type Sender = (i32, u16);
 
@@ -20,6 +24,29 @@ struct Entry {
     sender: Sender,
     received_ms: u64,
     progress: Progress,
+}
+
+impl Entry {
+    /// Returns the progress, without a claim to have caught up that is too old to trust.
+    fn progress_at(&self, now_ms: u64) -> Progress {
+        let mut progress = self.progress.clone();
+        if self.received_ms + CURRENT_MS_MAX < now_ms && progress.lag == Some(0) {
+            progress.lag = None;
+            progress.stage = Stage::Waiting;
+        }
+        progress
+    }
+
+    const fn copied(&self) -> Copied {
+        let end = self.progress.end.saturating_add_unsigned(self.progress.gap);
+        match (self.progress.stage, &self.progress.error) {
+            // The source may have other records at the copied offsets.
+            (Stage::Failed, _) => Copied { end: 0, health: Health::Failed },
+            (_, Some(_)) => Copied { end, health: Health::Stalled },
+            _ if end < 0 => Copied { end: 0, health: Health::Stalled },
+            _ => Copied { end, health: Health::Working },
+        }
+    }
 }
 
 /// The reports on one version of a mirror.
@@ -108,6 +135,10 @@ impl Reports {
     pub(super) fn ends(&self, image: &Image, mirror: &Mirror) -> Ends {
         let mut ends = Ends { drained_since: self.drained_since, ..Ends::default() };
         for (own, partition, entry) in self.each(image, mirror) {
+            if let Some(entry) = entry {
+                let topic = ends.copied.entry(own.topic.name.to_string()).or_default();
+                topic.insert(partition.index, entry.copied());
+            }
             if let Some(Entry { progress, .. }) = entry
                 && matches!(progress.stage, Stage::Copying | Stage::Idle)
             {
@@ -174,7 +205,7 @@ impl Reports {
     pub(super) fn status(&self, image: &Image, mirror: Mirror) -> Status {
         let partitions = self.each(image, &mirror).map(|(own, partition, entry)| {
             let unknown = || Progress { end: -1, ..Progress::default() };
-            let mut progress = entry.map_or_else(unknown, |it| it.progress.clone());
+            let mut progress = entry.map_or_else(unknown, |it| it.progress_at(self.now_ms));
             if partition.leader == BrokerId::NONE {
                 progress.error = Some("it has no leader in this cluster".to_owned());
             } else if let Some(why) = own.failure(partition.index) {

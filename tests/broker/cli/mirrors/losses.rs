@@ -89,6 +89,28 @@ fn an_unknown_lag_is_not_zero_and_a_forced_promotion_lists_it() {
 }
 
 #[test]
+fn a_throttled_mirror_shows_its_lag_and_keeps_group_offsets_behind_their_output() {
+    let (source, copy) = (start(""), start(""));
+    for topic in ["in", "out"] {
+        connect(&source).create_topic(topic, 1, &[]);
+    }
+    write(&source, "in", &["a", "b"]);
+    follow(&copy, &source.listen, "--throttle 1kB");
+    await_ends(&copy, &[2, 0]);
+    // This batch uses up the throttle for a quarter of an hour.
+    write(&source, "out", &[&"x".repeat(900_000)]);
+    await_ends(&copy, &[2, 1]);
+
+    write(&source, "out", &["A", "B"]);
+    commit(&source, "job", "in", 2);
+    await_status(&copy, |it| it["lag"] == 2 && it["warnings"].to_string().contains("out-0"));
+
+    let listed = ["out-0: at least 2 offsets", "group(s) job are not copied", "auto.offset.reset"];
+    warns(&copy, "mirror promote --force", &listed);
+    assert_eq!(committed(&copy, "job"), None);
+}
+
+#[test]
 fn expired_producers_of_the_source_stay_forgotten_when_the_state_is_rebuilt() {
     let source = source_with_records("");
     let mut copy = start(

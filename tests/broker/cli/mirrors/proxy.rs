@@ -89,6 +89,20 @@ fn without_topic_ids_the_last_batch_reveals_a_recreated_topic() {
 }
 
 #[test]
+fn the_lag_is_unknown_while_a_connected_source_does_not_respond() {
+    let (source, copy) = behind_proxy(|data| {
+        if data.high_watermark > 3 {
+            loop {
+                std::thread::park();
+            }
+        }
+    });
+    await_ends(&copy, &[3, 0]);
+    write(&source, "t", &["d"]);
+    await_status(&copy, |it| it["lag"].is_null() && it["partitions"][0]["state"] == "copying");
+}
+
+#[test]
 fn a_corrupt_batch_is_not_copied() {
     let (_source, copy) = behind_proxy(|data| {
         let mut bytes = data.records.take().unwrap_or_default().to_vec();

@@ -51,6 +51,8 @@ struct Model {
     /// The group's offset at the source, and the one that it has committed at the destination.
     committed: Option<i64>,
     committed_here: Option<i64>,
+    /// Each offset that the group has committed at the source, with all partitions' ends before it.
+    commits: Vec<(i64, BTreeMap<Place, i64>)>,
 }
 
 struct Run {
@@ -106,7 +108,8 @@ impl Run {
         }
         self.request(Action::Create(self.settings.clone(), SourceSecurity::default()))?;
         self.wait("the topic is created", |run| run.cluster.image().topic(EVENTS.0).is_some())?;
-        self.shrink_segments()?;
+        // Some of the source's batches exceed this size.
+        self.set_segment_bytes(Side::Destination, 400)?;
         for _ in 0..self.rng().between(6, 20) {
             self.step()?;
             self.check_replicas()?;
@@ -117,6 +120,8 @@ impl Run {
         } else {
             if self.source_nodes().len() == 1 && self.rng().chance(400) {
                 self.lose_records()?;
+            } else if self.rng().chance(300) {
+                self.fall_behind()?;
             }
             self.fail_over()?;
         }
@@ -192,6 +197,25 @@ impl Run {
         let pause_ms = self.rng().below(3_000);
         self.pass(pause_ms)?;
         self.end_transactions()
+    }
+
+    /// Lets the group write and commit while a throttle holds the mirror back.
+    fn fall_behind(&mut self) -> Checked {
+        self.settings.throttle = 1_000;
+        self.request(Action::Alter(self.settings.clone(), None))?;
+        self.set_segment_bytes(Side::Source, 30_000)?;
+        self.pass(1_500)?;
+        // This batch uses up the throttle for about ten seconds.
+        self.produce_batch(EVENTS, 0, 110)?;
+        self.pass(1_000)?;
+
+        let input_end = self.models[&EVENTS].end;
+        let output = *self.models.keys().next_back().expect("the first topic exists");
+        (0..4).try_for_each(|_| self.produce(output, 0))?;
+        self.commit(Side::Source, EVENTS, input_end)?;
+
+        self.pass(6_000)?;
+        self.check_lag()
     }
 
     /// Ends the source for good, while the destination may be behind or may change its leader.

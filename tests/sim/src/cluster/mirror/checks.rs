@@ -5,10 +5,13 @@
 //! - A planned promotion loses no record and no group offset, and aborts nothing.
 //! - After any promotion no transaction is open, no group is beyond the copied records, the first
 //!   batch of a new producer is stored, and all replicas agree.
+//! - A copied group offset is no newer than the records of any partition.
+//! - A partition that has lacked records for some seconds does not report a lag of zero.
 
 use std::collections::BTreeMap;
 
 use millrace_engine::{BatchIter, BatchView, ProducerId, RecordIter, TxnOutcome, end_txn_of};
+use millrace_mirror::protocol::Action;
 
 use super::client::batch;
 use super::{Checked, KEYED, Model, Place, Run, Side};
@@ -90,7 +93,39 @@ impl Run {
         })
     }
 
+    pub(super) fn check_lag(&mut self) -> Checked {
+        let reported = self.request(Action::Describe)?.remove(0).partitions;
+        for (&place, model) in &self.models {
+            let own = reported.iter().find(|it| (it.0.as_str(), it.1) == place);
+            let hides_lag = own.is_some_and(|(_, _, progress)| {
+                progress.lag == Some(0) && progress.end + progress.gap.cast_signed() < model.end
+            });
+            require(!hides_lag, place, format_args!("the source ends at {}: {own:?}", model.end))?;
+        }
+        Ok(())
+    }
+
+    /// Checks that the promoted logs have all that was written before the group's offsets.
+    fn check_output(&mut self, promoted_ends: &BTreeMap<Place, i64>) -> Checked {
+        for &input in promoted_ends.keys() {
+            let found = self.committed(input)?;
+            let model = &self.models[&input];
+            let Some(copied) = found.filter(|_| model.committed_here.is_none()) else { continue };
+
+            let first_commit = model.commits.iter().find(|(offset, _)| *offset >= copied);
+            for (&output, &written) in first_commit.iter().flat_map(|(_, ends)| ends) {
+                require(
+                    promoted_ends.get(&output).copied().unwrap_or(0) >= written,
+                    output,
+                    format_args!("it lacks records from before offset {copied} of {input:?}"),
+                )?;
+            }
+        }
+        Ok(())
+    }
+
     pub(super) fn check_promoted(&mut self, is_planned: bool, producer: i64) -> Checked {
+        let mut promoted_ends = BTreeMap::new();
         for (place, model) in self.models.clone() {
             if self.cluster.image().partition(place.0, place.1).is_none() {
                 require(!is_planned, place, format_args!("it was not created"))?;
@@ -149,8 +184,9 @@ impl Run {
             )?;
             self.wait_for_replicas(place, offset + 1)?;
             self.check_agreement(place, &log)?;
+            promoted_ends.insert(place, offset);
         }
-        Ok(())
+        self.check_output(&promoted_ends)
     }
 
     fn check_agreement(&self, place: Place, served: &[u8]) -> Checked {

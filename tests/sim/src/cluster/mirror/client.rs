@@ -154,12 +154,11 @@ impl Run {
         self.produce((EVENTS.0, 1), 0)
     }
 
-    /// Makes the destination's segments roll, at a size that some of the source's batches exceed.
-    pub(super) fn shrink_segments(&mut self) -> Checked {
+    pub(super) fn set_segment_bytes(&mut self, side: Side, bytes: u32) -> Checked {
         let size = configs::AlterableConfig {
             name: "internal.segment.bytes".to_owned(),
             config_operation: 0,
-            value: Some("400".to_owned()),
+            value: Some(bytes.to_string()),
         };
         let resources = vec![configs::AlterConfigsResource {
             resource_type: 2,
@@ -167,8 +166,7 @@ impl Run {
             configs: vec![size],
         }];
         let request = configs::IncrementalAlterConfigsRequest { resources, validate_only: false };
-        self.retry((Side::Destination, EVENTS), (&request, 1), |it| it.responses[0].error_code)
-            .map(drop)
+        self.retry((side, EVENTS), (&request, 1), |it| it.responses[0].error_code).map(drop)
     }
 
     /// Moves the source's leader back and forth, so that its epoch may pass the destination's.
@@ -212,6 +210,10 @@ impl Run {
     pub(super) fn produce(&mut self, place: Place, producer: i64) -> Checked {
         let count =
             if place == KEYED || producer == 0 { 1 } else { [1, 2, 3][self.rng().index(3)] };
+        self.produce_batch(place, producer, count)
+    }
+
+    pub(super) fn produce_batch(&mut self, place: Place, producer: i64, count: i32) -> Checked {
         let next = self.model(place).sequences.entry(producer).or_default();
         let sequence = std::mem::replace(next, *next + count);
         self.model(place).open.extend((producer > 0).then_some(producer));
@@ -361,6 +363,10 @@ impl Run {
         self.retry((side, coordinator()), (&request, 8), |it| {
             it.topics[0].partitions[0].error_code
         })?;
+        if side == Side::Source {
+            let ends = self.models.iter().map(|(place, model)| (*place, model.end)).collect();
+            self.model(place).commits.push((committed_offset, ends));
+        }
         let Model { committed, committed_here, .. } = self.model(place);
         *(if side == Side::Source { committed } else { committed_here }) = Some(committed_offset);
         Ok(())

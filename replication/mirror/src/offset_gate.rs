@@ -1,0 +1,165 @@
+//! Holds back group offsets until the mirror has the records that were written before them.
+//!
+//! A group commits an input offset after it has written its output, and nothing tells which topics
+//! those are. A [`Snapshot`] therefore waits for all partitions of the mirror, except those that are
+//! stuck. Only the oldest one is kept, so offsets also advance in a mirror that always lags.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::protocol::{Ends, Health};
+
+/// Group offsets wait this long for a partition that has an error.
+pub const STUCK_MS: u64 = 30_000;
+/// A shorter wait is normal under load, and is not reported.
+const NORMAL_WAIT_MS: u64 = 4_000;
+/// The most groups or partitions that a warning names.
+const NAMES_MAX: usize = 20;
+
+/// The source's high watermarks by topic name and index, with `None` for an unknown one.
+pub type SourceEnds = BTreeMap<(String, i32), Option<i64>>;
+
+/// The offsets of groups at the source.
+#[derive(Debug)]
+pub struct Snapshot<T> {
+    /// The offsets, by group.
+    pub groups: BTreeMap<String, T>,
+    /// The source's ends, which were read after the offsets.
+    pub source_ends: SourceEnds,
+}
+
+/// Which offsets may be committed.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Release<T> {
+    /// Those that were just read.
+    Latest(BTreeMap<String, T>),
+    /// Those of an earlier round.
+    Earlier(BTreeMap<String, T>),
+    /// None.
+    Nothing,
+}
+
+/// Decides when the offsets that one broker has read may be committed.
+#[derive(Debug, Default)]
+pub struct OffsetGate<T> {
+    /// The snapshot that waits, with the ends that the mirror has not reached.
+    held: Option<Snapshot<T>>,
+    /// How long each lagging partition has had an error. An outage of the whole source does not
+    /// count, because it yields no snapshots.
+    error_ms: BTreeMap<(String, i32), u64>,
+    /// The time since the last release, if there was one.
+    waited_ms: Option<u64>,
+    wait_warning: Option<String>,
+    /// The stuck partitions that the last released offsets did not wait for.
+    overtaken: BTreeSet<(String, i32)>,
+}
+
+impl<T> Snapshot<T> {
+    fn remove_reached_ends(&mut self, ends: &Ends) {
+        self.source_ends.retain(|(topic, index), source_end| {
+            source_end.is_none_or(|source_end| ends.copied(topic, *index).end < source_end)
+        });
+    }
+}
+
+impl<T> OffsetGate<T> {
+    /// Takes the snapshot of a round. Rounds are `interval_ms` apart, and `ends` are the mirror's.
+    pub fn advance(
+        &mut self,
+        mut latest: Snapshot<T>,
+        ends: &Ends,
+        interval_ms: u64,
+    ) -> Release<T> {
+        latest.remove_reached_ends(ends);
+        self.count_errors(&latest.source_ends, ends, interval_ms);
+        if self.awaited(&latest).next().is_none() {
+            self.held = None;
+            return Release::Latest(self.release(latest));
+        }
+
+        let mut earlier = self.held.take();
+        if let Some(earlier) = &mut earlier {
+            earlier.remove_reached_ends(ends);
+        }
+        if let Some(earlier) = earlier.take_if(|it| self.awaited(it).next().is_none()) {
+            self.held = Some(latest);
+            return Release::Earlier(self.release(earlier));
+        }
+
+        self.waited_ms = self.waited_ms.map(|waited_ms| waited_ms.saturating_add(interval_ms));
+        if self.waited_ms.is_none_or(|waited_ms| waited_ms >= NORMAL_WAIT_MS) {
+            self.wait_warning = Some(format!(
+                "the latest offsets of group(s) {} are not copied before the earlier records of {}",
+                list(latest.groups.keys().cloned()),
+                list(self.awaited(&latest).map(partition_name))
+            ));
+        }
+
+        self.held = Some(earlier.filter(|it| self.is_reachable(it, &latest)).unwrap_or(latest));
+        Release::Nothing
+    }
+
+    /// Describes the offsets that wait, and the partitions that they have not waited for.
+    pub fn warnings(&self) -> impl Iterator<Item = String> {
+        let overtaken = (!self.overtaken.is_empty()).then(|| {
+            format!(
+                "group offsets were copied without waiting for {}; after a forced promotion, a \
+                 group that writes there skips the input of the missing records",
+                list(self.overtaken.iter().map(partition_name))
+            )
+        });
+        self.wait_warning.clone().into_iter().chain(overtaken)
+    }
+
+    /// Discards the waiting offsets, because the mirror may now select other groups or topics.
+    pub fn discard_held(&mut self) {
+        self.held = None;
+    }
+
+    fn count_errors(&mut self, lagging: &SourceEnds, ends: &Ends, interval_ms: u64) {
+        let before = std::mem::take(&mut self.error_ms);
+        for (partition, source_end) in lagging {
+            let error_ms = match ends.copied(&partition.0, partition.1).health {
+                Health::Working if source_end.is_some() => continue,
+                Health::Failed => STUCK_MS,
+                Health::Working | Health::Stalled => {
+                    before.get(partition).map_or(0, |it| it.saturating_add(interval_ms))
+                }
+            };
+            self.error_ms.insert(partition.clone(), error_ms);
+        }
+    }
+
+    fn awaited<'a>(&self, snapshot: &'a Snapshot<T>) -> impl Iterator<Item = &'a (String, i32)> {
+        let lagging = snapshot.source_ends.keys();
+        lagging.filter(|partition| self.error_ms.get(*partition).is_none_or(|it| *it < STUCK_MS))
+    }
+
+    /// Whether the ends that `earlier` waits for are known, and the source may still have them.
+    fn is_reachable(&self, earlier: &Snapshot<T>, latest: &Snapshot<T>) -> bool {
+        self.awaited(earlier).all(|partition| {
+            let both = earlier.source_ends[partition].zip(latest.source_ends.get(partition));
+            both.is_some_and(|(old, new)| new.is_none_or(|new| old <= new))
+        })
+    }
+
+    fn release(&mut self, snapshot: Snapshot<T>) -> BTreeMap<String, T> {
+        self.wait_warning = None;
+        if !snapshot.groups.is_empty() {
+            self.waited_ms = Some(0);
+            self.overtaken = snapshot.source_ends.into_keys().collect();
+        }
+        snapshot.groups
+    }
+}
+
+fn partition_name(partition: &(String, i32)) -> String {
+    format!("{}-{}", partition.0, partition.1)
+}
+
+fn list(mut names: impl Iterator<Item = String>) -> String {
+    let first = names.by_ref().take(NAMES_MAX).collect::<Vec<_>>().join(", ");
+    match names.count() {
+        0 => first,
+        others => format!("{first} and {others} more"),
+    }
+}

@@ -118,12 +118,13 @@ impl Run {
         if is_planned {
             self.promote()?;
         } else {
-            if self.source_nodes().len() == 1 && self.rng().chance(400) {
+            let has_diverged = self.source_nodes().len() == 1 && self.rng().chance(400);
+            if has_diverged {
                 self.lose_records()?;
             } else if self.rng().chance(300) {
                 self.fall_behind()?;
             }
-            self.fail_over()?;
+            self.fail_over(has_diverged)?;
         }
         self.wait("the mirror is promoted", |run| run.state() == Some(State::Promoted))?;
         self.maybe_trouble(300);
@@ -219,11 +220,12 @@ impl Run {
     }
 
     /// Ends the source for good, while the destination may be behind or may change its leader.
-    fn fail_over(&mut self) -> Checked {
+    fn fail_over(&mut self, has_diverged: bool) -> Checked {
         if self.rng().chance(400) && self.models[&EVENTS].committed.is_some() {
             self.pass(1_000)?;
         }
-        if self.rng().chance(300) {
+        // The model does not describe a source that has lost records, so nothing is written there.
+        if self.rng().chance(300) && !has_diverged {
             // A consumer moves early, with an offset that may never be copied.
             self.produce(EVENTS, 0)?;
             self.commit(Side::Destination, EVENTS, self.models[&EVENTS].end)?;

@@ -76,6 +76,8 @@ struct Cluster {
     scripted: Option<network::Link>,
     /// It changes the responses of a mirror's source.
     source_proxy: Option<boundaries::source::SourceProxy>,
+    /// Whether a trouble has moved a node's wall clock by an hour.
+    has_clock_jump: bool,
     rules: Rules,
     rng: Rng,
 }
@@ -105,6 +107,7 @@ impl Cluster {
             overload: None,
             scripted: None,
             source_proxy: None,
+            has_clock_jump: false,
             rules: Rules::default(),
             rng,
         }

@@ -97,7 +97,10 @@ impl Cluster {
             14 => node.fill_disk(),
             // Transactions time out by it, and their clients count on when.
             _ if self.terms.has_transactions => {}
-            _ => node.world.jump_wall(if self.rng.chance(500) { HOUR_MS } else { -HOUR_MS }),
+            _ => {
+                self.has_clock_jump = true;
+                node.world.jump_wall(if self.rng.chance(500) { HOUR_MS } else { -HOUR_MS });
+            }
         }
     }
 

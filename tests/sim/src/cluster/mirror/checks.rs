@@ -163,14 +163,16 @@ impl Run {
                     last_offsets(originals).iter().all(|(key, at)| copies.get(key) >= Some(at));
                 require(has_all, place, format_args!("the last value of a key is missing"))?;
             }
-            if model.committed_here > Some(offset) {
+            // A group is moved back only if the clocks agree within `loss::CLOCK_MARGIN_MS`.
+            let may_stay = self.cluster.has_clock_jump;
+            if model.committed_here > Some(offset) && !may_stay {
                 self.until("the group is moved back to the promoted end", |run| {
                     Ok((run.committed(place)? <= Some(offset)).then_some(()))
                 })?;
             }
             let found = self.committed(place)?;
             let is_right = match model.committed_here {
-                Some(own) => found == Some(own.min(offset)),
+                Some(own) => found == Some(own.min(offset)) || may_stay && found == Some(own),
                 None if is_planned => found == model.committed,
                 None => found <= Some(end),
             };

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use millrace_client::Properties;
+use millrace_client::profile::SERVERS;
 use serde_json::{Value, json};
 
 use crate::address::Addresses;
@@ -14,7 +15,7 @@ use crate::connection::{REPLACED, security, variable};
 use crate::error::CliError;
 use crate::output::{self, Output};
 use crate::{files, key_value, redact};
-use store::{SERVERS, Saved, Store};
+use store::{Saved, Store};
 
 #[derive(Debug, Args)]
 pub struct Profile {

@@ -15,6 +15,7 @@ mod credentials;
 mod error;
 pub mod group;
 mod partitioner;
+pub mod profile;
 mod properties;
 mod random;
 mod security;

@@ -6,6 +6,7 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::PathBuf;
 
 use millrace_client::Properties;
+use millrace_client::profile::{self, SERVERS, SUFFIX};
 
 use crate::address::Addresses;
 use crate::connection::variable;
@@ -15,8 +16,6 @@ use crate::{output, redact};
 
 /// This environment variable overrides the file `default`.
 pub(crate) const VARIABLE: &str = "MILLRACE_PROFILE";
-pub(super) const SERVERS: &str = "bootstrap.servers";
-const SUFFIX: &str = ".properties";
 
 /// The contents of a profile.
 #[derive(Clone, Debug)]
@@ -48,11 +47,8 @@ pub(crate) struct Store(PathBuf);
 
 impl Store {
     pub(crate) fn locate() -> Result<Self, CliError> {
-        let base = variable("XDG_CONFIG_HOME").map(PathBuf::from).filter(|it| it.is_absolute());
-        let base = base.or_else(|| Some(PathBuf::from(variable("HOME")?).join(".config")));
-        let base =
-            base.ok_or_else(|| CliError::usage("profiles need HOME or XDG_CONFIG_HOME to be set"))?;
-        Ok(Self(base.join("millrace/profiles")))
+        let unset = || CliError::usage("profiles need HOME or XDG_CONFIG_HOME to be set");
+        profile::directory().map(Self).ok_or_else(unset)
     }
 
     /// Creates the directory, and excludes other writers until the result is dropped.
@@ -66,12 +62,11 @@ impl Store {
     }
 
     pub(super) fn path(&self, name: &str) -> Result<PathBuf, CliError> {
-        let is_legal = |it: char| it.is_alphanumeric() || "._-".contains(it);
-        if !(name.starts_with(char::is_alphanumeric) && name.chars().all(is_legal)) {
+        let Some(file) = profile::file_name(name) else {
             return Err(CliError::usage(format!("'{name}' is not a valid profile name"))
                 .hint("use alphanumeric characters, and after the first also . _ -"));
-        }
-        Ok(self.0.join(format!("{name}{SUFFIX}")))
+        };
+        Ok(self.0.join(file))
     }
 
     fn existing(&self, name: &str) -> Result<PathBuf, CliError> {

@@ -4,6 +4,7 @@ import argparse
 import os
 import time
 from collections import Counter
+from pathlib import Path
 from typing import Any
 
 from confluent_kafka import Consumer, Producer  # type: ignore[import-not-found]
@@ -46,12 +47,20 @@ class Deliveries:
         print(f"{len(times)} steady state records sent, {text}.")
 
 
+def payloads(args: argparse.Namespace) -> list[bytes]:
+    if args.payload_file:
+        return Path(args.payload_file).read_bytes().split(b"\n")
+
+    # Like the Java tool's, the records are random capital letters.
+    letters = os.urandom((1 << 22) + args.record_size).translate(bytes(65 + byte % 26 for byte in range(256)))
+    return [letters[start:start + args.record_size] for start in range(0, 1 << 22, max(args.record_size, 16))]
+
+
 def produce(args: argparse.Namespace, settings: dict[str, Any]) -> None:
     deliveries = Deliveries(args.warmup_records)
     producer = Producer({**settings, "on_delivery": deliveries.add})
     producer.list_topics(args.topic, timeout=60)
-    # Like the Java tool's, the records are random capital letters.
-    letters = os.urandom((1 << 22) + args.record_size).translate(bytes(65 + byte % 26 for byte in range(256)))
+    values = payloads(args)
     sent = 0
     started = printed = time.monotonic()
     while sent < args.num_records or len(producer) > 0:
@@ -62,8 +71,7 @@ def produce(args: argparse.Namespace, settings: dict[str, Any]) -> None:
         before = sent
         try:
             while sent < due:
-                start = sent * args.record_size % (1 << 22)
-                producer.produce(args.topic, letters[start:start + args.record_size])
+                producer.produce(args.topic, values[sent % len(values)])
                 sent += 1
         except BufferError:
             pass
@@ -92,7 +100,7 @@ def consume(args: argparse.Namespace, settings: dict[str, Any]) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("role", choices=["Producer", "Consumer"])
-    for flag in ["--bootstrap-server", "--topic", "--group"]:
+    for flag in ["--bootstrap-server", "--topic", "--group", "--payload-file"]:
         parser.add_argument(flag)
     for flag in ["--num-records", "--record-size", "--warmup-records", "--reporting-interval"]:
         parser.add_argument(flag, type=int, default=0)

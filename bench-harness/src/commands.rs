@@ -5,8 +5,10 @@ pub(crate) mod budgets;
 pub(crate) mod cluster;
 pub(crate) mod compare;
 pub(crate) mod headline;
+pub(crate) mod help;
 pub(crate) mod max;
 pub(crate) mod mirror;
+pub(crate) mod output;
 pub(crate) mod overload;
 pub(crate) mod perf;
 pub(crate) mod returning;
@@ -14,62 +16,41 @@ pub(crate) mod round_trips;
 pub(crate) mod run;
 pub(crate) mod sessions;
 pub(crate) mod synced;
+pub(crate) mod table;
 mod target;
 pub(crate) mod tier;
+mod workload_file;
 
+use std::convert::identity;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
-use millrace_bench::run::Target;
-use millrace_bench::run::content::{Content, Sizes};
+use millrace_bench::run::content::{Content, Sizes, check_log};
 use millrace_bench::run::fault::Fault;
 use millrace_bench::run::headers::Headers;
 use millrace_bench::run::keys::Keys;
 use millrace_bench::run::schedule::{Arrivals, Step};
-use millrace_bench::run::setup::{AssignmentMode, Pace, Plan};
+use millrace_bench::run::setup::{AssignmentMode, Client, Pace, Plan, codec_named};
 use millrace_bench::run::text::plan_line;
 use millrace_bench::run::trace::Trace;
-use millrace_bench::security::read_security;
 use millrace_bench::versus::Load;
 use millrace_bench::workloads;
+use target::TargetArgs;
+use workload_file::WorkloadFile;
 
-use crate::say;
-
-/// Which broker.
-#[derive(Args, Clone, Debug)]
-pub(crate) struct TargetArgs {
-    /// The HOST:PORT of the broker, or of any broker in a cluster. For `run` and `max`, `millrace`,
-    /// `millrace@PROGRAM`, `kafka` and `relay` start a temporary one, as in `compare`.
-    #[arg(long, alias = "bootstrap-server", visible_alias = "target", value_name = "HOST:PORT")]
-    pub(crate) bootstrap: String,
-    /// A Kafka client properties file with connection settings (security.protocol, ssl.*, sasl.*).
-    #[arg(long, value_name = "FILE")]
-    command_config: Option<PathBuf>,
-    /// The name of the target in reports.
-    #[arg(long, default_value = "")]
-    name: String,
-    /// The broker's process ID on this machine [default: the process that listens on the address].
-    #[arg(long)]
-    pid: Option<u32>,
-}
-
-impl TargetArgs {
-    pub(crate) fn target(&self) -> Result<Target> {
-        let security = self.command_config.as_deref().map(read_security).transpose()?;
-        Ok(Target {
-            name: self.name.clone(),
-            bootstrap: self.bootstrap.clone(),
-            security: security.unwrap_or_default(),
-            pid: self.pid,
-            own: None,
-        })
-    }
-}
+use crate::{say, warn};
 
 /// What is done. Without a value, the workload's counts.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct PlanArgs {
+    /// The clients that generate the load. Stock clients use consumer groups and their default
+    /// settings [default: built-in].
+    #[arg(long)]
+    client: Option<Client>,
+    /// Send the lines of this log file as records, from its first 64 MiB.
+    #[arg(long, value_name = "FILE", value_parser = payload_file, conflicts_with_all = ["content", "record_size", "playback"])]
+    payload_file: Option<PathBuf>,
     /// The topic to use. It is created if necessary and kept [default: a temporary topic].
     #[arg(long)]
     topic: Option<String>,
@@ -85,6 +66,9 @@ pub(crate) struct PlanArgs {
     /// The number of producers, each with its own connections [default: 4].
     #[arg(long)]
     producers: Option<usize>,
+    /// Let each producer write to one partition only.
+    #[arg(long, conflicts_with = "keys")]
+    pin_producers: bool,
     /// The number of consumers that share the partitions in each group [default: 1].
     #[arg(long)]
     consumers: Option<usize>,
@@ -115,8 +99,8 @@ pub(crate) struct PlanArgs {
     /// to measure catching up or a backfill [default: 0].
     #[arg(long, value_name = "SHARE")]
     late: Option<f64>,
-    /// The record content: access, syslog or json lines, random bytes, or the lines of @FILE
-    /// [default: json].
+    /// The record content: access, syslog, json or json-access lines, random bytes, or the lines of
+    /// @FILE [default: json].
     #[arg(long)]
     content: Option<Content>,
     /// The record size in bytes: 1000, a range (100-2000), a weighted mix (200:80,5000:20) or
@@ -160,6 +144,10 @@ pub(crate) struct PlanArgs {
     /// Warm up until the target reaches a steady state, for at most this many seconds.
     #[arg(long, value_name = "SECONDS")]
     until_stable: Option<f64>,
+    /// Warm up a JVM on this machine until its CPU time per GB stops falling, for at most this
+    /// many seconds. 0 skips this [default: 300].
+    #[arg(long, value_name = "SECONDS")]
+    jvm_warmup: Option<u32>,
     /// Inject a fault a third of the way through the run: rebalance (a consumer leaves its group for
     /// the next third), kill, halt:MS (pause), cold (evict the logs from the page cache) or full:MB
     /// (leave this much disk space for the next third). All but the first need `--target millrace` or
@@ -171,40 +159,81 @@ pub(crate) struct PlanArgs {
     syscalls: bool,
 }
 
-/// A load by name, over which other flags go.
+/// The one workload of `run` or `max`.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct WorkloadArgs {
-    /// A workload listed by `workloads`. Other flags override its settings.
-    #[arg(long, value_name = "NAME")]
+    /// A workload listed by `workloads`, or a YAML file. Other flags override its settings.
+    #[arg(short, long, value_name = "NAME|FILE")]
     workload: Option<String>,
 }
 
 impl WorkloadArgs {
-    /// The workload's plan, or `base`.
-    pub(crate) fn or(&self, base: Plan) -> Result<Plan> {
-        self.workload.as_deref().map_or(Ok(base), |name| Ok(load_named(name)?.plan))
+    /// Returns the workload's plan, or the default plan. See [`load_named`] for `timing`.
+    pub(crate) fn plan(&self, timing: impl Fn(Plan) -> Plan) -> Result<Plan> {
+        match &self.workload {
+            Some(name) => Ok(load_named(name, timing)?.plan),
+            None => Ok(timing(Plan::default())),
+        }
     }
 }
 
-/// The load of this name for this machine.
-pub(crate) fn load_named(name: &str) -> Result<Load> {
-    let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    let workload = workloads::named(name);
-    Ok(workload
-        .with_context(|| {
-            format!("unknown workload {name}; run `millrace-bench workloads` for a list")
-        })?
-        .load(cpus))
+/// Returns the workload with this name, or in this file. `timing` gives a plan the command's
+/// default warm-up and duration, which a file can override.
+pub(crate) fn load_named(name: &str, timing: impl Fn(Plan) -> Plan) -> Result<Load> {
+    if let Some(workload) = workloads::named(name) {
+        let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
+        let load = workload.load(cpus);
+        return Ok(Load { plan: timing(load.plan), ..load });
+    }
+
+    let path = Path::new(name);
+    ensure!(
+        path.exists(),
+        "unknown workload {name}, and no such file; run `millrace-bench workloads` for a list"
+    );
+    let read = || -> Result<Load> {
+        let file = WorkloadFile::read(path)?;
+        let Plan { warmup_s, duration_s, .. } = timing(file.over(Plan::default())?);
+        let plan = file.over(Plan { warmup_s, duration_s, ..Plan::default() })?;
+        let stem = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
+        Ok(Load { name: file.name.unwrap_or(stem), why: file.description, plan })
+    };
+    read().with_context(|| format!("cannot read the workload {name}"))
 }
 
-pub(crate) fn workloads_command() -> Result<()> {
-    let mut first = true;
-    for workload in workloads::ALL.into_iter().chain(workloads::FAULTS) {
-        let load = load_named(workload.name)?;
-        let gap = if std::mem::take(&mut first) { "" } else { "\n" };
-        say(&format!("{gap}{}\n  {}\n  {}", load.name, load.why, plan_line(&load.plan)))?;
+#[derive(Args)]
+pub(crate) struct WorkloadsArgs {
+    /// The workloads to describe [default: all named ones].
+    #[arg(value_name = "NAME|FILE")]
+    workloads: Vec<String>,
+}
+
+pub(crate) fn workloads_command(args: &WorkloadsArgs) -> Result<()> {
+    let mut names: Vec<&str> = args.workloads.iter().map(String::as_str).collect();
+    if names.is_empty() {
+        names = workloads::listed().map(|workload| workload.name).collect();
     }
-    Ok(())
+
+    let mut descriptions = Vec::new();
+    for name in names {
+        let load = load_named(name, identity)?;
+        let mut lines = vec![load.name, load.why, plan_line(&load.plan)];
+        lines.retain(|line| !line.is_empty());
+        descriptions.push(lines.join("\n  "));
+    }
+    say(&descriptions.join("\n\n"))
+}
+
+/// A smaller payload file repeats within a batch of librdkafka's default size.
+const PAYLOAD_BYTES_MIN: usize = 1_000_000;
+
+fn payload_file(text: &str) -> Result<PathBuf> {
+    if check_log(Path::new(text))? < PAYLOAD_BYTES_MIN {
+        warn(
+            "the payload file is smaller than 1 MB, so its lines repeat and may compress too well",
+        );
+    }
+    Ok(text.into())
 }
 
 #[derive(Args)]
@@ -226,10 +255,12 @@ pub(crate) struct RecordArgs {
 
 pub(crate) fn record_command(args: &RecordArgs) -> Result<()> {
     ensure!((0.0..=1e9).contains(&args.last), "invalid --last: {}", args.last);
+    output::check_writable(&args.file)?;
+
     let target = args.target.target()?;
     let trace =
         Trace::record(&target.bootstrap, &target.security, &args.topic, args.last, args.records)?;
-    std::fs::write(&args.file, trace.text()).with_context(|| args.file.display().to_string())?;
+    output::write(&args.file, &trace.text())?;
     let (records, seconds) = (trace.entries().len(), trace.seconds());
     say(&format!("recorded {records} records over {seconds:.1} s: {}", args.file.display()))
 }
@@ -259,7 +290,7 @@ fn pairs(texts: &[String]) -> Result<Vec<(String, String)>> {
 }
 
 fn rate(text: &str, plan: &Plan) -> Result<f64> {
-    let lower = text.to_ascii_lowercase();
+    let lower = text.trim_end_matches("/s").to_ascii_lowercase();
     let units = [("gb", 1e9), ("mb", 1e6), ("kb", 1e3)];
     let found = units.iter().find_map(|(unit, bytes)| Some((lower.strip_suffix(unit)?, *bytes)));
     let rate = match found {
@@ -331,11 +362,25 @@ impl PlanArgs {
         plan.duration_s = self.duration.unwrap_or(plan.duration_s);
         plan.content = self.content.clone().unwrap_or(plan.content);
         plan.sizes = self.record_size.clone().unwrap_or(plan.sizes);
+        if let Some(path) = &self.payload_file {
+            plan.content = Content::File(path.clone());
+            plan.sizes = Sizes::Lines;
+        }
+
+        plan.client = self.client.unwrap_or(plan.client);
+        plan.pins_producers |= self.pin_producers;
+        plan.jvm_warmup_s = self.jvm_warmup.map_or(plan.jvm_warmup_s, f64::from);
         plan.keys = self.keys.unwrap_or(plan.keys);
         plan.linger_ms = self.linger.unwrap_or(plan.linger_ms);
         plan.batch_bytes = self.batch_size.unwrap_or(plan.batch_bytes);
         plan.in_flight = self.in_flight.unwrap_or(plan.in_flight);
-        plan.codec = self.codec.clone().unwrap_or(plan.codec);
+        plan.codec = self.codec.as_deref().map_or(plan.codec, str::to_ascii_lowercase);
+        ensure!(
+            codec_named(&plan.codec).is_some(),
+            "unknown codec {}; use none, gzip, snappy, lz4 or zstd",
+            plan.codec
+        );
+
         plan.transaction_records = self.transaction_records.unwrap_or(plan.transaction_records);
         plan.threads = self.threads.unwrap_or(plan.threads);
         plan.headers = self.headers.unwrap_or(plan.headers);
@@ -352,7 +397,7 @@ impl PlanArgs {
             (Some("max"), _) => plan.pace = Pace::Closed,
             (Some(text), _) => {
                 let rate = rate(text, &plan)?;
-                plan.pace = Pace::Open(vec![Step { rate, seconds: f64::INFINITY }]);
+                plan.pace = Pace::constant(rate);
             }
             (None, Some(text)) => {
                 let mut steps = Vec::new();

@@ -165,6 +165,11 @@ pub struct Rounds {
     pub measured: usize,
 }
 
+/// Returns the order in which `count` servers run in a round. Odd rounds use the reverse order.
+pub(crate) fn round_order(round: usize, count: usize) -> impl Iterator<Item = usize> {
+    (0..count).map(move |turn| if round.is_multiple_of(2) { turn } else { count - 1 - turn })
+}
+
 /// Runs `workload` over all `specs`, in rounds of alternating order.
 pub fn compare(
     specs: &[Spec],
@@ -181,11 +186,7 @@ pub fn compare(
     let all = rounds.warmup + rounds.measured;
     let bar = progress(all * arms.len(), title);
     for round in 0..all {
-        let mut order: Vec<usize> = (0..arms.len()).collect();
-        if round % 2 == 1 {
-            order.reverse();
-        }
-        for index in order {
+        for index in round_order(round, arms.len()) {
             let arm = &mut arms[index];
             bar.set_message(arm.server.spec().name());
             let sample = run_once(arm, workload, round)

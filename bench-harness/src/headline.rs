@@ -1,24 +1,23 @@
-//! Measures the headline table: capacity per core, and latency, CPU and memory at a fixed rate.
+//! Measures capacity per core under a CPU quota, and latency, CPU and memory at a fixed rate.
 //!
 //! Each row starts a cluster, warms it up, runs an open loop without a quota, and runs a closed loop
 //! under each quota. A figure comes from the first attempt that passes its checks.
 
-mod attempt;
+pub(crate) mod attempt;
 mod plot;
 mod results;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Instant, SystemTime};
+use std::time::Instant;
 
 use anyhow::{Result, anyhow, ensure};
-use attempt::{Attempt, COMPILER_MAX, compiler_share};
+use attempt::{Attempt, compiler_share};
 use results::Row;
 pub use results::{Headline, Method};
 
 use crate::hosts::{Cluster, Deployment};
-use crate::run::protocol::WITHOUT_FOREIGN;
-use crate::run::schedule::Step;
+use crate::run::jvm::COMPILER_SHARE_MAX;
 use crate::run::setup::{Pace, Plan};
 use crate::run::{Target, run};
 use crate::targets::node::Product;
@@ -67,13 +66,7 @@ impl Session<'_> {
         let mut versions: Versions =
             self.rows.iter().map(|row| (row.0, Ok(String::new()))).collect();
         for (product, version) in &mut versions {
-            let hosts = self.deployment.hosts.len().max(1);
-            let mut cluster = Cluster::connect(&self.deployment, *product, hosts)?;
-            *version = if product.protocol().is_none() || cfg!(feature = "foreign") {
-                cluster.install().map_err(|error| format!("{error:#}"))
-            } else {
-                Err(WITHOUT_FOREIGN.to_owned())
-            };
+            *version = self.deployment.install(*product)?;
             let (Ok(text) | Err(text)) = version;
             (self.log)(&format!("{}: {text}", product.name()));
         }
@@ -136,23 +129,34 @@ impl Session<'_> {
     }
 }
 
+/// Adapts a plan to a cluster in which every node holds a replica.
+pub(crate) fn cluster_plan(mut plan: Plan, product: Product, nodes: u8) -> Plan {
+    plan.is_realtime = true;
+    plan.unread_max = (plan.pace == Pace::Closed && plan.consumers > 0).then_some(UNREAD_MAX);
+    plan.replicas = -1;
+
+    // The other brokers take the number of replicas from their own configuration.
+    if product.protocol().is_none() {
+        plan.replicas = nodes.into();
+        let key = "min.insync.replicas";
+        if plan.topic_configs.iter().all(|(name, _)| name != key) {
+            plan.topic_configs.push((key.to_owned(), nodes.min(2).to_string()));
+        }
+    }
+    plan
+}
+
 /// Returns the workloads for the fixed rate and for capacity.
 fn plans(method: &Method, row: &Row) -> (Plan, Plan) {
-    let mut closed = Plan {
+    let closed = Plan {
         pace: Pace::Closed,
         producers: 8,
         warmup_s: SETTLE_S,
         duration_s: f64::from(method.duration_s),
-        is_realtime: true,
-        unread_max: Some(UNREAD_MAX),
         ..Plan::default()
     };
-    // The other brokers take the number of replicas from their own configuration.
-    if row.product.protocol().is_none() {
-        closed.replicas = row.nodes.into();
-        closed.topic_configs.push(("min.insync.replicas".to_owned(), row.nodes.min(2).to_string()));
-    }
-    let pace = Pace::Open(vec![Step { rate: f64::from(method.rate), seconds: f64::INFINITY }]);
+    let closed = cluster_plan(closed, row.product, row.nodes);
+    let pace = Pace::constant(method.rate.into());
     (Plan { pace, producers: 1, unread_max: None, ..closed.clone() }, closed)
 }
 
@@ -202,7 +206,7 @@ impl Runner<'_> {
             ensure!(found.integrity.is_whole(), "the warm-up failed the integrity check");
             let (records, percent) = (found.totals.acknowledged, share * 100.0);
             self.log(&format!("warm-up: {records} records, {percent:.0} % of the CPU time in JIT"));
-            if share <= COMPILER_MAX / 2.0 || !self.has_time(reserve_s) {
+            if share <= COMPILER_SHARE_MAX / 2.0 || !self.has_time(reserve_s) {
                 break;
             }
         }
@@ -220,7 +224,9 @@ impl Runner<'_> {
     ) -> Result<()> {
         self.cluster.set_quota(quota)?;
         for _ in 0..self.session.attempts {
-            let attempt = attempts.push_mut(self.attempt(plan, quota)?);
+            let attempt =
+                Attempt::measure(&mut self.cluster, &self.target, plan, quota, self.session.stop)?;
+            let attempt = attempts.push_mut(attempt);
             self.log(&attempt.summary());
             ensure!(!attempt.is_damaged(), "a run failed the integrity check");
             if attempt.failures(&[]).is_empty() || !self.has_time(reserve_s) {
@@ -228,27 +234,5 @@ impl Runner<'_> {
             }
         }
         Ok(())
-    }
-
-    fn attempt(&mut self, plan: &Plan, quota: Option<f64>) -> Result<Attempt> {
-        // A run reports its progress on every whole second, which includes both ends of its
-        // measured time. The second reading therefore covers that time.
-        let (ends, mut readings) = ([plan.warmup_s, plan.load_s()], Vec::new());
-        let found = run(&self.target, plan, self.session.stop, |progress| {
-            let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-            let second = now.saturating_sub(progress.began).as_secs_f64().round();
-            if ends.get(readings.len()).is_some_and(|end| second >= *end) {
-                readings.push(self.cluster.usage());
-            }
-        });
-        // If a node has exited, this error explains more than that of the run.
-        let memory = self.cluster.memory()?;
-        ensure!(!self.session.stop.load(Ordering::Relaxed), "interrupted");
-        let found = match found {
-            Ok(found) => found,
-            Err(error) => return Ok(Attempt::failed(quota, &error)),
-        };
-        ensure!(readings.len() == ends.len(), "the run ended early");
-        Ok(Attempt::new(&found, quota, readings.remove(1)?, memory))
     }
 }

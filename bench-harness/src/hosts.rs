@@ -15,6 +15,9 @@ use std::str::FromStr;
 use anyhow::{Context as _, Result, ensure};
 pub(crate) use cluster::Cluster;
 
+use crate::run::protocol::WITHOUT_FOREIGN;
+use crate::targets::node::Product;
+
 /// A shell expression for the directory that receives the programs on a host.
 const PROGRAMS: &str = "\"${XDG_CACHE_HOME:-$HOME/.cache}\"/millrace-bench/bin";
 
@@ -63,6 +66,8 @@ pub struct Deployment {
     pub millrace: Option<PathBuf>,
     /// Millrace's settings, as `key=value`.
     pub set: Vec<String>,
+    /// A script on the hosts that replaces Kafka's, to start another Kafka-protocol broker.
+    pub launcher: Option<PathBuf>,
 }
 
 impl Deployment {
@@ -73,6 +78,19 @@ impl Deployment {
             self.millrace.iter().try_for_each(|program| self.copy(program, host, "millrace"))?;
         }
         Ok(())
+    }
+
+    /// Installs a product on every host. Returns its version, or the reason why it is unavailable.
+    /// Only an unusable host is an error.
+    pub(crate) fn install(&self, product: Product) -> Result<Result<String, String>> {
+        let mut cluster = Cluster::connect(self, product, self.hosts.len().max(1))?;
+        Ok(if product.protocol().is_some() && !cfg!(feature = "foreign") {
+            Err(WITHOUT_FOREIGN.to_owned())
+        } else if self.launcher.is_some() {
+            Ok(String::new())
+        } else {
+            cluster.install().map_err(|error| format!("{error:#}"))
+        })
     }
 
     fn copy(&self, program: &Path, host: &RemoteHost, name: &str) -> Result<()> {

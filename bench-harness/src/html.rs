@@ -7,7 +7,9 @@ pub mod figure;
 mod max;
 mod versus;
 
+pub(crate) use max::against_throughput;
 pub use max::max_page;
+pub(crate) use versus::comparison_charts;
 pub use versus::versus_page;
 
 use std::fmt::Write as _;
@@ -231,7 +233,7 @@ fn over_time(found: &Found, name: &str, figure: impl Fn(&Second) -> Option<f64>)
     Series { name: name.to_owned(), points: points.collect() }
 }
 
-fn charts(found: &Found) -> Vec<Chart> {
+pub(crate) fn charts(found: &Found) -> Vec<Chart> {
     let shaded_to = Some(found.plan.warmup_s).filter(|end| *end > 0.0);
     let chart = |title: &str, note: &str, y: Axis, series: Vec<Series>| Chart {
         title: title.to_owned(),

@@ -13,7 +13,9 @@
 //! - [`compare`] runs A-B-B-A rounds with bootstrap intervals, and [`suites`] builds on it.
 //! - [`versus`] does the same for open-loop [`workloads`] on any targets, and [`raw`] measures the
 //!   baselines' cost for such a workload.
-//! - [`headline`] compares four brokers, which [`hosts`] starts in a [`cgroup`] on any machine.
+//! - [`table`] compares clusters, which [`hosts`] starts in a [`cgroup`] on any machine, and
+//!   [`headline`] does so under a CPU quota.
+//! - [`results`] reads and draws the JSON report of any command.
 //!
 //! This crate may read clocks, open files and sockets and start processes. It has no `unsafe` code.
 
@@ -37,11 +39,13 @@ pub mod perf;
 pub mod plot;
 pub mod raw;
 pub mod report;
+pub mod results;
 pub mod run;
 pub mod security;
 pub mod server;
 pub mod stats;
 pub mod suites;
+pub mod table;
 pub mod targets;
 pub mod units;
 pub mod versus;

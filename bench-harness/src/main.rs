@@ -10,13 +10,14 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use anyhow::{Context as _, Result, bail};
-use clap::{Args, Parser, Subcommand};
+use anyhow::{Context as _, Result, bail, ensure};
+use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use commands::RecordArgs;
 use commands::cluster::{FailoverArgs, ReplicasArgs};
 use commands::compare::VersusArgs;
 use commands::headline::HeadlineArgs;
 use commands::max::MaxArgs;
+use commands::output::check_writable;
 use commands::perf::{ConsumerPerfArgs, EndToEndArgs, ProducerPerfArgs};
 use commands::returning::ReturningArgs;
 use commands::round_trips::RoundTripsArgs;
@@ -30,6 +31,7 @@ use millrace_bench::load::{
     self, BatchShape, Outcome, Pace, ProducePlan, ProduceShape, RunOptions,
 };
 use millrace_bench::report::{self, Report};
+use millrace_bench::results::Results;
 use millrace_bench::server::{Place, Spec};
 use millrace_bench::suites::{
     self, BESIDE_KAFKA, CompactionOptions, GROUP_LOAD_SETTINGS, GroupLoadOptions, IdleOptions,
@@ -60,13 +62,17 @@ enum Command {
     Run(Box<RunArgs>),
     /// Find the highest rate that meets a p99 limit without a growing backlog.
     Max(Box<MaxArgs>),
-    /// Compare Millrace, Apache Kafka, Pulsar and RabbitMQ: capacity per core, p99, CPU and memory.
+    /// Compare brokers on the same workloads, in interleaved rounds.
+    Compare(Box<CompareArgs>),
+    /// Start clusters of several brokers, and tabulate CPU per GB, peak throughput, p99 and memory.
+    Table(Box<commands::table::TableArgs>),
+    /// Compare the capacity of Millrace, Apache Kafka, Pulsar and RabbitMQ under a CPU quota.
     Headline(Box<HeadlineArgs>),
-    /// Run one node for `headline`, which sends requests on standard input.
+    /// Run one node for `table` or `headline`, which sends requests on standard input.
     #[command(hide = true)]
     Agent,
-    /// List the named workloads and what they measure.
-    Workloads,
+    /// List the named workloads, or describe a workload file.
+    Workloads(commands::WorkloadsArgs),
     /// Record the timing, sizes and hashed keys of a topic's traffic, for `run --playback`.
     Record(RecordArgs),
     /// Produce with the flags and output format of kafka-producer-perf-test.
@@ -79,9 +85,6 @@ enum Command {
     Serve(ServeArgs),
     /// Send prebuilt produce requests to a running server.
     Produce(ProduceArgs),
-    /// Compare servers in interleaved rounds: suites against baselines, or workloads on any
-    /// targets.
-    Compare(Box<CompareArgs>),
     /// Measure the cost of idle long polls.
     Idle(IdleArgs),
     /// Measure the cost of additional shards, with one address and with an address per shard.
@@ -120,7 +123,7 @@ enum Command {
     RoundTrips(RoundTripsArgs),
     /// Count instructions, allocations and system calls per request, and check their budgets.
     Budgets(commands::budgets::BudgetsArgs),
-    /// Draw the charts of a JSON report as SVG files.
+    /// Draw the charts of any JSON report as SVG files.
     Plot(PlotArgs),
     /// Measure the current memory, file and loopback speed of this machine.
     Canary(PlaceArgs),
@@ -240,11 +243,14 @@ struct BrokerArgs {
 struct CompareArgs {
     /// The suites to run. `own` selects those that do not need Kafka, and `kafka` those that
     /// compare with it.
-    #[arg(long, value_delimiter = ',', required_unless_present = "target")]
+    #[arg(long, value_delimiter = ',', conflicts_with = "client")]
     suite: Vec<String>,
     #[command(flatten)]
     versus: VersusArgs,
-    /// The number of measured rounds.
+    /// The number of measured runs of each target [default: 9].
+    #[arg(long, conflicts_with = "pairs")]
+    runs: Option<usize>,
+    /// Another name for --runs.
     #[arg(long, default_value_t = 9)]
     pairs: usize,
     /// The number of warm-up rounds, whose results are discarded.
@@ -480,10 +486,12 @@ struct PlotArgs {
 }
 
 impl PlaceArgs {
-    /// The directory for the servers' data. It is created if necessary.
+    /// The directory for the servers' data. It is created if necessary. This also checks the
+    /// report's path, which may be in that directory.
     fn directory(&self) -> Result<PathBuf> {
         std::fs::create_dir_all(&self.dir)
             .with_context(|| format!("cannot create --dir {}", self.dir.display()))?;
+        self.json.as_deref().map(check_writable).transpose()?;
         Ok(self.dir.clone())
     }
 
@@ -552,6 +560,10 @@ pub(crate) fn say(text: &str) -> Result<()> {
     Ok(out.flush()?)
 }
 
+pub(crate) fn warn(text: &str) {
+    eprintln!("warning: {text}");
+}
+
 fn finish(report: &Report, place: &PlaceArgs) -> Result<()> {
     match &place.json {
         Some(path) => report::write_json(report, path).context("cannot write the JSON file"),
@@ -575,8 +587,9 @@ fn suites_named(names: &[String]) -> Result<Vec<Suite>> {
 }
 
 fn compare(args: &CompareArgs) -> Result<()> {
+    let runs = args.runs.unwrap_or(args.pairs);
     if args.versus.is_requested() {
-        let rounds = Rounds { warmup: args.warmup, measured: args.pairs };
+        let rounds = Rounds { warmup: args.warmup, measured: runs };
         return commands::compare::versus_command(&args.versus, &args.brokers, &args.place, rounds);
     }
     let mut report = new_report();
@@ -586,7 +599,7 @@ fn compare(args: &CompareArgs) -> Result<()> {
     report.canaries.push(canary::take(&place)?);
     let options = SuiteOptions {
         brokers: args.brokers.specs()?,
-        rounds: args.pairs,
+        rounds: runs,
         warmup: args.warmup,
         scale: args.scale,
         place: place.clone(),
@@ -788,14 +801,17 @@ fn groups(args: &GroupsArgs) -> Result<()> {
 }
 
 fn plot(args: &PlotArgs) -> Result<()> {
-    let report = report::read_json(&args.report)?;
-    for file in millrace_bench::plot::draw(&report, &args.out)? {
+    let files = Results::read(&args.report)?.draw(&args.out)?;
+    ensure!(!files.is_empty(), "{} has no valid figures to draw", args.report.display());
+
+    for file in files {
         say(&file.display().to_string())?;
     }
     Ok(())
 }
 
 fn produce(args: &ProduceArgs) -> Result<()> {
+    args.json.as_deref().map(check_writable).transpose()?;
     if args.create {
         Client::connect(args.bootstrap)?.create_topic(&args.topic, args.partitions, &[])?;
     }
@@ -872,13 +888,15 @@ fn outcome_lines(outcome: &Outcome) -> String {
 
 fn main() -> Result<()> {
     sys::ignore_broken_pipes();
-    match Cli::parse().command {
+    let matches = commands::help::arrange(Cli::command()).get_matches();
+    match Cli::from_arg_matches(&matches)?.command {
         Command::Run(args) => commands::run::run_command(&args),
         Command::Max(args) => commands::max::max_command(&args),
         Command::Headline(args) => commands::headline::headline_command(&args),
         Command::Agent => commands::headline::agent_command(),
         Command::Record(args) => commands::record_command(&args),
-        Command::Workloads => commands::workloads_command(),
+        Command::Workloads(args) => commands::workloads_command(&args),
+        Command::Table(args) => commands::table::table_command(&args),
         Command::ProducerPerf(args) => commands::perf::producer_command(&args),
         Command::ConsumerPerf(args) => commands::perf::consumer_command(&args),
         Command::EndToEnd(args) => commands::perf::end_to_end_command(&args),

@@ -1,45 +1,102 @@
 //! Draws a report as SVG files: the CPU cost of each arm, latency by percentile, and throughput
 //! under overload. No fonts are required.
 
+pub(crate) mod bars;
+
+use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Result, anyhow};
-use plotters::prelude::*;
+use anyhow::{Context as _, Result};
+use bars::BarChart;
 
-use crate::chart::{Axis, COLOURS, Chart, Drawn, Frame, Scale, Series};
+use crate::chart::{Axis, Chart, Frame, Scale, Series};
 use crate::compare::SuiteResult;
+use crate::html::escape;
 use crate::report::Report;
+use crate::stats::Spread;
 use crate::suites::{LatencyResult, OverloadResult};
 use crate::units::time;
 
 const SIZE: (u32, u32) = (960, 540);
 
+/// Writes SVG files into a directory.
+pub(crate) struct Plots<'a> {
+    dir: &'a Path,
+    pub(crate) files: Vec<PathBuf>,
+}
+
+impl<'a> Plots<'a> {
+    pub(crate) fn create(dir: &'a Path) -> Result<Self> {
+        std::fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
+        Ok(Self { dir, files: Vec::new() })
+    }
+
+    /// Writes a file that is named after the words of `title`, and numbered if that name is taken.
+    pub(crate) fn svg(&mut self, title: &str, svg: &str) -> Result<()> {
+        let words = title.split(|it: char| !it.is_alphanumeric()).filter(|word| !word.is_empty());
+        let name = words.collect::<Vec<_>>().join("-").to_lowercase();
+        let mut path = self.dir.join(format!("{name}.svg"));
+        if self.files.contains(&path) {
+            path = self.dir.join(format!("{name}.{}.svg", self.files.len()));
+        }
+
+        std::fs::write(&path, svg).with_context(|| format!("cannot write {}", path.display()))?;
+        self.files.push(path);
+        Ok(())
+    }
+
+    pub(crate) fn lines(&mut self, title: &str, chart: &Chart) -> Result<()> {
+        if chart.series.iter().all(|series| series.points.is_empty()) {
+            return Ok(());
+        }
+        self.svg(title, &chart.svg(SIZE, Frame::Standalone))
+    }
+
+    pub(crate) fn bars(&mut self, chart: &BarChart) -> Result<()> {
+        if chart.bars.is_empty() { Ok(()) } else { self.svg(&chart.title, &chart.svg()) }
+    }
+
+    /// Draws a formatted table as text, because its cells have no common unit.
+    pub(crate) fn table(&mut self, text: &str) -> Result<()> {
+        let width = 20 + 8 * text.lines().map(|line| line.chars().count()).max().unwrap_or(0);
+        let height = 18 * (text.lines().count() + 1);
+        let mut svg = format!(
+            "<svg xmlns='http://www.w3.org/2000/svg' width='{width}' height='{height}' \
+             font-family='monospace' font-size='13'><rect width='100%' height='100%' fill='white'/>"
+        );
+
+        for (line, y) in text.lines().map(escape).zip((20..).step_by(18)) {
+            write!(svg, "<text x='10' y='{y}' xml:space='preserve'>{line}</text>")?;
+        }
+        self.svg("table", &(svg + "</svg>"))
+    }
+
+    pub(crate) fn suites(&mut self, report: &Report) -> Result<()> {
+        for suite in &report.suites {
+            self.svg(&suite.name, &cpu_per_request(suite).svg())?;
+        }
+
+        let mut rates: Vec<f64> = report.latencies.iter().map(|one| one.rate).collect();
+        rates.sort_by(f64::total_cmp);
+        rates.dedup();
+        for rate in rates {
+            let curves: Vec<&LatencyResult> = report
+                .latencies
+                .iter()
+                .filter(|one| one.rate.to_bits() == rate.to_bits())
+                .collect();
+            self.lines(&format!("latency-{rate:.0}"), &percentiles(&curves, rate))?;
+        }
+
+        self.lines("overload", &throughput_by_load(&report.overloads))
+    }
+}
+
 /// Draws all charts of `report` into `dir` and returns the paths of the files.
 pub fn draw(report: &Report, dir: &Path) -> Result<Vec<PathBuf>> {
-    std::fs::create_dir_all(dir)?;
-    let mut files = Vec::new();
-    for suite in &report.suites {
-        let path = dir.join(format!("{}.svg", suite.name));
-        bars(suite, &path).map_err(|error| anyhow!("{}: {error}", path.display()))?;
-        files.push(path);
-    }
-    let mut rates: Vec<f64> = report.latencies.iter().map(|one| one.rate).collect();
-    rates.dedup();
-    for rate in rates {
-        let path = dir.join(format!("latency-{rate:.0}.svg"));
-        let curves: Vec<&LatencyResult> =
-            report.latencies.iter().filter(|one| one.rate.to_bits() == rate.to_bits()).collect();
-        std::fs::write(&path, percentiles(&curves, rate).svg(SIZE, Frame::Standalone))
-            .map_err(|error| anyhow!("{}: {error}", path.display()))?;
-        files.push(path);
-    }
-    if !report.overloads.is_empty() {
-        let path = dir.join("overload.svg");
-        std::fs::write(&path, throughput_by_load(&report.overloads).svg(SIZE, Frame::Standalone))
-            .map_err(|error| anyhow!("{}: {error}", path.display()))?;
-        files.push(path);
-    }
-    Ok(files)
+    let mut plots = Plots::create(dir)?;
+    plots.suites(report)?;
+    Ok(plots.files)
 }
 
 fn throughput_by_load(results: &[OverloadResult]) -> Chart {
@@ -61,49 +118,12 @@ fn throughput_by_load(results: &[OverloadResult]) -> Chart {
     }
 }
 
-/// CPU time per request of each arm, the median and the range of its samples.
-fn bars(suite: &SuiteResult, path: &Path) -> Drawn {
-    let root = SVGBackend::new(path, SIZE).into_drawing_area();
-    root.fill(&WHITE)?;
-    let medians: Vec<f64> =
-        suite.arms.iter().map(|arm| arm.median_of(|one| one.cpu_us_per_request)).collect();
-    let top = medians.iter().copied().fold(0.0, f64::max) * 1.3;
-    let right = suite.arms.len() as f64;
-    let mut chart = ChartBuilder::on(&root)
-        .caption(format!("{}: CPU per request", suite.name), ("sans-serif", 22))
-        .margin(12)
-        .x_label_area_size(40)
-        .y_label_area_size(70)
-        .build_cartesian_2d(0.0..right, 0.0..top.max(f64::MIN_POSITIVE))?;
-    chart
-        .configure_mesh()
-        .disable_x_mesh()
-        .x_labels(0)
-        .x_desc(suite.workload.clone())
-        .y_desc("server CPU per request, us")
-        .draw()?;
-    for (index, (arm, median)) in suite.arms.iter().zip(&medians).enumerate() {
-        let left = index as f64;
-        let colour = if arm.baseline { COLOURS[5] } else { COLOURS[index % 5] };
-        let bar = Rectangle::new([(left + 0.15, 0.0), (left + 0.85, *median)], colour.filled());
-        let label = format!("{} {median:.1}", arm.name);
-        chart
-            .draw_series(std::iter::once(bar))?
-            .label(label)
-            .legend(move |(x, y)| Rectangle::new([(x, y - 5), (x + 10, y + 5)], colour.filled()));
-        let samples = arm.samples.iter().map(|one| one.cpu_us_per_request);
-        let (low, high) =
-            samples.fold((f64::MAX, 0.0_f64), |(low, high), it| (low.min(it), high.max(it)));
-        let range = [(left + 0.5, low.min(high)), (left + 0.5, high.min(top))];
-        chart.draw_series(std::iter::once(PathElement::new(range, BLACK)))?;
-    }
-    chart
-        .configure_series_labels()
-        .position(SeriesLabelPosition::UpperRight)
-        .background_style(WHITE.mix(0.8))
-        .border_style(BLACK)
-        .draw()?;
-    Ok(root.present()?)
+fn cpu_per_request(suite: &SuiteResult) -> BarChart {
+    let bars = suite.arms.iter().filter_map(|arm| {
+        let samples: Vec<f64> = arm.samples.iter().map(|run| run.cpu_us_per_request).collect();
+        Some((arm.name.clone(), Spread::of(&samples)?))
+    });
+    BarChart { title: format!("{}: CPU per request, us", suite.name), bars: bars.collect() }
 }
 
 fn percentiles(curves: &[&LatencyResult], rate: f64) -> Chart {

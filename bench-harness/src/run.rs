@@ -19,6 +19,7 @@ pub mod headers;
 mod host;
 pub mod injection;
 pub mod interval_log;
+pub mod jvm;
 pub mod keys;
 pub mod leaders;
 pub mod ledger;
@@ -46,6 +47,7 @@ pub mod watch;
 
 pub use found::Progress;
 pub use host::Host;
+pub(crate) use stock::install_client;
 pub use target::Target;
 
 use std::sync::Arc;
@@ -92,8 +94,7 @@ pub fn run(
         })
     })?;
     let mut found = run_once(target, plan, stop, &mut on_second)?;
-    found.verdicts.extend(warmed);
-    found.verdicts.sort_by_key(|verdict| verdict.state);
+    found.add_warmup(warmed);
     Ok(found)
 }
 
@@ -228,7 +229,7 @@ fn check(plan: &Plan) -> Result<()> {
     if let Some((least, _)) = plan.sizes.bounds() {
         let stamp = plan.stamp_bytes();
         ensure!(
-            least >= stamp || plan.producers == 0 || plan.has_stock_clients(),
+            least >= stamp || plan.producers == 0,
             "records of {least} bytes are too small for the {stamp}-byte integrity stamp; \
              use larger records or --consumers 0"
         );

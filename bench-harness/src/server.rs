@@ -138,6 +138,15 @@ impl Server {
         Ok(server)
     }
 
+    /// Starts any Kafka-protocol broker through a script that takes the arguments of Kafka's, but
+    /// has no separate formatting step.
+    pub fn start_script(script: &Path, set: Vec<String>, place: &Place) -> Result<Self> {
+        let spec = Spec::Kafka { script: script.to_owned(), set };
+        let mut server = Self::launch_at(&spec, place, free_port()?, &[])?;
+        server.await_response()?;
+        Ok(server)
+    }
+
     /// Like [`Self::start`], but Apache Kafka is confined to the servers' CPU too.
     pub(crate) fn start_pinned(spec: &Spec, place: &Place) -> Result<Self> {
         let inherited = Place { server_cpu: None, ..place.clone() };
@@ -167,11 +176,17 @@ impl Server {
         if self.spec.is_baseline() {
             return Ok(());
         }
-        let response = client::await_response(self.addr, START_TIMEOUT);
-        if let Some(status) = self.child.try_wait()? {
-            bail!("{} exited with {status}:\n{}", self.spec.name(), self.log_tail());
+
+        let begun = Instant::now();
+        loop {
+            let response = client::await_response(self.addr, Duration::from_millis(200));
+            if let Some(status) = self.child.try_wait()? {
+                bail!("the server exited with {status}:\n{}", self.log_tail());
+            }
+            if response.is_ok() || begun.elapsed() > START_TIMEOUT {
+                return response.map(drop).with_context(|| self.log_tail());
+            }
         }
-        response.map(drop).with_context(|| self.log_tail())
     }
 
     /// Restarts the server on the same directory and port, and returns the time to its first

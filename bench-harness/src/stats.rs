@@ -11,6 +11,31 @@ pub struct Estimate {
     pub high: f64,
 }
 
+/// The median and the range of some samples.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Spread {
+    pub(crate) median: f64,
+    pub(crate) min: f64,
+    pub(crate) max: f64,
+}
+
+impl Spread {
+    /// Returns `None` without samples.
+    pub(crate) fn of(samples: &[f64]) -> Option<Self> {
+        let min = samples.iter().copied().reduce(f64::min)?;
+        let max = samples.iter().copied().reduce(f64::max)?;
+        Some(Self { median: median(samples), min, max })
+    }
+}
+
+impl std::fmt::Display for Spread {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { median, min, max } = *self;
+        let digits = usize::from(median < 100.0) + usize::from(median < 10.0);
+        write!(out, "{median:.digits$} ({min:.digits$}-{max:.digits$})")
+    }
+}
+
 /// Draws for a bootstrap interval.
 const RESAMPLES: usize = 2_000;
 

@@ -10,11 +10,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use anyhow::{Context as _, Result, ensure};
 use serde::{Deserialize, Serialize};
 
-use crate::compare::Rounds;
+use crate::compare::{Rounds, round_order};
 use crate::figures::Figures;
 use crate::run::found::{Found, State, Verdict};
 use crate::run::setup::Plan;
-use crate::run::{Progress, Target, run};
+use crate::run::{Progress, Target, jvm, run};
 use crate::stats::{Estimate, estimate, median};
 use crate::units::{bytes, short, time};
 
@@ -90,7 +90,7 @@ fn per_second(amount: Option<f64>, found: &Found) -> Option<f64> {
     amount.filter(|_| found.steady_s > 0.0).map(|amount| amount / found.steady_s)
 }
 
-fn cpu_s_per_gb(found: &Found) -> Option<f64> {
+pub(crate) fn cpu_s_per_gb(found: &Found) -> Option<f64> {
     Some(found.process.as_ref()?.cpu_s / (volume(found)? / 1e9))
 }
 
@@ -223,16 +223,23 @@ pub fn play(
     };
     let mut sides: Vec<Side> = targets.iter().map(side).collect();
     let all = rounds.warmup + rounds.measured;
+
+    let mut warmups = Vec::new();
+    for target in targets {
+        warmups.push(jvm::warm_up(target, &load.plan, stop, |progress| {
+            report(Running { load: &load.name, target: &target.name, round: (1, all), progress });
+        })?);
+    }
+
     'rounds: for round in 0..all {
-        let mut order: Vec<usize> =
-            (0..targets.len()).filter(|it| sides[*it].lacks.is_none()).collect();
-        if round % 2 == 1 {
-            order.reverse();
-        }
         // A JVM could not finish compiling under a quota, so the warm-up rounds have none.
         let cpu_quota = load.plan.cpu_quota.filter(|_| round >= rounds.warmup);
         let plan = Plan { cpu_quota, ..load.plan.clone() };
-        for index in order {
+        for index in round_order(round, targets.len()) {
+            if sides[index].lacks.is_some() {
+                continue;
+            }
+
             let target = &targets[index];
             let found = run(target, &plan, stop, |progress| {
                 let (load, target) = (load.name.as_str(), target.name.as_str());
@@ -242,7 +249,8 @@ pub fn play(
             if stop.load(Ordering::Relaxed) {
                 break 'rounds;
             }
-            let found = found?;
+            let mut found = found?;
+            found.add_warmup(warmups[index].clone());
             if round >= rounds.warmup {
                 sides[index].runs.push(found);
             }

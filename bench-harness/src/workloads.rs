@@ -1,13 +1,14 @@
 //! The named workloads.
 //!
-//! Rates scale with the number of CPUs, so that a laptop and a server are both busy without being
-//! overloaded. The rate of a published benchmark is divided by the number of CPUs of its brokers.
+//! Except in [`FIXED`], rates scale with the number of CPUs, so that a laptop and a server are both
+//! busy without being overloaded.
+//! The rate of a published benchmark is divided by the number of CPUs of its brokers.
 
 use crate::run::content::{Content, Sizes};
 use crate::run::fault::Fault;
 use crate::run::keys::Keys;
-use crate::run::schedule::{Arrivals, Step};
-use crate::run::setup::{AssignmentMode, Pace, Plan};
+use crate::run::schedule::Arrivals;
+use crate::run::setup::{AssignmentMode, Client, Pace, Plan};
 use crate::versus::Load;
 
 /// A named workload.
@@ -30,11 +31,12 @@ impl Workload {
 
 /// Returns the workload with this name.
 pub fn named(name: &str) -> Option<Workload> {
-    ALL.into_iter().chain(FAULTS).find(|one| one.name == name)
+    listed().find(|one| one.name == name)
 }
 
-fn rate(records_per_s: f64) -> Pace {
-    Pace::Open(vec![Step { rate: records_per_s, seconds: f64::INFINITY }])
+/// Returns every named workload.
+pub fn listed() -> impl Iterator<Item = Workload> {
+    FIXED.into_iter().chain(ALL).chain(FAULTS)
 }
 
 fn bytes(size: usize) -> Sizes {
@@ -62,7 +64,7 @@ fn paper(batch_bytes: usize) -> Plan {
 /// Few records a second, and a disk that has to have them after so many.
 fn synced(cpus: f64, messages: &str) -> Plan {
     Plan {
-        pace: rate(500.0 * cpus),
+        pace: Pace::constant(500.0 * cpus),
         arrivals: Arrivals::Poisson,
         linger_ms: 0.0,
         topic_configs: configs(&[("flush.messages", messages)]),
@@ -76,7 +78,7 @@ fn queue(cpus: f64) -> Plan {
         partitions: 1,
         consumers: 16,
         assignment: AssignmentMode::Share,
-        pace: rate(1_500.0 * cpus),
+        pace: Pace::constant(1_500.0 * cpus),
         arrivals: Arrivals::Poisson,
         ..Plan::default()
     }
@@ -116,7 +118,7 @@ pub const ALL: [Workload; 19] = [
         plan: |cpus| Plan {
             partitions: 100,
             consumers: 4,
-            pace: rate(200e6 / 24.0 / 1000.0 * cpus),
+            pace: Pace::constant(200e6 / 24.0 / 1000.0 * cpus),
             batch_bytes: 128 << 10,
             linger_ms: 1.0,
             ..Plan::default()
@@ -129,7 +131,7 @@ pub const ALL: [Workload; 19] = [
         plan: |cpus| Plan {
             partitions: 50,
             producers: 200,
-            pace: rate(2_500.0 * cpus),
+            pace: Pace::constant(2_500.0 * cpus),
             arrivals: Arrivals::Poisson,
             keys: Keys { count: 100_000, skew: 1.0 },
             ..Plan::default()
@@ -140,7 +142,7 @@ pub const ALL: [Workload; 19] = [
         why: "Measures the steady state in which old segments are deleted while new ones are \
             written. A running broker needs a log.retention.check.interval.ms of a few seconds.",
         plan: |cpus| Plan {
-            pace: rate(15_000.0 * cpus),
+            pace: Pace::constant(15_000.0 * cpus),
             batch_bytes: 128 << 10,
             topic_configs: configs(&[
                 ("retention.bytes", "16777216"),
@@ -154,7 +156,7 @@ pub const ALL: [Workload; 19] = [
         why: "Starts the consumers halfway through. Measures how fast they catch up and the \
             effect on producers.",
         plan: |cpus| Plan {
-            pace: rate(10_000.0 * cpus),
+            pace: Pace::constant(10_000.0 * cpus),
             batch_bytes: 128 << 10,
             late: 0.5,
             ..Plan::default()
@@ -168,7 +170,7 @@ pub const ALL: [Workload; 19] = [
             partitions: 12,
             producers: 100,
             groups: 2,
-            pace: rate(20_000.0 * cpus),
+            pace: Pace::constant(20_000.0 * cpus),
             arrivals: Arrivals::Poisson,
             content: Content::Syslog,
             sizes: Sizes::Lines,
@@ -184,7 +186,7 @@ pub const ALL: [Workload; 19] = [
         plan: |cpus| Plan {
             partitions: 16,
             producers: 64,
-            pace: rate(5_000.0 * cpus),
+            pace: Pace::constant(5_000.0 * cpus),
             arrivals: Arrivals::Poisson,
             sizes: bytes(200),
             batch_bytes: 0,
@@ -196,14 +198,14 @@ pub const ALL: [Workload; 19] = [
     Workload {
         name: "fan-out",
         why: "Simulates many services that follow the same events: every record is read ten times.",
-        plan: |cpus| Plan { groups: 10, pace: rate(2_000.0 * cpus), ..Plan::default() },
+        plan: |cpus| Plan { groups: 10, pace: Pace::constant(2_000.0 * cpus), ..Plan::default() },
     },
     Workload {
         name: "backfill",
         why: "Starts a second group at the first record. Measures the effect on consumers at the tail.",
         plan: |cpus| Plan {
             groups: 2,
-            pace: rate(10_000.0 * cpus),
+            pace: Pace::constant(10_000.0 * cpus),
             batch_bytes: 128 << 10,
             late: 0.5,
             ..Plan::default()
@@ -212,7 +214,11 @@ pub const ALL: [Workload; 19] = [
     Workload {
         name: "many-partitions",
         why: "Measures the cost per partition, with little traffic on each of 10,000 partitions.",
-        plan: |cpus| Plan { partitions: 10_000, pace: rate(2_500.0 * cpus), ..Plan::default() },
+        plan: |cpus| Plan {
+            partitions: 10_000,
+            pace: Pace::constant(2_500.0 * cpus),
+            ..Plan::default()
+        },
     },
     Workload {
         name: "fsync-never",
@@ -234,7 +240,7 @@ pub const ALL: [Workload; 19] = [
         name: "bursts",
         why: "Sends the same mean rate in bursts of 1,000 records, so that queueing shows in the p99.",
         plan: |cpus| Plan {
-            pace: rate(5_000.0 * cpus),
+            pace: Pace::constant(5_000.0 * cpus),
             arrivals: Arrivals::Bursts(1_000),
             ..Plan::default()
         },
@@ -253,6 +259,77 @@ pub const ALL: [Workload; 19] = [
         name: "queue-1000",
         why: "The queue with 1,000 workers. A running broker needs group.share.max.size=1000.",
         plan: |cpus| Plan { consumers: 1000, ..queue(cpus) },
+    },
+];
+
+/// Returns librdkafka's load of about 30 MB/s of JSON log lines.
+fn json_logs(codec: &str) -> Plan {
+    Plan {
+        client: Client::Librdkafka,
+        producers: 1,
+        pace: Pace::constant(90_000.0),
+        content: Content::JsonAccess,
+        sizes: Sizes::Lines,
+        codec: codec.to_owned(),
+        ..Plan::default()
+    }
+}
+
+/// The workloads of published tables, which are the same on every machine.
+pub const FIXED: [Workload; 7] = [
+    Workload {
+        name: "java-defaults",
+        why: "Measures the CPU cost of Kafka's Java clients with their defaults, at 30 MB/s.",
+        plan: |_| Plan {
+            client: Client::Java,
+            producers: 1,
+            pace: Pace::constant(30_000.0),
+            ..Plan::default()
+        },
+    },
+    Workload {
+        name: "json-lz4",
+        why: "Measures the CPU cost of librdkafka with JSON log lines of about 330 B and lz4, at \
+            30 MB/s before compression.",
+        plan: |_| json_logs("lz4"),
+    },
+    Workload { name: "json-zstd", why: "The same load with zstd.", plan: |_| json_logs("zstd") },
+    Workload {
+        name: "json-plain",
+        why: "The same load without compression.",
+        plan: |_| json_logs("none"),
+    },
+    Workload {
+        name: "no-linger",
+        why: "Measures latency at a fixed rate, without time for a batch to fill.",
+        plan: |_| Plan {
+            producers: 1,
+            pace: Pace::constant(1_500.0),
+            linger_ms: 0.0,
+            ..Plan::default()
+        },
+    },
+    Workload {
+        name: "peak",
+        why: "Measures peak throughput with the Java client's batch size and a consumer at the tail.",
+        plan: |_| Plan { producers: 8, pace: Pace::Closed, ..Plan::default() },
+    },
+    Workload {
+        name: "iggy",
+        why: "Runs Apache Iggy's published workload: 20 producers with a partition each send \
+            batches of 250 records of 1,000 B, one at a time.",
+        plan: |_| Plan {
+            partitions: 20,
+            producers: 20,
+            pins_producers: true,
+            consumers: 0,
+            pace: Pace::Closed,
+            // This is room for 250 records and not for 251, and the linger lets every batch fill.
+            batch_bytes: 253_100,
+            linger_ms: 60_000.0,
+            in_flight: 1,
+            ..Plan::default()
+        },
     },
 ];
 
@@ -276,7 +353,7 @@ pub const FAULTS: [Workload; 4] = [
             Measures the effect of disk reads on consumers at the tail.",
         plan: |cpus| Plan {
             groups: 2,
-            pace: rate(10_000.0 * cpus),
+            pace: Pace::constant(10_000.0 * cpus),
             batch_bytes: 128 << 10,
             late: 0.6,
             ..beside(Fault::Cold, cpus)
@@ -287,7 +364,7 @@ pub const FAULTS: [Workload; 4] = [
         why: "Leaves 16 MB of disk space, lets it fill up and then frees it. Shows whether the \
             broker recovers by itself. --dir must be a dedicated, otherwise empty filesystem.",
         plan: |cpus| Plan {
-            pace: rate(5_000.0 * cpus),
+            pace: Pace::constant(5_000.0 * cpus),
             // A broker may have set room aside for the rest of a segment.
             topic_configs: configs(&[("segment.bytes", "1048576")]),
             ..beside(Fault::Full { left_mb: 16 }, cpus)
@@ -296,7 +373,7 @@ pub const FAULTS: [Workload; 4] = [
 ];
 
 fn beside(fault: Fault, cpus: f64) -> Plan {
-    Plan { pace: rate(1_000.0 * cpus), fault: Some(fault), ..Plan::default() }
+    Plan { pace: Pace::constant(1_000.0 * cpus), fault: Some(fault), ..Plan::default() }
 }
 
 #[cfg(test)]
@@ -305,13 +382,14 @@ mod tests {
 
     #[test]
     fn every_workload_has_a_name_and_a_reason_of_its_own() {
-        let all = [&ALL[..], &FAULTS[..]].concat();
+        let all: Vec<Workload> = listed().collect();
         for (index, one) in all.iter().enumerate() {
             assert!(!one.why.is_empty() && named(one.name).is_some());
             assert!(all[..index].iter().all(|other| other.name != one.name), "{}", one.name);
             let (small, large) = (one.load(1).plan, one.load(16).plan);
             if let (Pace::Open(small), Pace::Open(large)) = (&small.pace, &large.pace) {
-                assert!(large[0].rate > small[0].rate, "{} grows with the machine", one.name);
+                let should_scale = index >= FIXED.len();
+                assert_eq!(large[0].rate > small[0].rate, should_scale, "{}", one.name);
             }
         }
         assert!(named("nonsense").is_none());

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Tests `millrace-bench headline --hosts` with three network namespaces as hosts. It needs root.
+# Tests `millrace-bench headline` and `table` with three network namespaces as hosts. It needs root.
 #
 # usage: bench-harness/tests/hosts.sh DIRECTORY    which holds millrace and millrace-bench
 set -euo pipefail
@@ -51,6 +51,24 @@ assert all(node["cpu"]["periods"] > 0 for node in capacity["nodes"]), capacity
 PYTHON
 grep -q 'too few to measure noise' "$work/headline.md"
 grep -q 'left out' "$work/headline.svg"
+
+# A launcher script adds a broker to `table`. A busy machine may invalidate the runs, but must cause no error.
+cat >"$work/peer.sh" <<'PEER'
+#!/bin/sh
+exec "$PEER" serve --listen "$BENCH_ADDRESS:$1" --admin "127.0.0.1:$(($1 + 1))" --data-dir "$2/data"
+PEER
+chmod +x "$work/peer.sh"
+echo '{rate: 500, consumers: 0}' >"$work/load.yaml"
+PEER=$(realpath "$1/millrace") "$1/millrace-bench" table -b "script@$work/peer.sh" --workload "$work/load.yaml" \
+    --replicas 1 --runs 1 --duration 1 --hosts host1=192.0.2.1 --remote-shell "sh $work/shell" \
+    --dir "$work/broker's data" --json "$work/table.json" || true
+python3 - "$work/table.json" <<'PYTHON'
+import json, sys
+
+[row] = json.load(open(sys.argv[1]))["rows"]
+assert (row["broker"], row["error"]) == ("peer", None), row
+assert row["attempts"][0]["memory"] > 0 and len(row["attempts"][0]["nodes"]) == 1, row
+PYTHON
 rmdir "$work/broker's data"
 for n in 1 2 3; do [ -z "$(ip netns pids "host$n")" ]; done
 echo "hosts: passed"

@@ -6,6 +6,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test")]
 
+mod cli;
 mod mock;
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -271,6 +272,19 @@ fn the_paper_s_batches_have_fifty_records() {
     assert!(found.totals.batches >= 100, "{:?}", found.totals);
     // The last ones may go before they are full.
     assert!(found.totals.batches <= 104, "{:?}", found.totals);
+}
+
+#[test]
+fn iggys_producers_send_one_batch_of_250_records_per_request() {
+    let load = millrace_bench::workloads::named("iggy").unwrap().load(1);
+    for (records, batches) in [(500, 2), (501, 3)] {
+        let records_max = Some(records);
+        let plan =
+            Plan { producers: 1, partitions: 2, warmup_s: 0.0, records_max, ..load.plan.clone() };
+        let totals = play(&plan, Fault::None).totals;
+        // Batches for different partitions would share a request.
+        assert_eq!((totals.batches, totals.requests), (batches, batches));
+    }
 }
 
 #[test]

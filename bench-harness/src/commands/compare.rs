@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use clap::Args;
 use millrace_bench::cgroup::{Cgroup, check_quota};
 use millrace_bench::compare::Rounds;
@@ -12,40 +12,40 @@ use millrace_bench::report::figures_table;
 use millrace_bench::run::Target;
 use millrace_bench::run::fault::Fault;
 use millrace_bench::run::setup::{Client, Pace, Plan};
-use millrace_bench::security::read_security;
 use millrace_bench::server::Place;
 use millrace_bench::versus::{Compared, Load, Side, figures, play, ratios};
-use millrace_bench::{raw, targets, workloads};
+use millrace_bench::{raw, workloads};
 
+use super::output::FileArgs;
 use super::run::{progress_bar, show_second, stop_flag};
-use super::target::{What, start, what};
+use super::target::{Launcher, TargetKind, profile_target, security_in};
 use super::{PlanArgs, load_named};
 use crate::{BrokerArgs, PlaceArgs, say};
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct VersusArgs {
-    /// A broker to compare, instead of running suites. Repeat the flag for each target.
+    /// A broker to compare: HOST:PORT, millrace, kafka or script@FILE. Repeat the flag for each.
     ///
     /// Give HOST:PORT for a running broker. `millrace`, `millrace@PROGRAM`, `kafka`,
     /// `rabbitmq-stream`, `rabbitmq-quorum` and `pulsar` start a temporary broker on this machine.
     /// Append `://HOST:PORT` to one of the last three to use a running one. Prefix NAME= to set the
     /// name in reports. `relay` starts the minimal server that shows the least CPU cost of a workload.
+    /// `script@FILE` starts any Kafka-protocol broker by running `FILE PORT DIRECTORY [KEY=VALUE ...]`.
     ///
     /// All targets are compared with the first. A target that is given twice is compared with
     /// itself.
-    #[arg(long, value_name = "[NAME=]TARGET", conflicts_with = "suite")]
+    #[arg(short = 'b', long, visible_alias = "bootstrap", value_name = "[NAME=]TARGET", conflicts_with = "suite", required_unless_present_any = ["suite", "profile"])]
     target: Vec<String>,
+    /// Add the cluster of this profile after the other targets; see `millrace profile`. Can be repeated.
+    #[arg(long, value_name = "NAME", conflicts_with = "suite")]
+    profile: Vec<String>,
     /// A Kafka client properties file with the connection settings of running targets.
     #[arg(long, value_name = "FILE")]
     command_config: Option<PathBuf>,
-    /// A comma-separated list of workloads from `workloads`, or `all` for those without a fault.
-    /// Other flags override their settings.
-    #[arg(long, value_name = "NAMES", value_delimiter = ',', requires = "target")]
+    /// A comma-separated list of workloads from `workloads` or YAML files, or `all` for the general
+    /// ones. Other flags override their settings.
+    #[arg(short, long, value_name = "NAME|FILE", value_delimiter = ',', conflicts_with = "suite")]
     workload: Vec<String>,
-    /// The clients that generate the load. Stock clients use consumer groups and their default
-    /// settings. Without --workload, one producer and one consumer run unthrottled.
-    #[arg(long, default_value = "built-in", conflicts_with = "suite")]
-    client: Client,
     /// Limit each broker to this many cores after the warm-up rounds, through a cgroup. Without
     /// --workload, the load is unthrottled.
     #[arg(long, value_name = "CORES", conflicts_with = "suite")]
@@ -59,35 +59,49 @@ pub(crate) struct VersusArgs {
 
 impl VersusArgs {
     pub(crate) const fn is_requested(&self) -> bool {
-        !self.target.is_empty()
+        !self.target.is_empty() || !self.profile.is_empty()
     }
 
     fn loads(&self) -> Result<Vec<Load>> {
         let is_all = self.workload.iter().any(|name| name == "all");
         let names = workloads::ALL.iter().filter(|_| is_all).map(|one| one.name.to_owned());
         let names = names.chain(self.workload.iter().filter(|_| !is_all).cloned());
-        let mut loads = names.map(|name| load_named(&name)).collect::<Result<Vec<_>>>()?;
-        let (client, is_stock) = (self.client, self.client != Client::BuiltIn);
+        let timing = |plan| default_timing(plan, self.plan.client);
+        let mut loads = names.map(|name| load_named(&name, timing)).collect::<Result<Vec<_>>>()?;
+
+        let is_stock = self.plan.client.is_some_and(|client| client != Client::BuiltIn);
         let cpu_quota = self.cpu_quota.map(check_quota).transpose()?;
         if loads.is_empty() {
-            let name = "load".to_owned();
-            let mut plan = Plan::default();
+            let mut plan = timing(Plan::default());
             if is_stock || cpu_quota.is_some() {
                 plan.pace = Pace::Closed;
             }
             if is_stock {
                 plan.producers = 1;
             }
-            loads.push(Load { name, why: String::new(), plan });
+            loads.push(Load { name: "load".to_owned(), why: String::new(), plan });
         }
+
         for load in &mut loads {
-            let is_ended = matches!(load.plan.fault, Some(Fault::Kill | Fault::Full { .. }));
-            let duration_s = if is_ended { RECOVERING_DURATION_S } else { DURATION_S };
-            let warmup_s = if client == Client::Java { JAVA_WARMUP_S } else { WARMUP_S };
-            let base = Plan { warmup_s, client, cpu_quota, duration_s, ..load.plan.clone() };
-            load.plan = self.plan.over(base)?;
+            load.plan = self.plan.over(Plan { cpu_quota, ..load.plan.clone() })?;
         }
         Ok(loads)
+    }
+}
+
+/// Splits a list of temporary brokers. In an address, commas separate the brokers of one cluster.
+fn split_targets(text: &str) -> Vec<&str> {
+    if text.contains([':', '@', '=']) { vec![text] } else { text.split(',').collect() }
+}
+
+/// Gives a plan the warm-up and the duration of one run among several. `client` overrides the plan's.
+pub(super) fn default_timing(plan: Plan, client: Option<Client>) -> Plan {
+    let is_ended = matches!(plan.fault, Some(Fault::Kill | Fault::Full { .. }));
+    let is_java = client.unwrap_or(plan.client) == Client::Java;
+    Plan {
+        warmup_s: if is_java { JAVA_WARMUP_S } else { WARMUP_S },
+        duration_s: if is_ended { RECOVERING_DURATION_S } else { DURATION_S },
+        ..plan
     }
 }
 
@@ -110,50 +124,35 @@ pub(crate) fn versus_command(
         // Missing permissions are reported before the warm-up rounds.
         Cgroup::cpu()?;
     }
-    let scripts = tempfile::tempdir()?;
-    let mut named: Vec<(String, What)> = Vec::new();
-    for text in &args.target {
-        let (name, what) = what(text, brokers, &scripts)?;
+
+    let mut launcher = Launcher::new(place)?;
+    let files = FileArgs { html: args.html.clone(), json: place.json.clone() };
+    files.check()?;
+
+    let mut named: Vec<(String, TargetKind)> = Vec::new();
+    for text in args.target.iter().flat_map(|text| split_targets(text)) {
+        let (name, kind) = launcher.parse(text, brokers)?;
         let same = named.iter().filter(|(other, _)| other.split(" (").next() == Some(&name));
         let name = match same.count() {
             0 => name,
             count => format!("{name} ({})", count + 1),
         };
-        named.push((name, what));
+        named.push((name, kind));
     }
-    let security = args.command_config.as_deref().map(read_security).transpose()?;
+
+    let config = args.command_config.as_deref();
+    let security = security_in(config.filter(|_| !named.is_empty()))?;
+    let profiles = args.profile.iter().map(|name| profile_target(name, config));
+    let profiles = profiles.collect::<Result<Vec<_>>>()?;
+
     let stop = stop_flag()?;
-    // All processors are the targets': how well they use them is part of the comparison.
-    let json = place.json.as_ref();
-    let place = Place { dir: place.directory()?, server_cpu: None };
-    let (mut foreign, mut targets) = (Vec::new(), Vec::new());
-    for (name, what) in named {
-        targets.push(match what {
-            What::Address(bootstrap) => {
-                let security = security.clone().unwrap_or_default();
-                Target { name, bootstrap, security, ..Target::default() }
-            }
-            What::Foreign(protocol) => {
-                let broker = targets::Foreign::start(protocol, &place.dir, &stop)
-                    .with_context(|| format!("cannot start {name}"))?;
-                let (bootstrap, pid) = (broker.address.clone(), Some(broker.pid()));
-                foreign.push(broker);
-                Target { name, bootstrap, pid, ..Target::default() }
-            }
-            What::Started(spec) => start(name, &spec, &place)?,
-        });
-    }
-    let write = |all: &[Compared]| {
-        if let Some(path) = json {
-            let text = serde_json::to_string_pretty(all)?;
-            std::fs::write(path, text).with_context(|| path.display().to_string())?;
-        }
-        if let Some(path) = &args.html {
-            std::fs::write(path, versus_page(all)).with_context(|| path.display().to_string())?;
-        }
-        Ok(())
-    };
-    let (all, ended) = play_all(&targets, &loads, rounds, &place, &stop, write);
+    let targets =
+        named.into_iter().map(|(name, kind)| launcher.start(name, kind, &security, &stop));
+    let mut targets = targets.collect::<Result<Vec<_>>>()?;
+    targets.extend(profiles);
+
+    let write = |all: &[Compared]| files.write(&all, || versus_page(all));
+    let (all, ended) = play_all(&targets, &loads, rounds, &launcher.place, &stop, write);
     for own in targets.iter().filter_map(|target| target.own.as_ref()) {
         own.stop()?;
     }
@@ -161,9 +160,7 @@ pub(crate) fn versus_command(
         return ended;
     }
     report(&all)?;
-    if let Some(path) = &args.html {
-        say(&format!("report: {}", path.display()))?;
-    }
+    files.announce()?;
     ended
 }
 

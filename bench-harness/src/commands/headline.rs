@@ -12,6 +12,7 @@ use millrace_bench::meter::machine_line;
 use millrace_bench::report::read_json;
 use millrace_bench::targets::node::Product;
 
+use super::output;
 use super::run::stop_flag;
 use crate::say;
 
@@ -38,6 +39,22 @@ pub(crate) struct HeadlineArgs {
     /// The time for all rows. It limits warm-ups and retries, but not first attempts.
     #[arg(long, value_name = "SECONDS", default_value_t = 840)]
     time_budget: u32,
+    #[command(flatten)]
+    deployment: DeploymentArgs,
+    /// The directory for headline.md, headline.json and headline.svg.
+    #[arg(long, value_name = "DIR", default_value = "target/headline")]
+    out: PathBuf,
+    /// Keep the rows in --out that this run does not measure.
+    #[arg(long)]
+    merge: bool,
+    /// Install the brokers and exit.
+    #[arg(long)]
+    install_only: bool,
+}
+
+/// Where and how the nodes of a cluster run.
+#[derive(Args)]
+pub(super) struct DeploymentArgs {
     /// Run the brokers on these hosts. ADDRESS is the one to listen on, if it is not that of HOST.
     #[arg(long, value_name = "[USER@]HOST[=ADDRESS]", value_delimiter = ',')]
     hosts: Vec<RemoteHost>,
@@ -53,25 +70,16 @@ pub(crate) struct HeadlineArgs {
     /// The directory under which the brokers store their data on their hosts.
     #[arg(long, default_value = "/var/tmp")]
     dir: PathBuf,
-    /// The directory for headline.md, headline.json and headline.svg.
-    #[arg(long, value_name = "DIR", default_value = "target/headline")]
-    out: PathBuf,
-    /// Keep the rows in --out that this run does not measure.
-    #[arg(long)]
-    merge: bool,
-    /// Install the brokers and exit.
-    #[arg(long)]
-    install_only: bool,
 }
 
 const SSH: &str = "ssh -T -o BatchMode=yes -o ConnectTimeout=15 -o ServerAliveInterval=15";
 
-impl HeadlineArgs {
-    fn deployment(&self) -> Result<Deployment> {
+impl DeploymentArgs {
+    pub(super) fn resolve(&self, has_millrace: bool) -> Result<Deployment> {
         ensure!(self.hosts.len() <= 3, "--hosts takes at most three hosts, one for each node");
         let adjacent = std::env::current_exe()?.with_file_name("millrace");
         let program = self.millrace.as_ref().unwrap_or(&adjacent);
-        let millrace = self.target.contains(&Product::Millrace).then(|| fs::canonicalize(program));
+        let millrace = has_millrace.then(|| fs::canonicalize(program));
         Ok(Deployment {
             hosts: self.hosts.clone(),
             remote_shell: self.remote_shell.clone(),
@@ -80,17 +88,20 @@ impl HeadlineArgs {
                 format!("cannot find {}; build it or set --millrace", program.display())
             })?,
             set: self.set.clone(),
+            launcher: None,
         })
     }
+}
 
+impl HeadlineArgs {
     /// Returns the table that this run adds its rows to.
     fn table(&self) -> Result<Headline> {
         let method = Method {
             quotas: self.quota.iter().copied().map(check_quota).collect::<Result<_>>()?,
             rate: self.rate,
             duration_s: self.duration,
-            hosts: self.hosts.len(),
-            set: self.set.clone(),
+            hosts: self.deployment.hosts.len(),
+            set: self.deployment.set.clone(),
             machine: machine_line(),
         };
         let path = self.out.join("headline.json");
@@ -109,7 +120,7 @@ impl HeadlineArgs {
             [("json", json), ("md", headline.markdown()), ("svg", headline.svg())]
         {
             let path = self.out.join("headline").with_extension(extension);
-            fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))?;
+            output::write(&path, &text)?;
         }
         Ok(())
     }
@@ -120,7 +131,7 @@ pub(crate) fn headline_command(args: &HeadlineArgs) -> Result<()> {
     let (mut headline, stop) = (args.table()?, stop_flag()?);
     let rows = args.target.iter().flat_map(|it| args.replicas.iter().map(|nodes| (*it, *nodes)));
     let session = Session {
-        deployment: args.deployment()?,
+        deployment: args.deployment.resolve(args.target.contains(&Product::Millrace))?,
         rows: rows.collect(),
         attempts: args.attempts,
         budget_s: f64::from(args.time_budget),
@@ -134,6 +145,8 @@ pub(crate) fn headline_command(args: &HeadlineArgs) -> Result<()> {
     }
     let out = args.out.display();
     fs::create_dir_all(&args.out).with_context(|| format!("cannot create --out {out}"))?;
+    output::check_writable(&args.out.join("headline.json"))?;
+
     let measured = session.measure(&versions, &mut headline, |headline| args.save(headline));
     say(&format!("\n{}\nreport: {out}/headline.{{md,json,svg}}", headline.markdown()))?;
     measured?;

@@ -1,17 +1,16 @@
 //! The `max` command, which finds the highest sustainable rate of a broker.
 
-use std::path::Path;
-
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use clap::Args;
 use indicatif::ProgressBar;
 use millrace_bench::html::max_page;
-use millrace_bench::run::max::{Event, MaxOptions, Maximum, find};
+use millrace_bench::run::max::{Event, MaxOptions, find};
 use millrace_bench::run::search::Bound;
 use millrace_bench::run::setup::{Pace, Plan};
 use millrace_bench::run::text;
 
-use super::run::{FileArgs, progress_bar, show_second, stop_flag};
+use super::output::FileArgs;
+use super::run::{progress_bar, show_second, stop_flag};
 use super::target::SingleTargetArgs;
 use super::{PlanArgs, WarmupArgs, WorkloadArgs};
 use crate::say;
@@ -40,7 +39,7 @@ pub(crate) struct MaxArgs {
 }
 
 pub(crate) fn max_command(args: &MaxArgs) -> Result<()> {
-    let mut base = Plan { warmup_s: 2.0, duration_s: 10.0, ..args.workload.or(Plan::default())? };
+    let mut base = args.workload.plan(|plan| Plan { warmup_s: 2.0, duration_s: 10.0, ..plan })?;
     if base.pace == Pace::Closed {
         base.pace = Plan::default().pace;
     }
@@ -50,6 +49,10 @@ pub(crate) fn max_command(args: &MaxArgs) -> Result<()> {
             "--rate must be the starting rate of the search; for a closed loop use `run --rate max`"
         )
     };
+    ensure!(
+        !plan.has_stock_clients(),
+        "`max` needs --client built-in, because stock clients do not report how late they send"
+    );
     ensure!(steps.len() == 1, "--steps cannot be used with `max`, which chooses the rates itself");
     for (what, value) in [("--p99", args.p99), ("--precision", args.precision)] {
         ensure!(value > 0.0 && value.is_finite(), "{what} must be above 0, got {value}");
@@ -63,7 +66,7 @@ pub(crate) fn max_command(args: &MaxArgs) -> Result<()> {
     };
     let stop = stop_flag()?;
     let bar = progress_bar()?;
-    let maximum = args.target.with(|target| {
+    let maximum = args.target.with(&args.files, &stop, |target| {
         find(target, &plan, options, &stop, |event| match event {
             Event::Second(rate, progress) => {
                 show_second(&bar, &format!("{}/s", millrace_bench::units::short(rate)), progress);
@@ -80,25 +83,16 @@ pub(crate) fn max_command(args: &MaxArgs) -> Result<()> {
     if let Some(limit) = maximum.limit().filter(|_| maximum.rate.is_some()) {
         say(&format!("limit at higher rates: {}", limit.says()))?;
     }
-    write(&args.files, &maximum)
+    if maximum.generator_limit.is_some() {
+        say("Give the generator more --threads or its own machine, or start at a lower --rate.")?;
+    }
+
+    args.files.write(&maximum, || max_page(&maximum))?;
+    args.files.announce()
 }
 
 /// A line above the bar, or where there is no terminal, as all lines are.
 fn report(bar: &ProgressBar, line: &str) {
     // A reader that has gone away is told of at the end.
     bar.suspend(|| drop(say(line)));
-}
-
-fn write(files: &FileArgs, maximum: &Maximum) -> Result<()> {
-    let put = |path: &Path, text: &str| {
-        std::fs::write(path, text).with_context(|| path.display().to_string())
-    };
-    if let Some(path) = &files.json {
-        put(path, &serde_json::to_string_pretty(maximum)?)?;
-    }
-    if let Some(path) = &files.html {
-        put(path, &max_page(maximum))?;
-        say(&format!("report: {}", path.display()))?;
-    }
-    Ok(())
 }

@@ -1,5 +1,6 @@
 //! The `run` command, which runs one workload on one broker.
 
+use std::convert::identity;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -7,12 +8,12 @@ use std::sync::atomic::AtomicBool;
 use anyhow::{Context as _, Result};
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
-use millrace_bench::run::found::Found;
+use millrace_bench::html;
 use millrace_bench::run::interval_log::IntervalLog;
-use millrace_bench::run::setup::Plan;
-use millrace_bench::run::{self, Progress, text};
+use millrace_bench::run::{self, Progress, jvm, text};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
+use super::output::FileArgs;
 use super::target::SingleTargetArgs;
 use super::{PlanArgs, WarmupArgs, WorkloadArgs};
 use crate::say;
@@ -32,32 +33,6 @@ pub(crate) struct RunArgs {
     /// Write the per-second latencies, in ns, as an HdrHistogram interval log (V2).
     #[arg(long, value_name = "FILE")]
     hdr_log: Option<PathBuf>,
-}
-
-/// Where reports go.
-#[derive(Args, Clone, Debug, Default)]
-pub(crate) struct FileArgs {
-    /// Write the report as a self-contained HTML page.
-    #[arg(long, value_name = "FILE")]
-    pub(crate) html: Option<PathBuf>,
-    /// Write the results to this file as JSON.
-    #[arg(long, value_name = "FILE")]
-    pub(crate) json: Option<PathBuf>,
-}
-
-impl FileArgs {
-    pub(crate) fn write(&self, found: &[Found]) -> Result<()> {
-        if let Some(path) = &self.json {
-            let text = serde_json::to_string_pretty(found)?;
-            std::fs::write(path, text).with_context(|| path.display().to_string())?;
-        }
-        if let Some(path) = &self.html {
-            let page = millrace_bench::html::page(found);
-            std::fs::write(path, page).with_context(|| path.display().to_string())?;
-            say(&format!("report: {}", path.display()))?;
-        }
-        Ok(())
-    }
 }
 
 /// A flag that Ctrl-C sets; the second one ends the process at once.
@@ -86,7 +61,7 @@ pub(crate) fn show_second(bar: &ProgressBar, name: &str, progress: Progress<'_>)
 }
 
 pub(crate) fn run_command(args: &RunArgs) -> Result<()> {
-    let plan = args.plan.over(args.warmup.over(args.workload.or(Plan::default())?))?;
+    let plan = args.plan.over(args.warmup.over(args.workload.plan(identity)?))?;
     let stop = stop_flag()?;
     let bar = progress_bar()?;
     let create =
@@ -98,10 +73,19 @@ pub(crate) fn run_command(args: &RunArgs) -> Result<()> {
             log.take(progress);
         }
     };
-    let found = args.target.with(|target| run::run(target, &plan, &stop, show));
+    let found = args.target.with(&args.files, &stop, |target| {
+        let warmup =
+            jvm::warm_up(target, &plan, &stop, |progress| show_second(&bar, "", progress))?;
+        let mut found = run::run(target, &plan, &stop, show)?;
+        found.add_warmup(warmup);
+        Ok(found)
+    });
     bar.finish_and_clear();
     let found = found?;
     say(&text::report(&found))?;
-    args.files.write(&[found])?;
+
+    let runs = [found];
+    args.files.write(&runs, || html::page(&runs))?;
+    args.files.announce()?;
     log.map_or(Ok(()), IntervalLog::finish).context("--hdr-log")
 }

@@ -1,36 +1,106 @@
 //! Resolves the targets on the command line, and starts the temporary brokers among them.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Error, Result};
 use clap::Args;
 use millrace_bench::baseline::{Files, Kind, Loop};
 use millrace_bench::run::Target;
 use millrace_bench::run::injection::Own;
 use millrace_bench::run::protocol::{Protocol, without_login};
+use millrace_bench::security::{Security, read_security};
 use millrace_bench::server::{Place, Server, Spec};
-use millrace_bench::targets;
+use millrace_bench::targets::node::NO_REBALANCE_DELAY;
+use millrace_bench::targets::{self, Foreign};
+use millrace_client::{Properties, profile};
 use tempfile::TempDir;
 
-use super::TargetArgs;
+use super::output::FileArgs;
 use crate::{BrokerArgs, PlaceArgs};
 
 /// The kind of a target.
 #[derive(Clone, Debug)]
-pub(super) enum What {
+pub(super) enum TargetKind {
     Address(String),
     Started(Spec),
+    Script(PathBuf),
     Foreign(Protocol),
 }
 
 /// The settings of every temporary broker: retention runs within a short run, groups form at once,
 /// and a share group can have 1,000 members.
-const SETTINGS: [&str; 3] = [
-    "log.retention.check.interval.ms=1000",
-    "group.initial.rebalance.delay.ms=0",
-    "group.share.max.size=1000",
-];
+const SETTINGS: [&str; 3] =
+    ["log.retention.check.interval.ms=1000", NO_REBALANCE_DELAY, "group.share.max.size=1000"];
+
+/// The broker to connect to. A benchmark never uses the default profile, which may be production.
+#[derive(Args, Clone, Debug)]
+pub(super) struct TargetArgs {
+    /// The HOST:PORT of the broker, or of any broker in a cluster. For `run` and `max`, `millrace`,
+    /// `kafka`, `script@FILE` and the other targets of `compare` start a temporary one.
+    #[arg(
+        short,
+        long,
+        alias = "bootstrap-server",
+        visible_alias = "target",
+        value_name = "HOST:PORT",
+        required_unless_present = "profile"
+    )]
+    bootstrap: Option<String>,
+    /// Use the addresses and properties of this profile; see `millrace profile`.
+    #[arg(long, value_name = "NAME")]
+    profile: Option<String>,
+    /// A Kafka client properties file with connection settings (security.protocol, ssl.*, sasl.*).
+    #[arg(long, value_name = "FILE")]
+    command_config: Option<PathBuf>,
+    /// The name of the target in reports.
+    #[arg(long, default_value = "")]
+    name: String,
+    /// The broker's process ID on this machine [default: the process that listens on the address].
+    #[arg(long)]
+    pid: Option<u32>,
+}
+
+impl TargetArgs {
+    pub(super) fn target(&self) -> Result<Target> {
+        let config = self.command_config.as_deref();
+        let mut target = match &self.profile {
+            Some(name) => profile_target(name, config)?,
+            None => Target { security: security_in(config)?, ..Target::default() },
+        };
+
+        if let Some(bootstrap) = &self.bootstrap {
+            target.bootstrap.clone_from(bootstrap);
+        }
+        if !self.name.is_empty() {
+            target.name.clone_from(&self.name);
+        }
+        target.pid = self.pid;
+        Ok(target)
+    }
+}
+
+pub(super) fn security_in(config: Option<&Path>) -> Result<Security> {
+    Ok(config.map(read_security).transpose()?.unwrap_or_default())
+}
+
+/// Returns the cluster of a profile. The properties in `config` override the profile's.
+pub(super) fn profile_target(name: &str, config: Option<&Path>) -> Result<Target> {
+    let directory =
+        profile::directory().context("profiles need HOME or XDG_CONFIG_HOME to be set")?;
+    let path = profile::file_name(name).map(|file| directory.join(file)).filter(|it| it.exists());
+    let path = path
+        .with_context(|| format!("profile {name} does not exist; see `millrace profile list`"))?;
+
+    let mut properties = Properties::read(Some(&path), &[]).map_err(Error::msg)?;
+    let bootstrap = properties.remove(profile::SERVERS);
+    let bootstrap = bootstrap.with_context(|| format!("profile {name} has no address"))?;
+    properties.merge(Properties::read(config, &[]).map_err(Error::msg)?);
+
+    let security = Security::read(&properties).map_err(Error::msg)?;
+    Ok(Target { name: name.to_owned(), bootstrap, security, ..Target::default() })
+}
 
 /// The one target of `run` or `max`.
 #[derive(Args)]
@@ -43,35 +113,89 @@ pub(super) struct SingleTargetArgs {
 }
 
 impl SingleTargetArgs {
-    /// Calls `measure` with the target. A temporary broker runs only for that call.
-    pub(super) fn with<T>(&self, measure: impl FnOnce(&Target) -> Result<T>) -> Result<T> {
+    /// Calls `measure` with the target, if the report can be written to `files`. A temporary broker
+    /// runs only for that call.
+    pub(super) fn with<T>(
+        &self,
+        files: &FileArgs,
+        stop: &AtomicBool,
+        measure: impl FnOnce(&Target) -> Result<T>,
+    ) -> Result<T> {
         let target = self.target.target()?;
         if target.bootstrap.contains(':') {
+            files.check()?;
             return measure(&target);
         }
-        let scripts = tempfile::tempdir()?;
-        let (backends, shards) = (vec!["auto".to_owned()], vec![1]);
-        let brokers = BrokerArgs { backends, shards, ..BrokerArgs::default() };
-        let (name, What::Started(spec)) = what(&target.bootstrap, &brokers, &scripts)? else {
-            bail!("only `compare` starts {0}; use {0}://HOST:PORT", target.bootstrap)
+
+        let mut launcher =
+            Launcher::new(&PlaceArgs { dir: self.dir.clone(), no_pin: true, json: None })?;
+        files.check()?;
+
+        let brokers = BrokerArgs {
+            backends: vec!["auto".to_owned()],
+            shards: vec![1],
+            ..BrokerArgs::default()
         };
-        let place = PlaceArgs { dir: self.dir.clone(), no_pin: true, json: None }.place()?;
-        measure(&start(if target.name.is_empty() { name } else { target.name }, &spec, &place)?)
+        let (name, kind) = launcher.parse(&target.bootstrap, &brokers)?;
+        let name = if target.name.is_empty() { name } else { target.name };
+        measure(&launcher.start(name, kind, &target.security, stop)?)
     }
 }
 
-/// Starts a temporary broker, which runs until the target is dropped.
-pub(super) fn start(name: String, spec: &Spec, place: &Place) -> Result<Target> {
-    let server = Server::start(spec, place).with_context(|| format!("cannot start {name}"))?;
-    let (bootstrap, own) = (server.addr().to_string(), Some(Arc::new(Own::new(server))));
-    Ok(Target { name, bootstrap, own, ..Target::default() })
+/// Starts temporary brokers. Each runs until its target and the launcher have been dropped.
+pub(super) struct Launcher {
+    pub(super) place: Place,
+    scripts: TempDir,
+    foreign: Vec<Foreign>,
 }
 
-/// Reads `[NAME=]TARGET`.
-pub(super) fn what(text: &str, brokers: &BrokerArgs, scripts: &TempDir) -> Result<(String, What)> {
-    let (name, what) =
-        text.split_once('=').filter(|(name, _)| !name.contains("://")).unwrap_or(("", text));
-    let what = match what.split_once('@').unwrap_or((what, "")) {
+impl Launcher {
+    pub(super) fn new(args: &PlaceArgs) -> Result<Self> {
+        // The targets may use all CPUs, because how well they do is part of the result.
+        let place = Place { dir: args.directory()?, server_cpu: None };
+        Ok(Self { place, scripts: tempfile::tempdir()?, foreign: Vec::new() })
+    }
+
+    /// Starts the broker unless it is an address. `security` applies only to an address.
+    pub(super) fn start(
+        &mut self,
+        name: String,
+        kind: TargetKind,
+        security: &Security,
+        stop: &AtomicBool,
+    ) -> Result<Target> {
+        let failure = format!("cannot start {name}");
+        let target = Target { name, ..Target::default() };
+
+        let server = match kind {
+            TargetKind::Address(bootstrap) => {
+                return Ok(Target { bootstrap, security: security.clone(), ..target });
+            }
+            TargetKind::Foreign(protocol) => {
+                let broker = Foreign::start(protocol, &self.place.dir, stop).context(failure)?;
+                let broker = self.foreign.push_mut(broker);
+                return Ok(Target {
+                    bootstrap: broker.address.clone(),
+                    pid: Some(broker.pid()),
+                    ..target
+                });
+            }
+            TargetKind::Started(spec) => Server::start(&spec, &self.place),
+            TargetKind::Script(script) => {
+                Server::start_script(&script, SETTINGS.map(str::to_owned).into(), &self.place)
+            }
+        };
+
+        let server = server.context(failure)?;
+        let bootstrap = server.addr().to_string();
+        Ok(Target { bootstrap, own: Some(Arc::new(Own::new(server))), ..target })
+    }
+
+    /// Reads `[NAME=]TARGET`.
+    pub(super) fn parse(&self, text: &str, brokers: &BrokerArgs) -> Result<(String, TargetKind)> {
+        let (name, what) = split_name(text);
+        let kind = match what.split_once('@').unwrap_or((what, "")) {
+        ("script", path) => TargetKind::Script(find_script(path)?),
         ("millrace", program) => {
             let mut brokers = BrokerArgs { no_millrace: false, kafka: None, ..brokers.clone() };
             if !program.is_empty() {
@@ -80,36 +204,52 @@ pub(super) fn what(text: &str, brokers: &BrokerArgs, scripts: &TempDir) -> Resul
             brokers.set.splice(..0, SETTINGS.map(str::to_owned));
             // Several drivers or shards are compared by suites; here the first is meant.
             let first = brokers.specs()?.into_iter().next();
-            What::Started(first.context("at least one driver and one shard count are required")?)
+            TargetKind::Started(first.context("at least one driver and one shard count are required")?)
         }
         ("kafka", "") => {
             let script = match &brokers.kafka {
                 Some(script) => script.clone(),
-                None => targets::kafka_script(scripts.path())?,
+                None => targets::kafka_script(self.scripts.path())?,
             };
-            What::Started(Spec::Kafka { script, set: SETTINGS.map(str::to_owned).into() })
+            TargetKind::Started(Spec::Kafka { script, set: SETTINGS.map(str::to_owned).into() })
         }
-        ("relay", "") => What::Started(Spec::Baseline {
+        ("relay", "") => TargetKind::Started(Spec::Baseline {
             kind: Kind::Relay,
             serve: Loop::Epoll,
             files: Files::Fresh,
             fetch_bytes: 0,
         }),
-        (address, _) if address.contains(':') => What::Address(what.to_owned()),
-        _ => What::Foreign(Protocol::named(what).with_context(|| {
+        (address, _) if address.contains(':') => TargetKind::Address(what.to_owned()),
+        _ => TargetKind::Foreign(Protocol::named(what).with_context(|| {
             let others = Protocol::ALL.map(Protocol::scheme).join(", ");
             format!(
-                "invalid target {what}: expected HOST:PORT, millrace, millrace@PROGRAM, kafka, relay, {others}"
+                "invalid target {what}: expected HOST:PORT, millrace, millrace@PROGRAM, kafka, script@FILE, relay, {others}"
             )
         })?),
     };
-    let name = match &what {
-        _ if !name.is_empty() => name.to_owned(),
-        What::Address(address) => without_login(address),
-        What::Foreign(protocol) => protocol.scheme().to_owned(),
-        What::Started(Spec::Kafka { .. }) => "kafka".to_owned(),
-        What::Started(Spec::Baseline { kind, .. }) => kind.name().to_owned(),
-        What::Started(_) => "millrace".to_owned(),
-    };
-    Ok((name, what))
+
+        let name = match &kind {
+            _ if !name.is_empty() => name.to_owned(),
+            TargetKind::Address(address) => without_login(address),
+            TargetKind::Foreign(protocol) => protocol.scheme().to_owned(),
+            TargetKind::Started(Spec::Kafka { .. }) => "kafka".to_owned(),
+            TargetKind::Started(Spec::Baseline { kind, .. }) => kind.name().to_owned(),
+            TargetKind::Script(script) => script_name(script),
+            TargetKind::Started(_) => "millrace".to_owned(),
+        };
+        Ok((name, kind))
+    }
+}
+
+/// Splits `[NAME=]TARGET`. The name is empty if there is none.
+pub(super) fn split_name(text: &str) -> (&str, &str) {
+    text.split_once('=').filter(|(name, _)| !name.contains("://")).unwrap_or(("", text))
+}
+
+pub(super) fn find_script(path: &str) -> Result<PathBuf> {
+    std::fs::canonicalize(path).with_context(|| format!("cannot find the launcher script '{path}'"))
+}
+
+pub(super) fn script_name(script: &Path) -> String {
+    script.file_stem().unwrap_or_default().to_string_lossy().into_owned()
 }

@@ -1,16 +1,24 @@
 //! The figures and the validity checks of one measurement.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::SystemTime;
+
+use anyhow::{Result, ensure};
 use serde::{Deserialize, Serialize};
 
 use crate::cgroup::PERIOD_US;
+use crate::hosts::Cluster;
 use crate::hosts::agent::Usage;
 use crate::run::found::{Found, State, Verdict};
-use crate::run::verdict::{STEAL_MAX, state, steady_seconds, throughput_noise, verdict};
+use crate::run::jvm::COMPILER_SHARE_MAX;
+use crate::run::setup::{Pace, Plan};
+use crate::run::verdict::{
+    BUSY_MAX, STEAL_MAX, state, steady_mean, steady_seconds, throughput_noise, verdict,
+};
+use crate::run::{Target, run};
 use crate::units::time;
 
-/// The share of the CPU time that a JVM may spend on compiling while latency is measured.
-pub(super) const COMPILER_MAX: f64 = 0.1;
-/// The same share for figures from which the time for compiling is subtracted.
+/// The share of the CPU time that a JVM may spend on compiling, if that time is subtracted.
 const SUBTRACTED_MAX: f64 = 0.25;
 /// The limit on CPU steal for figures per CPU second, in percent. A loss of 1 % of the time decides
 /// a p99, but changes these figures only in proportion, if the kernel charges it to tasks at all.
@@ -19,6 +27,8 @@ const CPU_STEAL_MAX: f64 = 10.0;
 const QUOTA_TOLERANCE: f64 = 0.1;
 /// How far the acknowledged rate may be from the fixed rate, as a share.
 const RATE_TOLERANCE: f64 = 0.03;
+/// The same for stock clients, which send faster until they have made up for their slow start.
+const STOCK_RATE_TOLERANCE: f64 = 0.1;
 /// The share of periods in which a node must be throttled.
 const THROTTLED_MIN: f64 = 0.5;
 /// The share of the acknowledged bytes that the consumers must receive in the same time.
@@ -28,23 +38,52 @@ const STORED_MIN: f64 = 0.8;
 
 /// One measured run.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Attempt {
+pub(crate) struct Attempt {
     /// The quota of each node, in cores.
-    pub(super) quota: Option<f64>,
+    pub(crate) quota: Option<f64>,
     /// The acknowledged record bytes, on average and in each second.
-    pub(super) mb_per_s: f64,
-    pub(super) mb_by_second: Vec<f64>,
-    pub(super) publish_p99_us: f64,
-    pub(super) end_to_end_p50_us: f64,
-    pub(super) end_to_end_p99_us: f64,
+    pub(crate) mb_per_s: f64,
+    pub(crate) mb_by_second: Vec<f64>,
+    pub(crate) publish_p99_us: f64,
+    pub(crate) end_to_end_p50_us: f64,
+    pub(crate) end_to_end_p99_us: f64,
     /// The memory of all nodes after the run, in bytes.
-    pub(super) memory: u64,
-    pub(super) nodes: Vec<Usage>,
-    pub(super) verdicts: Vec<Verdict>,
+    pub(crate) memory: u64,
+    pub(crate) nodes: Vec<Usage>,
+    pub(crate) verdicts: Vec<Verdict>,
 }
 
 impl Attempt {
-    pub(super) fn new(found: &Found, quota: Option<f64>, nodes: Vec<Usage>, memory: u64) -> Self {
+    /// Runs `plan` on a cluster. A run that fails is an invalid attempt, but a node that exits is an error.
+    pub(crate) fn measure(
+        cluster: &mut Cluster,
+        target: &Target,
+        plan: &Plan,
+        quota: Option<f64>,
+        stop: &AtomicBool,
+    ) -> Result<Self> {
+        // A run reports its progress on every whole second, which includes both ends of its
+        // measured time. The second reading therefore covers that time.
+        let (ends, mut readings) = ([plan.warmup_s, plan.load_s()], Vec::new());
+        let found = run(target, plan, stop, |progress| {
+            let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+            let second = now.saturating_sub(progress.began).as_secs_f64().round();
+            if ends.get(readings.len()).is_some_and(|end| second >= *end) {
+                readings.push(cluster.usage());
+            }
+        });
+        // If a node has exited, this error explains more than that of the run.
+        let memory = cluster.memory()?;
+        ensure!(!stop.load(Ordering::Relaxed), "interrupted");
+        let found = match found {
+            Ok(found) => found,
+            Err(error) => return Ok(Self::failed(quota, &error)),
+        };
+        ensure!(readings.len() == ends.len(), "the run ended early");
+        Ok(Self::new(&found, quota, readings.remove(1)?, memory))
+    }
+
+    fn new(found: &Found, quota: Option<f64>, nodes: Vec<Usage>, memory: u64) -> Self {
         let seconds = steady_seconds(found);
         let written = || seconds.iter().map(|it| it.counts.acknowledged_bytes as f64);
         let read: f64 = seconds.iter().map(|it| it.counts.received_bytes as f64).sum();
@@ -56,13 +95,26 @@ impl Attempt {
             verdicts.retain(|it| it.about != "noise");
             verdicts.extend([throughput_noise(found), quota_check(&nodes, quota)]);
         } else {
-            verdicts.push(compiler_check("compiler", &nodes, COMPILER_MAX));
+            verdicts.push(compiler_check("compiler", &nodes, COMPILER_SHARE_MAX));
             verdicts.push(steal_check("noise", &nodes, STEAL_MAX));
+            verdicts.extend((found.plan.pace == Pace::Closed).then(|| machine_check(found)));
         }
         let records: u64 = seconds.iter().map(|it| it.counts.acknowledged).sum();
         let achieved = records as f64 / found.plan.duration_s;
-        verdicts.extend(found.plan.constant_rate().map(|rate| schedule_check(achieved, rate)));
-        verdicts.extend(cluster_checks(&nodes, bytes, read));
+        let tolerance =
+            if found.plan.has_stock_clients() { STOCK_RATE_TOLERANCE } else { RATE_TOLERANCE };
+        verdicts.extend(
+            found.plan.constant_rate().map(|rate| schedule_check(achieved, rate, tolerance)),
+        );
+        verdicts.extend(cluster_checks(&nodes, bytes, read / found.plan.groups as f64));
+        if found.plan.codec != "none" {
+            verdicts.retain(|it| it.about != "replicas");
+            verdicts.push(compressed_replicas_check(&nodes));
+        }
+        if found.plan.consumers == 0 {
+            verdicts.retain(|it| it.about != "backlog" && it.about != "integrity");
+        }
+
         Self {
             quota,
             mb_per_s: bytes / 1e6 / found.plan.duration_s,
@@ -77,34 +129,38 @@ impl Attempt {
     }
 
     /// Records a run that ended with an error.
-    pub(super) fn failed(quota: Option<f64>, error: &anyhow::Error) -> Self {
+    pub(crate) fn failed(quota: Option<f64>, error: &anyhow::Error) -> Self {
         let verdicts = vec![verdict("run", State::Failed, format!("{error:#}"))];
         Self { quota, verdicts, ..Self::default() }
     }
 
     /// Returns the CPU use of all nodes without JIT compilation, which a long-running JVM has finished.
-    pub(super) fn cores(&self) -> f64 {
+    pub(crate) fn cores(&self) -> f64 {
         self.nodes.iter().map(|it| it.cores() - it.compiler_s / it.seconds).sum()
     }
 
-    pub(super) fn mb_per_core_s(&self) -> f64 {
+    pub(crate) fn mb_per_core_s(&self) -> f64 {
         self.mb_per_s / self.cores().max(1e-9)
     }
 
+    pub(crate) fn cpu_s_per_gb(&self) -> f64 {
+        1e3 / self.mb_per_core_s()
+    }
+
     /// Returns whether records were lost, duplicated, reordered or changed.
-    pub(super) fn is_damaged(&self) -> bool {
+    pub(crate) fn is_damaged(&self) -> bool {
         self.verdicts.iter().any(|it| it.about == "integrity" && it.state == State::Failed)
     }
 
     /// Describes the checks that did not pass, except for the `irrelevant` ones.
-    pub(super) fn failures(&self, irrelevant: &[&str]) -> Vec<String> {
+    pub(crate) fn failures(&self, irrelevant: &[&str]) -> Vec<String> {
         let relevant = self.verdicts.iter().filter(|it| !irrelevant.contains(&it.about.as_str()));
         let failed = relevant.filter(|it| it.state != State::Passed);
         failed.map(|it| format!("{} ({})", it.about, it.says)).collect()
     }
 
     /// Describes the attempt in a line of progress.
-    pub(super) fn summary(&self) -> String {
+    pub(crate) fn summary(&self) -> String {
         let result = match self.quota {
             Some(quota) => format!("quota {quota}: {:.1} MB/s per core", self.mb_per_core_s()),
             None => format!("fixed rate: p99 {}", time(self.end_to_end_p99_us)),
@@ -116,16 +172,22 @@ impl Attempt {
 }
 
 /// Returns the share of the nodes' CPU time that JIT compilers used.
-pub(super) fn compiler_share(nodes: &[Usage]) -> f64 {
+pub(crate) fn compiler_share(nodes: &[Usage]) -> f64 {
     let all: f64 = nodes.iter().map(|it| it.cpu.cpu_s).sum();
     nodes.iter().map(|it| it.compiler_s).sum::<f64>() / all.max(1e-9)
 }
 
 /// Checks the rate within the measured time. The general rate check also accepts records that a
 /// broker acknowledges after the load has ended.
-fn schedule_check(achieved: f64, rate: f64) -> Verdict {
+fn schedule_check(achieved: f64, rate: f64, tolerance: f64) -> Verdict {
     let says = format!("{achieved:.0} of {rate:.0} records/s were acknowledged during the run");
-    verdict("rate", state((achieved / rate - 1.0).abs() <= RATE_TOLERANCE), says)
+    verdict("rate", state((achieved / rate - 1.0).abs() <= tolerance), says)
+}
+
+/// Checks that the generator's machine had CPU time to spare in a closed loop.
+fn machine_check(found: &Found) -> Verdict {
+    let busy = steady_mean(found, |second| second.busy).unwrap_or(0.0);
+    verdict("generator", state(busy <= BUSY_MAX), format!("its machine was {busy:.0} % busy"))
 }
 
 fn steal_check(about: &str, nodes: &[Usage], limit: f64) -> Verdict {
@@ -155,6 +217,14 @@ fn quota_check(nodes: &[Usage], quota: f64) -> Verdict {
         state((used - 1.0).abs() <= QUOTA_TOLERANCE && throttled >= THROTTLED_MIN),
         says,
     )
+}
+
+/// Compares the nodes with each other, because stock clients do not report compressed sizes.
+fn compressed_replicas_check(nodes: &[Usage]) -> Verdict {
+    let stored = || nodes.iter().map(|node| node.stored);
+    let share = stored().min().unwrap_or(0) as f64 / stored().max().unwrap_or(0).max(1) as f64;
+    let says = format!("each node stored at least {:.1} % of what any other did", share * 100.0);
+    verdict("replicas", state(share >= STORED_MIN), says)
 }
 
 /// Checks that the nodes were warm and undisturbed, and left none of their work for later.
@@ -195,7 +265,8 @@ mod tests {
 
     #[test]
     fn a_broker_that_falls_behind_or_catches_up_is_not_at_the_fixed_rate() {
-        let states = [900.0, 995.0, 1100.0].map(|it| schedule_check(it, 1000.0).state);
+        let states =
+            [900.0, 995.0, 1100.0].map(|it| schedule_check(it, 1000.0, RATE_TOLERANCE).state);
         assert_eq!(states, [State::Failed, State::Passed, State::Failed]);
     }
 

@@ -79,7 +79,7 @@ pub(super) const COLUMNS: [Column; 4] = [
         unit: "s per GB",
         is_capacity: false,
         irrelevant: &["compiler", "generator", "noise"],
-        value: |it| 1e3 / it.mb_per_core_s(),
+        value: Attempt::cpu_s_per_gb,
     },
     Column {
         name: "Memory",

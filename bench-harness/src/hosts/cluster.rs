@@ -1,18 +1,20 @@
 //! Starts, limits and measures the nodes of a cluster through their agents.
 
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::process::CommandExt as _;
 use std::process::{Child, ChildStdout, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use millrace_net::messages::metadata::MetadataRequest;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::Deployment;
 use super::agent::{Request, Setup, Usage};
+use crate::client::Client;
 use crate::run::Target;
 use crate::suites::has_nodes;
 use crate::targets::node::{Endpoint, Node, Product};
@@ -52,6 +54,7 @@ impl Cluster {
             secret: std::fs::read_to_string("/proc/sys/kernel/random/uuid")?.trim().to_owned(),
             millrace: deployment.millrace.clone().filter(|_| deployment.hosts.is_empty()),
             set: deployment.set.clone(),
+            launcher: deployment.launcher.clone(),
             environment: FORWARDED.into_iter().filter_map(variable).collect(),
         };
         Ok(Self { agents, first, machines })
@@ -81,6 +84,10 @@ impl Cluster {
             let ready: Vec<bool> = self.call_all(&exists("ready"))?;
             Ok(match product.protocol() {
                 Some(_) => !ready.contains(&false),
+                // Another broker may have no KRaft quorum to describe.
+                None if self.first.launcher.is_some() => {
+                    broker_count((ip, port).into()).is_ok_and(|brokers| brokers == count)
+                }
                 None => has_nodes((ip, port).into(), count).unwrap_or(false),
             })
         })
@@ -120,6 +127,11 @@ impl Cluster {
         let responses: Vec<_> = self.agents.iter_mut().map(Connection::receive).collect();
         responses.into_iter().collect()
     }
+}
+
+fn broker_count(address: SocketAddr) -> Result<usize> {
+    let request = MetadataRequest { topics: None, ..Default::default() };
+    Ok(Client::connect(address)?.call(&request, 9)?.brokers.len())
 }
 
 fn wait(stop: &AtomicBool, mut is_ready: impl FnMut() -> Result<bool>) -> Result<()> {

@@ -24,7 +24,7 @@ pub fn max_page(maximum: &Maximum) -> String {
 }
 
 /// Latency by the rate that was kept.
-fn against_throughput(maximum: &Maximum) -> Chart {
+pub(crate) fn against_throughput(maximum: &Maximum) -> Chart {
     let line = |name: &str, figure: fn(&Latency) -> f64| {
         let kept = |one: &&Tried| one.found.publish.count > 0 && !one.found.is_interrupted;
         let kept = maximum.tried.iter().filter(kept);

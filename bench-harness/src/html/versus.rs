@@ -44,7 +44,7 @@ pub fn versus_page(all: &[Compared]) -> String {
         }
         out.push_str("</ul>");
         out.push_str(&cpu_bars(compared));
-        for chart in charts(compared) {
+        for chart in comparison_charts(compared) {
             out.push_str(&chart.html());
         }
     }
@@ -104,7 +104,7 @@ fn cpu_bars(compared: &Compared) -> String {
 }
 
 /// Each target's typical run beside the others'.
-fn charts(compared: &Compared) -> Vec<Chart> {
+pub(crate) fn comparison_charts(compared: &Compared) -> Vec<Chart> {
     let typical: Vec<(&str, &Found)> = compared
         .sides
         .iter()

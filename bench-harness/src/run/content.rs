@@ -5,7 +5,8 @@
 //! rarely occurs twice in a batch.
 
 use std::fmt::Write as _;
-use std::path::PathBuf;
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use anyhow::{Context as _, Result, ensure};
@@ -22,6 +23,8 @@ pub enum Content {
     Syslog,
     /// Service events, one JSON object each.
     Json,
+    /// Web requests, one JSON object of about 330 bytes each.
+    JsonAccess,
     /// Incompressible bytes.
     Random,
     /// The lines of a file.
@@ -40,11 +43,14 @@ impl FromStr for Content {
             "access" => Self::Access,
             "syslog" => Self::Syslog,
             "json" => Self::Json,
+            "json-access" => Self::JsonAccess,
             "random" => Self::Random,
             other => match other.strip_prefix('@') {
                 Some(path) => Self::File(path.into()),
                 None => {
-                    return Err("expected access, syslog, json, random or @FILE".to_owned());
+                    return Err(
+                        "expected access, syslog, json, json-access, random or @FILE".to_owned()
+                    );
                 }
             },
         })
@@ -145,11 +151,17 @@ impl Pool {
             Content::Access
             | Content::Syslog
             | Content::Json
+            | Content::JsonAccess
             | Content::Random
             | Content::Numbers => None,
         };
         if let Some((path, between)) = parts {
-            let text = std::fs::read(path).with_context(|| path.display().to_string())?;
+            let text = if matches!(content, Content::File(_)) {
+                read_log(path)
+            } else {
+                std::fs::read(path).map_err(Into::into)
+            };
+            let text = text.with_context(|| path.display().to_string())?;
             ensure!(!between.is_empty(), "the payload delimiter is empty");
             let is_utf16 = matches!(text[..], [0xff, 0xfe, _, 0, ..] | [0xfe, 0xff, 0, _, ..]);
             ensure!(!is_utf16, "{} is UTF-16; save it as UTF-8", path.display());
@@ -172,6 +184,7 @@ impl Pool {
                 Content::Access => access_line(&mut line, time_us, &mut noise),
                 Content::Syslog => syslog_line(&mut line, time_us, &mut noise),
                 Content::Json => json_line(&mut line, time_us, &mut noise),
+                Content::JsonAccess => json_access_line(&mut line, time_us, &mut noise),
                 Content::Random | Content::File(_) | Content::Parts(..) | Content::Numbers => {
                     let mut block = [0; 256];
                     noise.fill(&mut block);
@@ -220,6 +233,12 @@ impl Pool {
         &self.bytes[start..end]
     }
 
+    /// Returns the lines, each without a line break at its end.
+    pub fn lines(&self) -> impl Iterator<Item = &[u8]> {
+        let lines = self.starts.windows(2).map(|ends| &self.bytes[ends[0]..ends[1]]);
+        lines.map(|line| line.strip_suffix(b"\n").unwrap_or(line))
+    }
+
     /// The number of some line.
     fn pick(&self, noise: &mut Noise) -> usize {
         usize::try_from(noise.below(self.starts.len() as u64 - 1)).unwrap_or(0)
@@ -239,6 +258,44 @@ impl Pool {
         };
         mean.max(stamp_bytes as f64)
     }
+}
+
+/// The most bytes that are read from a log file, which may be larger than the memory.
+const LOG_BYTES_MAX: usize = 64 << 20;
+/// The first bytes of gzip, zstd, xz, lz4 and zip files.
+const COMPRESSED: [&[u8]; 5] =
+    [b"\x1f\x8b\x08", b"\x28\xb5\x2f\xfd", b"\xfd7zXZ", b"\x04\x22\x4d\x18", b"PK\x03\x04"];
+
+/// Reads the first lines of a log file.
+fn read_log(path: &Path) -> Result<Vec<u8>> {
+    let mut text = Vec::new();
+    std::fs::File::open(path)?.take(LOG_BYTES_MAX as u64).read_to_end(&mut text)?;
+
+    if text.len() == LOG_BYTES_MAX
+        && let Some(last_break) = text.iter().rposition(|byte| *byte == b'\n')
+    {
+        text.truncate(last_break);
+    }
+    Ok(text)
+}
+
+/// Checks that a file consists of lines that can be read for every run, and returns its size.
+pub fn check_log(path: &Path) -> Result<usize> {
+    ensure!(path.metadata()?.is_file(), "it must be a regular file, because every run reads it");
+
+    let text = read_log(path)?;
+    let is_compressed = COMPRESSED.iter().any(|magic| text.starts_with(magic));
+    ensure!(!is_compressed, "it is compressed; decompress it first");
+    ensure!(
+        !text.iter().take(64).any(|byte| *byte == 0),
+        "it is binary or UTF-16; save it as UTF-8"
+    );
+    ensure!(
+        text.contains(&b'\n') || !text.contains(&b'\r'),
+        "its lines end with CR; save it with LF or CRLF"
+    );
+    ensure!(!split(&text, b"\n").is_empty(), "it has no lines");
+    Ok(text.len())
 }
 
 /// One of these, the first ones more often.
@@ -346,6 +403,15 @@ fn json_line(line: &mut String, time_us: u64, noise: &mut Noise) {
     );
 }
 
+fn json_access_line(line: &mut String, time_us: u64, noise: &mut Noise) {
+    json_line(line, time_us, noise);
+    line.truncate(line.len() - "}\n".len());
+
+    let host = noise.below(250);
+    let agent = of(&AGENTS, noise);
+    let _written = writeln!(line, ",\"client_ip\":\"10.4.0.{host}\",\"agent\":\"{agent}\"}}");
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -372,6 +438,13 @@ mod tests {
         for wrong in ["", "x", "5-2", "10:0", "10:nan", "999999999999", "1,,2"] {
             assert!(wrong.parse::<Sizes>().is_err(), "{wrong}");
         }
+    }
+
+    #[test]
+    fn json_access_lines_are_json_of_about_330_bytes() {
+        let pool = pool(&Content::JsonAccess, "line");
+        assert!((320.0..=340.0).contains(&pool.mean_bytes(0)), "{}", pool.mean_bytes(0));
+        serde_json::from_slice::<serde_json::Value>(pool.lines().next().unwrap()).unwrap();
     }
 
     #[test]

@@ -236,6 +236,12 @@ impl Found {
         self.totals.rebalance_ns.checked_div(self.totals.assignments).map(us)
     }
 
+    /// Adds the check of a warm-up, if there was one. Failures stay first.
+    pub fn add_warmup(&mut self, verdict: Option<Verdict>) {
+        self.verdicts.extend(verdict);
+        self.verdicts.sort_by_key(|verdict| verdict.state);
+    }
+
     /// Returns the outcome of the check with this name.
     pub fn state_of(&self, about: &str) -> Option<State> {
         self.verdicts.iter().find(|verdict| verdict.about == about).map(|verdict| verdict.state)

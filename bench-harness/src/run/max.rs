@@ -7,11 +7,10 @@ use anyhow::{Result, ensure};
 use serde::{Deserialize, Serialize};
 
 use super::found::{Found, Progress, Second};
-use super::run;
-use super::schedule::Step;
 use super::search::{Bound, Limit, Next, Search};
 use super::setup::{Pace, Plan};
 use super::target::Target;
+use super::{jvm, run};
 
 /// The parameters of a search.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -49,6 +48,9 @@ pub struct Maximum {
     pub rate: Option<f64>,
     /// All tested rates, in order.
     pub tried: Vec<Tried>,
+    /// The rate that the generator could not offer, if that ended the search.
+    #[serde(default)]
+    pub generator_limit: Option<f64>,
 }
 
 impl Maximum {
@@ -92,6 +94,12 @@ pub fn find(
         options.start > 0.0 && options.precision > 0.0,
         "the starting rate and the precision must be above 0"
     );
+
+    let warmup = jvm::warm_up(target, plan, stop, |progress| {
+        report(Event::Second(options.start, progress));
+    })?;
+
+    let mut generator_limit = None;
     let mut search = Search::new(options.start, options.precision);
     let mut tried: Vec<Tried> = Vec::new();
     let rate = loop {
@@ -101,25 +109,33 @@ pub fn find(
             Next::Done(rate) => break rate,
         };
         let is_confirmation = matches!(search.next(), Next::Confirm(_));
-        let pace = Pace::Open(vec![Step { rate, seconds: f64::INFINITY }]);
+        let pace = Pace::constant(rate);
         let plan = Plan { pace, duration_s: seconds, ..plan.clone() };
-        let found = keep(target, &plan, options.bound, stop, |progress| {
+        let mut found = keep(target, &plan, options.bound, stop, |progress| {
             report(Event::Second(rate, progress));
         })?;
         if stop.load(Ordering::Relaxed) || tried.len() >= TRIES_MAX {
             break None;
         }
+        found.add_warmup(warmup.clone());
+
         let limit = options.bound.limit_of(&found);
         let is_close = found.publish.p99 < CLOSE * options.bound.p99_us && !found.is_interrupted;
         let had_a_chance = tried.last().is_some_and(|last| last.rate.to_bits() == rate.to_bits());
         let is_known = limit.is_none() || !is_close || had_a_chance;
-        if is_known {
+        if limit.as_ref().is_some_and(|limit| options.bound.is_generator_limit(limit, &found)) {
+            // One disturbed run must not end the search, so the rate is tested twice.
+            if had_a_chance {
+                search.cap();
+                generator_limit = Some(rate);
+            }
+        } else if is_known {
             search.take(limit.is_none());
         }
         tried.push(Tried { rate, is_confirmation, limit, found });
         report(Event::Tried(&tried[tried.len() - 1]));
     };
-    Ok(Maximum { options, rate, tried })
+    Ok(Maximum { options, rate, tried, generator_limit })
 }
 
 /// One run, which ends early once it is clear that the rate is far too high.

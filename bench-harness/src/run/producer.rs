@@ -355,7 +355,7 @@ impl Worker {
             lane.full.extend(lane.open.take());
             let connection = self.connection_of(index);
             mark_ready(&mut self.lanes, &mut self.connections[connection], index);
-            if keyed.is_none() {
+            if keyed.is_none() && !self.shared.plan.pins_producers {
                 // A full batch sends its producer on to the next partition. Kafka: KIP-480.
                 self.producers[producer].partition = (partition + 1) % partitions;
             }
@@ -449,7 +449,8 @@ impl Worker {
             if lane.is_ready {
                 ready.push_back(lane_index);
             }
-            if is_open && i32::try_from(state.partition) == Ok(lane.partition) {
+            let may_rotate = is_open && !self.shared.plan.pins_producers;
+            if may_rotate && i32::try_from(state.partition) == Ok(lane.partition) {
                 state.partition = (state.partition + 1) % self.shared.from.len();
             }
             let mut batch = match (again, taken) {

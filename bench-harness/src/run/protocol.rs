@@ -81,6 +81,7 @@ impl Protocol {
             (plan.headers.count > 0, "headers"),
             (plan.fault.is_some(), "fault injection"),
             (plan.joins_groups(), "Kafka's clients or group protocol"),
+            (plan.pins_producers, "--pin-producers"),
             (plan.acks == 0, "acks=0"),
             (plan.has_transactions(), "transactions"),
             (plan.threads > 1, "more than one thread"),

@@ -3,13 +3,10 @@
 use anyhow::Result;
 
 use super::found::{State, Verdict};
+use super::jvm::{COMPILER_SHARE_MAX, compiler_ns};
 use super::setup::Plan;
 use super::target::Target;
-use super::watch::threads_of;
 use crate::cgroup::Cgroup;
-
-/// The share of a JVM's CPU time that its compiler may take in a valid run.
-const COMPILER_SHARE_MAX: f64 = 0.1;
 
 /// A CPU quota, which applies until this is dropped.
 pub(super) struct Quota {
@@ -46,13 +43,4 @@ impl Quota {
         );
         Some(Verdict { about: "warm-up".to_owned(), state, says })
     }
-}
-
-/// Returns the CPU time of HotSpot's compiler threads, whose names the kernel truncates.
-fn compiler_ns(pid: u32) -> u64 {
-    let is_compiler = |thread: usize| {
-        let name = std::fs::read_to_string(format!("/proc/{pid}/task/{thread}/comm"));
-        name.is_ok_and(|name| name.contains("CompilerThre"))
-    };
-    threads_of(pid).filter(|(thread, _)| is_compiler(*thread)).map(|(_, cpu_ns)| cpu_ns).sum()
 }

@@ -22,7 +22,14 @@ pub struct Step {
     /// The records per second of all producers together.
     pub rate: f64,
     /// The duration, which may be infinite.
+    #[serde(deserialize_with = "null_as_infinite")]
     pub seconds: f64,
+}
+
+/// JSON has no infinity, so a report holds `null` in its place.
+fn null_as_infinite<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<f64, D::Error> {
+    let seconds: Option<f64> = serde::Deserialize::deserialize(deserializer)?;
+    Ok(seconds.unwrap_or(f64::INFINITY))
 }
 
 /// More than the steps of some minutes are off by, records.

@@ -8,6 +8,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::found::{Found, Second, State};
+use super::verdict::BUSY_MAX;
 use crate::units::time;
 
 /// The next step of a search.
@@ -32,6 +33,8 @@ pub struct Search {
     /// How often a rate did not hold for longer.
     retreats: i32,
     is_over: bool,
+    /// Whether the generator has reached its limit, which ends the probing.
+    is_capped: bool,
 }
 
 /// The lowest rate that is tested, in records per second.
@@ -40,14 +43,22 @@ pub const RATE_MIN: f64 = 1.0;
 impl Search {
     /// Starts a search at `start` records per second.
     pub const fn new(start: f64, precision: f64) -> Self {
-        Self { start, precision, held: None, failed: None, retreats: 0, is_over: false }
+        Self {
+            start,
+            precision,
+            held: None,
+            failed: None,
+            retreats: 0,
+            is_over: false,
+            is_capped: false,
+        }
     }
 
     /// Returns the next step. It stays the same until [`Self::take`] is called.
     pub fn next(&self) -> Next {
         match (self.held, self.failed) {
             (held, _) if self.is_over => Next::Done(held),
-            (Some(held), _) if self.retreats > 0 => Next::Confirm(held),
+            (Some(held), _) if self.retreats > 0 || self.is_capped => Next::Confirm(held),
             (None, None) => Next::Probe(self.start.max(RATE_MIN)),
             (Some(held), None) => Next::Probe(held * 2.0),
             (None, Some(failed)) if failed / 2.0 < RATE_MIN => Next::Done(None),
@@ -57,6 +68,18 @@ impl Search {
             }
             (Some(held), Some(_)) => Next::Confirm(held),
         }
+    }
+
+    /// Records that the generator could not offer the rate from [`Self::next`]. More probes would
+    /// measure the generator, so only the confirmation of a lower rate remains.
+    pub fn cap(&mut self) {
+        if let Next::Confirm(rate) = self.next() {
+            // A generator that fails at half the rate too is disturbed at any rate.
+            self.held = Some(rate / 2.0).filter(|lower| self.retreats == 0 && *lower >= RATE_MIN);
+            self.retreats += 1;
+        }
+        self.is_capped = true;
+        self.is_over = self.held.is_none();
     }
 
     /// Records whether the rate from [`Self::next`] was sustained.
@@ -147,6 +170,17 @@ impl Bound {
             .then(|| Limit::Backlog(format!("consumers lagged by {:.0} %", share * 100.0)))
     }
 
+    /// Returns whether the generator alone explains a failure: one of its threads never slept, or
+    /// its own delay used most of the permitted latency.
+    pub fn is_generator_limit(&self, limit: &Limit, found: &Found) -> bool {
+        let is_saturated = found.generator_busy + found.generator_waited > BUSY_MAX;
+        match limit {
+            Limit::Generator(_) => is_saturated || found.lateness.p99 > self.p99_us / 2.0,
+            Limit::Backlog(_) => is_saturated,
+            Limit::Integrity(_) | Limit::Refused(_) | Limit::Latency(_) => false,
+        }
+    }
+
     /// Returns whether the last seconds are so slow that the run cannot meet the limit.
     pub fn is_hopeless(&self, last: &[Second]) -> bool {
         let is_far_off = |one: &Second| {
@@ -207,6 +241,18 @@ mod tests {
     fn a_rate_that_does_not_last_is_given_up_for_one_that_does() {
         let (rate, _) = search(10_000.0, 100_000.0, 80_000.0);
         assert!((60_000.0..=80_000.0).contains(&rate.unwrap()), "{rate:?}");
+    }
+
+    #[test]
+    fn the_generators_limit_ends_the_probing() {
+        let mut search = Search::new(100.0, 0.05);
+        search.take(true);
+        search.cap();
+        assert_eq!(search.next(), Next::Confirm(100.0));
+        search.cap();
+        assert_eq!(search.next(), Next::Confirm(50.0));
+        search.cap();
+        assert_eq!(search.next(), Next::Done(None));
     }
 
     #[test]

@@ -102,6 +102,10 @@ pub struct Plan {
     pub group_id: Option<String>,
     /// The number of cores that the target is limited to during the load.
     pub cpu_quota: Option<f64>,
+    /// Whether each producer writes its records without keys to one partition only.
+    pub pins_producers: bool,
+    /// The maximum time for [`super::jvm::warm_up`]. 0 skips it.
+    pub jvm_warmup_s: f64,
 }
 
 /// The client library that generates the load.
@@ -154,6 +158,13 @@ pub enum Pace {
     Closed,
 }
 
+impl Pace {
+    /// Returns an open loop at `rate` records per second.
+    pub fn constant(rate: f64) -> Self {
+        Self::Open(vec![Step { rate, seconds: f64::INFINITY }])
+    }
+}
+
 impl Default for Plan {
     fn default() -> Self {
         Self {
@@ -164,7 +175,7 @@ impl Default for Plan {
             producers: 4,
             consumers: 1,
             groups: 1,
-            pace: Pace::Open(vec![Step { rate: 10_000.0, seconds: f64::INFINITY }]),
+            pace: Pace::constant(10_000.0),
             arrivals: Arrivals::Constant,
             warmup_s: 5.0,
             duration_s: 30.0,
@@ -195,6 +206,8 @@ impl Default for Plan {
             assignment: AssignmentMode::Manual,
             group_id: None,
             cpu_quota: None,
+            pins_producers: false,
+            jvm_warmup_s: 300.0,
         }
     }
 }
@@ -232,16 +245,23 @@ impl Plan {
     pub fn client_lacks(&self) -> Option<&'static str> {
         let is_steady = self.constant_rate().is_some() && self.arrivals == Arrivals::Constant;
         let processes = self.producers + self.groups * self.consumers;
+        let has_content = if self.sizes == Sizes::Lines {
+            self.content != Content::Random
+        } else {
+            matches!(self.content, Content::Json | Content::Random)
+        };
+
         let lacking = [
             (processes > STOCK_CLIENTS_MAX, "more than 16 stock producers and consumers"),
             (self.is_queue(), "stock clients in a share group"),
             (self.topic.is_some(), "stock clients with --topic"),
             (!is_steady && self.pace != Pace::Closed, "stock clients at a varying rate"),
-            (self.sizes.bounds().is_none_or(|it| it.0 != it.1), "stock clients with varying sizes"),
             (
-                !matches!(self.content, Content::Json | Content::Random),
-                "stock clients with --content",
+                self.sizes.bounds().is_some_and(|it| it.0 != it.1),
+                "stock clients with varying sizes",
             ),
+            (!has_content, "stock clients with this combination of --content and --record-size"),
+            (self.pins_producers, "stock clients with --pin-producers"),
             (self.keys.count > 0 || self.headers.count > 0, "stock clients with keys or headers"),
             (self.has_transactions(), "stock clients with transactions"),
             (self.records_max.is_some(), "stock clients with --records"),
@@ -252,9 +272,9 @@ impl Plan {
     }
 
     /// Returns the size of the stamp that precedes each record's content, which is 0 without
-    /// consumers.
-    pub const fn stamp_bytes(&self) -> usize {
-        if self.consumers > 0 { STAMP_BYTES } else { 0 }
+    /// consumers and with stock clients.
+    pub fn stamp_bytes(&self) -> usize {
+        if self.consumers > 0 && !self.has_stock_clients() { STAMP_BYTES } else { 0 }
     }
 
     /// Returns the number of producer threads. Each has a share of the schedule, so it needs at

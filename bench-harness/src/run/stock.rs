@@ -8,6 +8,7 @@ mod output;
 mod process;
 
 pub(super) use process::changed_properties;
+pub(crate) use process::install_client;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -32,7 +33,7 @@ use super::tape::{SECOND_NS, Sheet};
 use super::target::Target;
 use super::watch::{Watch, threads_of};
 use crate::meter::SyscallCounter;
-use process::{Launcher, Process, REPORT_INTERVAL_MS, record_bytes};
+use process::{Launcher, Process, REPORT_INTERVAL_MS};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(3 * REPORT_INTERVAL_MS);
 /// How long producers may take to finish their schedule, and consumers may make no progress.
@@ -45,7 +46,7 @@ pub(super) fn play(
     mut on_second: &mut dyn FnMut(Progress<'_>),
 ) -> Result<(Found, Integrity)> {
     let plan = &shared.plan;
-    let launcher = Launcher::install(plan.client)?;
+    let launcher = Launcher::new(shared)?;
     let consumers = plan.members().map(|it| launcher.consumer(shared, &shared.groups[it.0].id));
     let consumers = consumers.collect::<Result<Vec<_>>>()?;
     for group in shared.groups.iter().filter(|_| plan.consumers > 0) {
@@ -65,7 +66,7 @@ pub(super) fn play(
     let ((sheets, written), start_ns) = (channel(), sys::mono().0);
     let mut log = Log::new(plan, start_ns);
     std::thread::scope(|scope| {
-        scope.spawn(|| sample(shared, &producers, &consumers, start_ns, sheets));
+        scope.spawn(|| sample(shared, &launcher, &producers, &consumers, start_ns, sheets));
         log.follow(&written, &shared.stop, stop, watch.as_mut(), &mut on_second);
     });
     let mut found = log.finish(plan, watch.as_ref(), calls.and_then(SyscallCounter::finish));
@@ -132,6 +133,7 @@ fn records(clients: &[Process]) -> u64 {
 /// Sends the clients' progress and the CPU time of their threads for each second of the load.
 fn sample(
     shared: &Shared,
+    launcher: &Launcher,
     producers: &[Process],
     consumers: &[Process],
     start_ns: u64,
@@ -141,7 +143,7 @@ fn sample(
         let threads = producers.iter().chain(consumers).flat_map(|it| threads_of(it.pid()));
         (records(producers), records(consumers), threads.collect::<BTreeMap<_, _>>())
     };
-    let (load_ns, size) = (nanos(shared.plan.load_s()), record_bytes(&shared.plan));
+    let load_ns = nanos(shared.plan.load_s());
     let mut before = read();
     for second in 0..load_ns.div_ceil(SECOND_NS) {
         let end_ns = start_ns + load_ns.min((second + 1) * SECOND_NS);
@@ -152,8 +154,12 @@ fn sample(
         let (after, mut sheet) = (read(), Sheet::new(0, second));
         let (sent, received) = (after.0.saturating_sub(before.0), after.1.saturating_sub(before.1));
         let counts = &mut sheet.counts;
-        (counts.made, counts.acknowledged, counts.acknowledged_bytes) = (sent, sent, sent * size);
-        (counts.received, counts.received_bytes) = (received, received * size);
+        counts.made = sent;
+        counts.acknowledged = sent;
+        counts.acknowledged_bytes = launcher.bytes_of(sent);
+        counts.received = received;
+        counts.received_bytes = launcher.bytes_of(received);
+
         let threads = after.2.iter().map(|(thread, cpu_ns)| {
             let mut sheet = Sheet::new(*thread, second);
             sheet.counts.cpu_ns = cpu_ns.saturating_sub(*before.2.get(thread).unwrap_or(&0));

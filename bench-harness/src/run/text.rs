@@ -54,6 +54,9 @@ pub fn plan_line(plan: &Plan) -> String {
         let _written =
             write!(rest, "; the last group starts after {:.0} s", plan.late * plan.load_s());
     }
+    if plan.pins_producers {
+        rest.push_str("; one partition per producer");
+    }
     if plan.joins_groups() {
         rest.push_str("; group protocol");
     } else if plan.is_queue() {
@@ -154,7 +157,9 @@ fn latency_line(latency: &Latency) -> String {
         ("p99.99", p9999),
         ("max", max),
     ];
-    all.map(|(name, us)| format!("{name} {}", time(*us))).join("  ")
+    // Stock clients do not report the p99.99.
+    let known = all.iter().filter(|(name, us)| *name != "p99.99" || **us > 0.0);
+    known.map(|(name, us)| format!("{name} {}", time(**us))).collect::<Vec<_>>().join("  ")
 }
 
 fn throughput_line(found: &Found) -> String {
@@ -163,13 +168,14 @@ fn throughput_line(found: &Found) -> String {
     let batch = counts.batch_bytes as f64 / counts.batches.max(1) as f64;
     let mut parts = Vec::new();
     if counts.acknowledged > 0 {
-        parts.push(format!(
-            "{} records/s acknowledged, {}/s, batches of {:.1} records, {}",
-            short(per_s(counts.acknowledged)),
-            bytes(per_s(counts.acknowledged_bytes)),
-            counts.acknowledged as f64 / counts.batches.max(1) as f64,
-            bytes(batch)
-        ));
+        let records = short(per_s(counts.acknowledged));
+        let volume = bytes(per_s(counts.acknowledged_bytes));
+        let part = parts.push_mut(format!("{records} records/s acknowledged, {volume}/s"));
+        // Stock clients do not report their batches.
+        if counts.batches > 0 {
+            let per_batch = counts.acknowledged as f64 / counts.batches as f64;
+            let _written = write!(part, ", batches of {per_batch:.1} records, {}", bytes(batch));
+        }
     }
     if counts.transactions > 0 {
         parts.push(format!("{} transactions/s", short(per_s(counts.transactions))));
@@ -205,12 +211,22 @@ pub fn tried_line(tried: &Tried) -> String {
 /// Describes the result of a search in one line.
 pub fn maximum_line(maximum: &Maximum) -> String {
     let bound = time(maximum.options.bound.p99_us);
+    let caveat = maximum.generator_limit.map_or(String::new(), |rate| {
+        format!(
+            "; the generator was the limit at {} records/s, so the target may handle more",
+            short(rate)
+        )
+    });
     let Some(Tried { rate, found, .. }) = maximum.confirmation() else {
-        return format!("no rate kept the p99 below {bound}");
+        return format!("no rate kept the p99 below {bound}{caveat}");
     };
     let volume = found.totals.acknowledged_bytes as f64 / found.steady_s.max(1e-9);
     let p99 = time(found.publish.p99);
-    format!("{} records/s ({}/s) with a p99 of {p99}, limit {bound}", short(*rate), bytes(volume))
+    format!(
+        "{} records/s ({}/s) with a p99 of {p99}, limit {bound}{caveat}",
+        short(*rate),
+        bytes(volume)
+    )
 }
 
 /// Returns the table of all tested rates, in order.

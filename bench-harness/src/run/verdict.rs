@@ -11,7 +11,7 @@ const LATE_SHARE: f64 = 0.1;
 /// The share of its time a thread may wait for a CPU, percent.
 const WAITED_MAX: f64 = 5.0;
 /// The share of its time the busiest thread may run, percent.
-const BUSY_MAX: f64 = 90.0;
+pub(crate) const BUSY_MAX: f64 = 90.0;
 /// The share of the machine's time its hypervisor may give to others, percent.
 pub(crate) const STEAL_MAX: f64 = 1.0;
 /// How far the two halves of a run may lie apart, p50 and throughput.
@@ -150,7 +150,7 @@ pub(crate) fn steady_seconds(found: &Found) -> Vec<&Second> {
     found.seconds.iter().filter(|one| measured.contains(&(one.second as f64))).collect()
 }
 
-fn steady_mean(found: &Found, figure: fn(&Second) -> f64) -> Option<f64> {
+pub(crate) fn steady_mean(found: &Found, figure: fn(&Second) -> f64) -> Option<f64> {
     let all = steady_seconds(found);
     (!all.is_empty()).then(|| all.iter().copied().map(figure).sum::<f64>() / all.len() as f64)
 }

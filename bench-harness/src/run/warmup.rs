@@ -26,16 +26,7 @@ pub(super) fn until_stable(
     if plan.until_stable_s <= 0.0 || plan.producers == 0 {
         return Ok(None);
     }
-    let (warmup_s, duration_s) = (0.0, TRIAL_S);
-    let trial = Plan {
-        warmup_s,
-        duration_s,
-        late: 0.0,
-        fault: None,
-        cpu_quota: None,
-        counts_calls: false,
-        ..plan.clone()
-    };
+    let trial = trial_of(plan, TRIAL_S);
     let mut costs = Vec::new();
     let seconds = |costs: &[f64]| costs.len() as f64 * TRIAL_S;
     while !is_stable(&costs)
@@ -53,6 +44,20 @@ pub(super) fn until_stable(
     };
     let says = format!("{says} after {:.0} s", seconds(&costs));
     Ok(Some(Verdict { about: "warm-up".to_owned(), state, says }))
+}
+
+/// Returns a short, undisturbed run of the same load.
+pub(super) fn trial_of(plan: &Plan, duration_s: f64) -> Plan {
+    Plan {
+        warmup_s: 0.0,
+        duration_s,
+        until_stable_s: 0.0,
+        late: 0.0,
+        fault: None,
+        cpu_quota: None,
+        counts_calls: false,
+        ..plan.clone()
+    }
 }
 
 fn is_stable(costs: &[f64]) -> bool {

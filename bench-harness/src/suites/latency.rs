@@ -9,6 +9,7 @@ use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
 use crate::client::Client;
+use crate::compare::round_order;
 use crate::figures::Figures;
 use crate::load::{self, BatchShape, Outcome, Pace, ProducePlan, ProduceShape, RunOptions};
 use crate::server::{Place, Server, Spec};
@@ -87,11 +88,7 @@ pub fn latency(
     for rate in &options.rates {
         let mut runs: Vec<Vec<Outcome>> = vec![Vec::new(); servers.len()];
         for repeat in 0..options.repeats {
-            let mut order: Vec<usize> = (0..servers.len()).collect();
-            if repeat % 2 == 1 {
-                order.reverse();
-            }
-            for index in order {
+            for index in round_order(repeat, servers.len()) {
                 runs[index].push(run(&servers[index], options, *rate, options.seconds)?);
             }
         }

@@ -5,6 +5,7 @@ use indicatif::ProgressBar;
 
 use super::latency::{LatencyResult, micros, result};
 use super::trio::Trio;
+use crate::compare::round_order;
 use crate::figures::Figures;
 use crate::load::{self, BatchShape, Leader, Outcome, Pace, ProducePlan, ProduceShape, RunOptions};
 use crate::server::{Place, Spec};
@@ -31,8 +32,8 @@ pub fn replicas(
     let rounds = options.rounds.warmup + options.rounds.measured.max(1);
     let progress = ProgressBar::new((rounds * arms.len()) as u64);
     for round in 0..rounds {
-        for turn in 0..arms.len() {
-            let arm = &mut arms[if round % 2 == 0 { turn } else { specs.len() - 1 - turn }];
+        for index in round_order(round, arms.len()) {
+            let arm = &mut arms[index];
             canary::warm_up(&place.dir, 3 * BATCH_BYTES * usize::try_from(options.batches)?)?;
             let (cpu_ns, bulk) = arm.produce(options.batches, Pace::Closed)?;
             let (_, paced) = arm.produce(options.batches * 10, Pace::Open(RATE))?;

@@ -8,6 +8,7 @@ use std::net::TcpStream;
 use anyhow::{Result, ensure};
 
 use crate::baseline::{Files, Kind, Loop};
+use crate::compare::round_order;
 use crate::figures::Figures;
 use crate::meter::{self, SyscallCounter};
 use crate::server::{Place, Server, Spec};
@@ -42,8 +43,7 @@ pub fn round_trips(loops: &[Loop], options: RoundTripsOptions, place: &Place) ->
     let servers = loops.iter().map(start).collect::<Result<Vec<Server>>>()?;
     let mut cpu_us = vec![Vec::new(); servers.len()];
     for round in 0..rounds {
-        for turn in 0..servers.len() {
-            let arm = if round % 2 == 0 { turn } else { servers.len() - 1 - turn };
+        for arm in round_order(round, servers.len()) {
             let before = meter::read(servers[arm].pid())?;
             play(&servers[arm], options)?;
             let used = meter::read(servers[arm].pid())?.since(before);

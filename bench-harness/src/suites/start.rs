@@ -6,6 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 use indicatif::ProgressBar;
 
 use crate::client::Client;
+use crate::compare::round_order;
 use crate::figures::Figures;
 use crate::load::{self, BatchShape, Pace, Plan as _, ProducePlan, ProduceShape, RunOptions};
 use crate::meter;
@@ -57,12 +58,7 @@ pub fn start(specs: &[Spec], options: StartOptions, place: &Place) -> Result<Vec
     let StartOptions { partitions, repeats, load_mb } = options;
     ensure!(repeats > 0, "--repeats must be above 0");
     let mut arms: Vec<Arm> = specs.iter().map(|_| Arm::default()).collect();
-    let last = specs.len().saturating_sub(1);
-    let turns = || {
-        (0..repeats).flat_map(|round| {
-            (0..specs.len()).map(move |at| if round % 2 == 0 { at } else { last - at })
-        })
-    };
+    let turns = || (0..repeats).flat_map(|round| round_order(round, specs.len()));
     for at in turns() {
         drop(arms[at].server.take());
         let server = Server::start(&specs[at], place)?;

@@ -14,6 +14,7 @@ use millrace_uring::sys;
 use super::latency::{LatencyResult, micros, result};
 use crate::canary;
 use crate::client::Client;
+use crate::compare::round_order;
 use crate::figures::Figures;
 use crate::load::{self, BatchShape, Outcome, Pace, ProducePlan, ProduceShape, RunOptions};
 use crate::meter;
@@ -92,8 +93,7 @@ pub fn synced(
     let mut samples = vec![vec![Vec::new(); cases.len()]; specs.len()];
     let progress = ProgressBar::new((options.rounds * specs.len() * cases.len()) as u64);
     for round in 0..options.rounds {
-        for turn in 0..specs.len() {
-            let arm = if round % 2 == 0 { turn } else { specs.len() - 1 - turn };
+        for arm in round_order(round, specs.len()) {
             let server = Server::start(&specs[arm], place)?;
             for (case, samples) in cases.iter().zip(&mut samples[arm]) {
                 samples.push(measure(&server, *case, options.seconds)?);

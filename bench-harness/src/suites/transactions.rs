@@ -16,6 +16,7 @@ use millrace_net::messages::init_producer_id::InitProducerIdRequest;
 use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 
 use crate::client::Client;
+use crate::compare::round_order;
 use crate::figures::Figures;
 use crate::load::{BatchShape, build_batch, stamp_batch};
 use crate::meter;
@@ -74,11 +75,7 @@ pub fn transactions(
         arms.push((server, producers, [Vec::new(), Vec::new()]));
     }
     for round in 0..=options.rounds {
-        let mut order: Vec<usize> = (0..arms.len()).collect();
-        if round % 2 == 1 {
-            order.reverse();
-        }
-        for index in order {
+        for index in round_order(round, arms.len()) {
             let (server, producers, costs) = &mut arms[index];
             for (has_transactions, costs) in [true, false].into_iter().zip(costs) {
                 let cost = run(server, producers, has_transactions, options)?;

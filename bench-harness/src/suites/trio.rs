@@ -2,7 +2,7 @@
 //! baseline with two sinks.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
@@ -21,6 +21,7 @@ use crate::client::Client;
 use crate::load::{BatchShape, build_batch};
 use crate::meter;
 use crate::server::{Place, Server, Spec, free_port};
+use crate::targets::node::{kafka_membership, millrace_membership};
 
 /// See the file's head.
 pub(super) struct Trio {
@@ -31,8 +32,7 @@ impl Trio {
     /// Returns once all serve and vote.
     pub(super) fn start(spec: &Spec, place: &Place) -> Result<Self> {
         let ports = [free_port()?, free_port()?, free_port()?];
-        let voters = ports.iter().zip(1..).map(|(port, id)| format!("{id}@127.0.0.1:{}", port + 1));
-        let voters = voters.collect::<Vec<_>>().join(",");
+        let addresses = ports.map(|port| SocketAddrV4::new(Ipv4Addr::LOCALHOST, port));
         let mut nodes = Vec::new();
         for (port, id) in ports.into_iter().zip(1..4).rev() {
             let mut spec = spec.clone();
@@ -42,13 +42,8 @@ impl Trio {
                     *kind = Kind::Sink;
                     Vec::new()
                 }
-                Spec::Millrace { .. } if id == 1 => Vec::new(),
-                Spec::Millrace { .. } => {
-                    vec![format!("--set=node.id={id}"), format!("--join=127.0.0.1:{}", ports[0])]
-                }
-                Spec::Kafka { .. } => {
-                    vec![format!("node.id={id}"), format!("controller.quorum.voters={voters}")]
-                }
+                Spec::Millrace { .. } => millrace_membership(&addresses, id),
+                Spec::Kafka { .. } => kafka_membership(&addresses, id),
             };
             nodes.insert(0, Server::launch_at(&spec, place, port, &more)?);
         }

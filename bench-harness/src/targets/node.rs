@@ -1,6 +1,6 @@
 //! Builds the command that starts one node of a cluster of any supported broker.
 
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -11,6 +11,8 @@ use super::{PULSAR, RABBITMQ, kafka_script, script};
 use crate::run::protocol::Protocol;
 
 const TOOLS: &str = include_str!("../../targets/tools.sh");
+/// The setting with which a consumer group forms at once.
+pub const NO_REBALANCE_DELAY: &str = "group.initial.rebalance.delay.ms=0";
 
 /// A broker product.
 #[derive(
@@ -69,6 +71,8 @@ pub(crate) struct Node {
     pub(crate) millrace: Option<PathBuf>,
     /// Millrace's settings, as `key=value`.
     pub(crate) set: Vec<String>,
+    /// A script that replaces Kafka's, to start another Kafka-protocol broker.
+    pub(crate) launcher: Option<PathBuf>,
     /// Variables for the scripts.
     pub(crate) environment: Vec<(String, String)>,
 }
@@ -93,26 +97,29 @@ impl Node {
         command.envs(self.environment.iter().cloned());
         command.env("BENCH_ADDRESS", ip.to_string()).env("BENCH_NODE", id.to_string());
         let (client, second) = (format!("{ip}:{}", ports[0]), ports[0] + 1);
+        let addresses: Vec<_> =
+            self.peers.iter().map(|peer| SocketAddrV4::new(peer.ip, peer.ports[0])).collect();
+
         match self.product {
             Product::Millrace => {
                 let adjacent = std::env::current_exe()?.with_file_name("millrace");
                 command = Command::new(self.millrace.as_ref().unwrap_or(&adjacent));
                 command.args(["serve", "--listen", &client, "--data-dir"]).arg(root.join("data"));
-                command
-                    .args([format!("--admin=127.0.0.1:{second}"), format!("--set=node.id={id}")]);
-                command.arg("--set=log.segment.delete.delay.ms=0");
+                command.arg(format!("--admin=127.0.0.1:{second}"));
+                command.args(millrace_membership(&addresses, id));
+                command.args(["--set=log.segment.delete.delay.ms=0", "--set", NO_REBALANCE_DELAY]);
                 command.args(self.set.iter().map(|pair| format!("--set={pair}")));
-                command.args((id > 1).then(|| format!("--join={}:{}", first.ip, first.ports[0])));
             }
             Product::Kafka => {
-                let voters = self.peers.iter().zip(1..);
-                let voters = voters.map(|(it, id)| format!("{id}@{}:{}", it.ip, it.ports[0] + 1));
-                command.args(["java", "mvn", "--"]).arg(kafka_script(root)?);
-                command.arg(ports[0].to_string()).arg(root).args([
-                    format!("node.id={id}"),
-                    format!("controller.quorum.voters={}", voters.collect::<Vec<_>>().join(",")),
+                match &self.launcher {
+                    Some(launcher) => command.arg("--").arg(launcher),
+                    None => command.args(["java", "mvn", "--"]).arg(kafka_script(root)?),
+                };
+                command.arg(ports[0].to_string()).arg(root).args(kafka_membership(&addresses, id));
+                command.args([
                     format!("listeners=PLAINTEXT://{client},CONTROLLER://{ip}:{second}"),
                     format!("advertised.listeners=PLAINTEXT://{client}"),
+                    NO_REBALANCE_DELAY.to_owned(),
                 ]);
             }
             Product::Pulsar => {
@@ -135,4 +142,19 @@ impl Node {
         }
         Ok(command)
     }
+}
+
+/// Returns the flags that make Millrace node number `id` of `nodes`, counted from 1.
+pub(crate) fn millrace_membership(nodes: &[SocketAddrV4], id: usize) -> Vec<String> {
+    let mut flags = vec![format!("--set=node.id={id}")];
+    flags.extend((id > 1).then(|| format!("--join={}", nodes[0])));
+    flags
+}
+
+/// Returns the same for Kafka's script. Each controller uses the port above its broker's.
+pub(crate) fn kafka_membership(nodes: &[SocketAddrV4], id: usize) -> Vec<String> {
+    let voters =
+        nodes.iter().zip(1..).map(|(node, id)| format!("{id}@{}:{}", node.ip(), node.port() + 1));
+    let voters = voters.collect::<Vec<_>>().join(",");
+    vec![format!("node.id={id}"), format!("controller.quorum.voters={voters}")]
 }

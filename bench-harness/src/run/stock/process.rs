@@ -2,6 +2,7 @@
 
 use std::io::{BufRead as _, BufReader};
 use std::os::unix::process::CommandExt as _;
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
@@ -11,6 +12,7 @@ use tempfile::TempDir;
 
 use super::output::Output;
 use crate::leash::Leash;
+use crate::run::content::Pool;
 use crate::run::setup::{Client, Plan};
 use crate::run::shared::{Shared, spawn};
 
@@ -18,6 +20,8 @@ const SCRIPTS: [(&str, &str); 2] = [
     ("run.sh", include_str!("../../../clients/run.sh")),
     ("librdkafka.py", include_str!("../../../clients/librdkafka.py")),
 ];
+/// The file from which producers take their records, if these are lines.
+const PAYLOADS: &str = "payloads.txt";
 /// The time between a client's progress lines.
 pub(super) const REPORT_INTERVAL_MS: u64 = 50;
 /// A number of records or milliseconds that no run reaches.
@@ -30,6 +34,8 @@ const EXTRA_S: f64 = 2.0;
 pub(super) struct Launcher {
     client: Client,
     scripts: TempDir,
+    /// The mean size of a record.
+    record_bytes: f64,
 }
 
 /// A running client. Dropping it kills the process.
@@ -41,23 +47,28 @@ pub(super) struct Process {
 }
 
 impl Launcher {
-    pub(super) fn install(client: Client) -> Result<Self> {
-        let launcher = Self { client, scripts: tempfile::tempdir()? };
-        for (name, text) in SCRIPTS {
-            std::fs::write(launcher.scripts.path().join(name), text)?;
-        }
-        ensure!(
-            launcher.command("install").status().context("cannot run bash")?.success(),
-            "the {} client is not available: Java's needs Maven or KAFKA_HOME, and librdkafka needs \
-             pip or a PYTHON with confluent-kafka",
-            client.name()
-        );
-        Ok(launcher)
+    pub(super) fn new(shared: &Shared) -> Result<Self> {
+        let client = shared.plan.client;
+        let scripts = install_client(client)?;
+        let record_bytes = match shared.plan.sizes.bounds() {
+            Some((size, _)) => size as f64,
+            None => write_payloads(&shared.pool, &scripts.path().join(PAYLOADS))?,
+        };
+        Ok(Self { client, scripts, record_bytes })
+    }
+
+    /// Returns the payload bytes of this many records. The clients report only counts.
+    #[expect(clippy::cast_possible_truncation, reason = "a run moves far less than 2^64 bytes")]
+    pub(super) fn bytes_of(&self, records: u64) -> u64 {
+        (records as f64 * self.record_bytes).round() as u64
     }
 
     pub(super) fn producer(&self, shared: &Shared) -> Result<Process> {
         let (plan, mut command) = (&shared.plan, self.command("Producer"));
-        command.arg(format!("--record-size={}", record_bytes(plan)));
+        match plan.sizes.bounds() {
+            Some((size, _)) => command.arg(format!("--record-size={size}")),
+            None => command.arg("--payload-file").arg(self.scripts.path().join(PAYLOADS)),
+        };
         match plan.constant_rate().map(|rate| rate / plan.producers as f64) {
             Some(rate) => command.args([
                 format!("--throughput={rate}"),
@@ -81,15 +92,41 @@ impl Launcher {
     }
 
     fn command(&self, role: &str) -> Command {
-        let mut command = Command::new("bash");
-        command.arg(self.scripts.path().join("run.sh")).args([self.client.name(), role]);
-        command.stdin(Stdio::null());
-        command
+        client_command(self.scripts.path(), self.client, role)
     }
 }
 
-pub(super) fn record_bytes(plan: &Plan) -> u64 {
-    plan.sizes.bounds().map_or(0, |(least, _)| least as u64)
+/// Installs a client unless it is present, and returns a directory with the scripts that run it.
+pub(crate) fn install_client(client: Client) -> Result<TempDir> {
+    let scripts = tempfile::tempdir()?;
+    for (name, text) in SCRIPTS {
+        std::fs::write(scripts.path().join(name), text)?;
+    }
+
+    let status = client_command(scripts.path(), client, "install").status();
+    ensure!(
+        status.context("cannot run bash")?.success(),
+        "the {} client is not available: Java's needs Maven or KAFKA_HOME, and librdkafka needs \
+         pip or a PYTHON with confluent-kafka",
+        client.name()
+    );
+    Ok(scripts)
+}
+
+fn client_command(scripts: &Path, client: Client, role: &str) -> Command {
+    let mut command = Command::new("bash");
+    command.arg(scripts.join("run.sh")).args([client.name(), role]).stdin(Stdio::null());
+    command
+}
+
+/// Writes the lines of a pool to a file, and returns their mean size.
+fn write_payloads(pool: &Pool, path: &Path) -> Result<f64> {
+    // The Java tool reads the file as UTF-8.
+    let lines: Vec<_> = pool.lines().map(String::from_utf8_lossy).collect();
+    std::fs::write(path, lines.join("\n"))?;
+
+    let bytes: usize = lines.iter().map(|line| line.len()).sum();
+    Ok(bytes as f64 / lines.len() as f64)
 }
 
 /// Returns the producer properties in which a plan differs from the default plan, which has the Java

@@ -1,0 +1,109 @@
+//! The JSON report of any command. Released reports have no tag, so their fields identify them.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result};
+use serde_json::{Value, from_value};
+
+use crate::headline::Headline;
+use crate::html;
+use crate::plot::Plots;
+use crate::plot::bars::BarChart;
+use crate::report::{Report, canary_table, figures_table, read_json};
+use crate::run::found::Found;
+use crate::run::max::Maximum;
+use crate::run::text::tried_figures;
+use crate::stats::Spread;
+use crate::suites::{Costs, cost_figures};
+use crate::table::Table;
+use crate::versus::{Compared, cpu_s_per_gb};
+
+/// A report, by the command that wrote it.
+#[derive(Debug)]
+pub enum Results {
+    /// The report of `run`.
+    Runs(Vec<Found>),
+    /// The report of `max`.
+    Maximum(Maximum),
+    /// The report of `compare --target`.
+    Comparison(Vec<Compared>),
+    /// The report of `table`.
+    Table(Table),
+    /// The report of `headline`.
+    Headline(Headline),
+    /// The report of `budgets`.
+    Budgets(Costs),
+    /// The report of any other command.
+    Suites(Report),
+}
+
+impl Results {
+    /// Reads a report.
+    pub fn read(path: &Path) -> Result<Self> {
+        let json: Value = read_json(path)?;
+        let has = |field| json.pointer(field).is_some();
+
+        let results = if has("/0/sides") {
+            from_value(json).map(Self::Comparison)
+        } else if json.is_array() {
+            from_value(json).map(Self::Runs)
+        } else if has("/tried") {
+            from_value(json).map(Self::Maximum)
+        } else if has("/conditions") {
+            from_value(json).map(Self::Table)
+        } else if has("/method/quotas/0") {
+            from_value(json).map(Self::Headline)
+        } else if has("/suites") {
+            from_value(json).map(Self::Suites)
+        } else {
+            from_value(json).map(Self::Budgets)
+        };
+        results.with_context(|| format!("{} is not a report that --json wrote", path.display()))
+    }
+
+    /// Draws the report into `dir`, and returns the paths of the SVG files.
+    pub fn draw(&self, dir: &Path) -> Result<Vec<PathBuf>> {
+        let mut plots = Plots::create(dir)?;
+        match self {
+            Self::Runs(runs) => {
+                for chart in runs.iter().flat_map(html::charts) {
+                    plots.lines(&chart.title, &chart)?;
+                }
+            }
+            Self::Maximum(maximum) => {
+                let chart = html::against_throughput(maximum);
+                plots.lines(&chart.title, &chart)?;
+                plots.table(&figures_table(&tried_figures(maximum)))?;
+            }
+            Self::Comparison(workloads) => {
+                for compared in workloads {
+                    plots.bars(&cpu_chart(compared))?;
+                    for chart in html::comparison_charts(compared) {
+                        plots.lines(&format!("{} {}", compared.load.name, chart.title), &chart)?;
+                    }
+                }
+            }
+            Self::Table(table) => table.charts().iter().try_for_each(|chart| plots.bars(chart))?,
+            Self::Headline(headline) => plots.svg("headline", &headline.svg())?,
+            Self::Budgets(costs) => plots.table(&figures_table(&cost_figures(costs)))?,
+            Self::Suites(report) => {
+                plots.suites(report)?;
+                for figures in &report.tables {
+                    plots.table(&figures_table(figures))?;
+                }
+                if !report.canaries.is_empty() {
+                    plots.table(&canary_table(&report.canaries))?;
+                }
+            }
+        }
+        Ok(plots.files)
+    }
+}
+
+fn cpu_chart(compared: &Compared) -> BarChart {
+    let bars = compared.sides.iter().filter_map(|side| {
+        let costs: Vec<f64> = side.runs.iter().filter_map(cpu_s_per_gb).collect();
+        Some((side.name.clone(), Spread::of(&costs)?))
+    });
+    BarChart { title: format!("{}: CPU s/GB", compared.load.name), bars: bars.collect() }
+}

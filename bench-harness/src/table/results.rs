@@ -1,0 +1,306 @@
+//! The rows of the headline table, and the medians and ranges of their valid runs.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::figures::Figures;
+use crate::headline::attempt::Attempt;
+use crate::html::Page;
+use crate::plot::bars::BarChart;
+use crate::report::figures_table;
+use crate::run::found::State;
+use crate::run::setup::{Pace, Plan};
+use crate::stats::Spread;
+
+/// The conditions that all rows share.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Conditions {
+    /// The number of valid runs that a figure needs.
+    pub runs: usize,
+    /// The number of remote hosts.
+    pub hosts: usize,
+    /// Millrace's settings, as `key=value`.
+    pub set: Vec<String>,
+    /// A description of the generator's machine.
+    pub machine: String,
+}
+
+/// The results, including the runs that were not valid.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Table {
+    /// The conditions that all rows share.
+    pub conditions: Conditions,
+    rows: Vec<Row>,
+}
+
+/// The runs of one workload on one cluster.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Row {
+    pub(super) workload: String,
+    pub(super) broker: String,
+    pub(super) version: String,
+    pub(super) nodes: u8,
+    pub(super) machines: Vec<String>,
+    pub(super) plan: Plan,
+    /// A description of a JVM's warm-up.
+    pub(super) warmup: Option<String>,
+    pub(super) attempts: Vec<Attempt>,
+    /// A feature of the workload that the broker does not support.
+    pub(super) lacks: Option<String>,
+    /// The error that ended the row, which voids its runs.
+    pub(super) error: Option<String>,
+}
+
+struct Column {
+    name: &'static str,
+    applies: fn(&Plan) -> bool,
+    /// The checks that say nothing about this figure.
+    irrelevant: &'static [&'static str],
+    value: fn(&Attempt) -> f64,
+}
+
+/// The checks that concern only latency.
+const TIMING: &[&str] = &["compiler", "generator", "noise"];
+const THROUGHPUT: Column =
+    Column { name: "MB/s", applies: |_| true, irrelevant: TIMING, value: |run| run.mb_per_s };
+const CPU: Column = Column { name: "CPU s/GB", value: Attempt::cpu_s_per_gb, ..THROUGHPUT };
+const LATENCY: Column = Column {
+    name: "End-to-end p99 ms",
+    applies: |plan| plan.pace != Pace::Closed && plan.consumers > 0 && !plan.has_stock_clients(),
+    irrelevant: &[],
+    value: |run| run.end_to_end_p99_us / 1e3,
+};
+const MEMORY: Column =
+    Column { name: "Memory MB", value: |run| run.memory as f64 / 1e6, ..THROUGHPUT };
+const COLUMNS: &[Column] = &[THROUGHPUT, CPU, LATENCY, MEMORY];
+
+fn columns_of(plan: &Plan) -> impl Iterator<Item = &'static Column> {
+    COLUMNS.iter().filter(|column| (column.applies)(plan))
+}
+
+/// Describes the failed checks that concern any figure of `plan`.
+fn failures(attempt: &Attempt, plan: &Plan) -> Vec<String> {
+    attempt.failures(if (LATENCY.applies)(plan) { &[] } else { TIMING })
+}
+
+/// Describes a run in a line of progress.
+pub(super) fn summary(attempt: &Attempt, plan: &Plan) -> String {
+    let figures = columns_of(plan).map(|it| format!("{} {:.2}", it.name, (it.value)(attempt)));
+    let failures = failures(attempt, plan).into_iter().map(|check| format!("failed {check}"));
+    figures.chain(failures).collect::<Vec<_>>().join(", ")
+}
+
+impl Row {
+    fn name(&self) -> String {
+        format!("{} {}", self.broker, self.version).trim().to_owned()
+    }
+
+    fn is_comparable(&self, other: &Self) -> bool {
+        self.workload == other.workload && self.nodes == other.nodes
+    }
+
+    /// Returns a figure if it has `runs` valid runs. Only their checks select them.
+    fn figure(&self, column: &Column, runs: usize) -> Option<Spread> {
+        if self.error.is_some() || !(column.applies)(&self.plan) {
+            return None;
+        }
+
+        let valid = self.attempts.iter().filter(|run| run.failures(column.irrelevant).is_empty());
+        let values: Vec<f64> = valid.map(column.value).collect();
+        Spread::of(&values).filter(|_| values.len() >= runs)
+    }
+
+    pub(super) fn is_complete(&self, runs: usize) -> bool {
+        columns_of(&self.plan).all(|column| self.figure(column, runs).is_some())
+    }
+
+    fn is_generator_limited(&self) -> bool {
+        let mut verdicts = self.attempts.iter().flat_map(|run| &run.verdicts);
+        self.plan.pace == Pace::Closed
+            && verdicts.any(|it| it.about == "generator" && it.state == State::Failed)
+    }
+
+    fn cell(&self, column: &Column, runs: usize) -> String {
+        match self.figure(column, runs) {
+            Some(figure) if column.name == THROUGHPUT.name && self.is_generator_limited() => {
+                format!("at least {figure}")
+            }
+            Some(figure) => figure.to_string(),
+            None if (column.applies)(&self.plan) => "left out".to_owned(),
+            None => "-".to_owned(),
+        }
+    }
+
+    fn notes(&self) -> Vec<String> {
+        let mut notes: Vec<String> = self.warmup.iter().cloned().collect();
+        notes.extend(self.lacks.iter().map(|feature| format!("not run: it lacks {feature}")));
+        for (attempt, number) in self.attempts.iter().zip(1..) {
+            let failures = failures(attempt, &self.plan).join(", ");
+            if !failures.is_empty() {
+                notes.push(format!("run {number} of {} failed {failures}", self.attempts.len()));
+            }
+        }
+        notes.extend(self.error.iter().filter_map(|it| Some(it.lines().next()?.to_owned())));
+
+        let subject = format!("{} x {}, {}", self.name(), self.nodes, self.workload);
+        notes.iter().map(|note| format!("{subject}: {note}")).collect()
+    }
+}
+
+impl Table {
+    /// Creates an empty table.
+    pub const fn new(conditions: Conditions) -> Self {
+        Self { conditions, rows: Vec::new() }
+    }
+
+    /// Returns whether every supported workload has all of its figures.
+    pub fn is_complete(&self) -> bool {
+        self.rows.iter().all(|row| row.lacks.is_some() || row.is_complete(self.conditions.runs))
+    }
+
+    /// Adds a row after those that it is compared with, or replaces its earlier result.
+    pub(super) fn insert(&mut self, row: Row) {
+        let earlier =
+            self.rows.iter().position(|it| it.is_comparable(&row) && it.broker == row.broker);
+        if let Some(index) = earlier {
+            self.rows[index] = row;
+        } else {
+            let last = self.rows.iter().rposition(|other| other.is_comparable(&row));
+            self.rows.insert(last.map_or(self.rows.len(), |index| index + 1), row);
+        }
+    }
+
+    fn figures(&self) -> Figures {
+        let runs = self.conditions.runs;
+        let mut columns = ["Workload", "Replicas", "Broker"].map(str::to_owned).to_vec();
+        columns.extend(COLUMNS.iter().map(|column| column.name.to_owned()));
+        columns.push("CPU ratio".to_owned());
+
+        let mut rows = Vec::new();
+        for group in self.rows.chunk_by(Row::is_comparable) {
+            for row in group.iter().filter(|row| row.lacks.is_none()) {
+                let mut cells = vec![row.workload.clone(), row.nodes.to_string(), row.name()];
+                cells.extend(COLUMNS.iter().map(|column| row.cell(column, runs)));
+
+                // Merged rows can have different rates, and the cost per GB depends on the rate.
+                let base =
+                    group[0].figure(&CPU, runs).filter(|_| group[0].plan.pace == row.plan.pace);
+                let ratio =
+                    row.figure(&CPU, runs).zip(base).map(|(own, base)| own.median / base.median);
+                cells.push(ratio.map_or("-".to_owned(), |ratio| format!("{ratio:.1}")));
+                rows.push(cells);
+            }
+        }
+
+        let title = format!("Medians of at least {runs} valid runs, with their range\n");
+        Figures { title, columns, rows }
+    }
+
+    fn conditions_text(&self) -> String {
+        let Conditions { hosts, set, machine, .. } = &self.conditions;
+        let mut lines = vec![
+            "Bytes are payload before compression. CPU and memory cover all nodes, without JIT \
+             compilation and the page cache."
+                .to_owned(),
+        ];
+
+        if *hosts == 0 {
+            lines.push(format!("All nodes and clients share one machine: {machine}."));
+        } else {
+            let machines: BTreeSet<_> = self.rows.iter().flat_map(|row| &row.machines).collect();
+            lines.push(format!("The clients run on {machine}."));
+            lines.extend(machines.iter().map(|machine| format!("Brokers run on {machine}.")));
+        }
+        lines.extend(set.iter().map(|pair| format!("Millrace runs with {pair}.")));
+        lines.join("\n")
+    }
+
+    /// Returns the table, its conditions, and the notes on warm-ups and invalid runs.
+    pub fn markdown(&self) -> String {
+        let notes = self.rows.iter().flat_map(Row::notes).map(|note| format!("- {note}"));
+        let notes = notes.collect::<Vec<_>>().join("\n");
+        [figures_table(&self.figures()), self.conditions_text(), notes].join("\n\n")
+    }
+
+    /// Returns the same as an HTML page.
+    pub fn html(&self) -> String {
+        let notes = Figures {
+            title: "Warm-ups and invalid runs".to_owned(),
+            columns: Vec::new(),
+            rows: self.rows.iter().flat_map(Row::notes).map(|note| vec![note]).collect(),
+        };
+        let page = Page {
+            title: "Brokers compared".to_owned(),
+            lead: self.conditions_text(),
+            tables: vec![self.figures(), notes],
+            charts: Vec::new(),
+        };
+        page.html(&[])
+    }
+
+    /// Returns a chart for each workload, cluster size and figure.
+    pub(crate) fn charts(&self) -> Vec<BarChart> {
+        let mut charts = Vec::new();
+        for group in self.rows.chunk_by(Row::is_comparable) {
+            for column in COLUMNS {
+                let bar = |row: &Row| Some((row.name(), row.figure(column, self.conditions.runs)?));
+                charts.push(BarChart {
+                    title: format!("{} x {}: {}", group[0].workload, group[0].nodes, column.name),
+                    bars: group.iter().filter_map(bar).collect(),
+                });
+            }
+        }
+        charts
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::run::verdict::verdict;
+
+    fn attempt(value: f64, failed: &[&str]) -> Attempt {
+        let failure = |about: &&str| verdict(about, State::Failed, "a reason".to_owned());
+        let verdicts = failed.iter().map(failure).collect();
+        Attempt { mb_per_s: value, end_to_end_p99_us: value * 1e3, verdicts, ..Attempt::default() }
+    }
+
+    #[test]
+    fn a_figure_needs_enough_runs_that_pass_the_checks_which_concern_it() {
+        let attempts = vec![
+            attempt(100.0, &[]),
+            attempt(900.0, &["backlog"]),
+            attempt(400.0, &["generator"]),
+            attempt(200.0, &[]),
+        ];
+        let mut row = Row { attempts, ..Row::default() };
+        assert_eq!(row.cell(&THROUGHPUT, 3), "200 (100-400)");
+        assert_eq!(row.cell(&LATENCY, 3), "left out");
+        assert!(row.is_complete(2) && !row.is_complete(3));
+        assert!(row.notes()[0].ends_with("run 2 of 4 failed backlog (a reason)"));
+
+        row.plan.pace = Pace::Closed;
+        assert_eq!(row.cell(&THROUGHPUT, 3), "at least 200 (100-400)");
+        assert_eq!(row.cell(&LATENCY, 3), "-");
+
+        row.error = Some("a run failed the integrity check".to_owned());
+        assert_eq!(row.cell(&THROUGHPUT, 1), "left out");
+    }
+
+    #[test]
+    fn rows_are_grouped_by_workload_and_replaced_when_repeated() {
+        let mut table = Table::new(Conditions::default());
+        for (workload, broker) in [("a", "1"), ("b", "1"), ("a", "2"), ("a", "1")] {
+            table.insert(Row {
+                workload: workload.into(),
+                broker: broker.into(),
+                ..Row::default()
+            });
+        }
+
+        let names: Vec<_> =
+            table.rows.iter().map(|row| row.workload.clone() + &row.broker).collect();
+        assert_eq!(names, ["a1", "a2", "b1"]);
+    }
+}

@@ -1,0 +1,156 @@
+//! Tests the command line: help, profiles, workload files, output paths and plots.
+
+use std::fs;
+use std::process::Command;
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::mock::{self, Fault};
+
+/// A working directory, with a profile named `mock` for a mock broker.
+struct Workspace(TempDir);
+
+impl Workspace {
+    fn new() -> Self {
+        let workspace = Self(tempfile::tempdir().unwrap());
+        let profile = format!("bootstrap.servers={}", mock::start(Fault::None));
+        workspace.write("millrace/profiles/mock.properties", profile);
+        workspace
+    }
+
+    fn write(&self, name: &str, content: impl AsRef<[u8]>) {
+        let path = self.0.path().join(name);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, content).unwrap();
+    }
+
+    fn json(&self, name: &str) -> Value {
+        serde_json::from_slice(&fs::read(self.0.path().join(name)).unwrap()).unwrap()
+    }
+
+    /// Returns all output of the program, as an error if it failed.
+    fn bench(&self, arguments: &str) -> Result<String, String> {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_millrace-bench"));
+        command.args(arguments.split(' ')).current_dir(&self.0);
+        command.env("XDG_CONFIG_HOME", self.0.path()).env("RUST_LIB_BACKTRACE", "0");
+
+        let output = command.output().unwrap();
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        if output.status.success() { Ok(text) } else { Err(text) }
+    }
+
+    #[track_caller]
+    fn fails(&self, arguments: &str, reason: &str) {
+        let error = self.bench(arguments).unwrap_err();
+        assert!(error.contains(reason), "{arguments}: {error}");
+    }
+}
+
+#[test]
+fn specialized_commands_appear_only_in_the_long_help() {
+    let workspace = Workspace::new();
+    assert!(!workspace.bench("-h").unwrap().contains("failover"));
+    assert!(workspace.bench("--help").unwrap().contains("failover"));
+    workspace.bench("latency --runs 1 --duration 1 -h").unwrap();
+}
+
+#[test]
+fn a_bad_output_path_fails_before_a_broker_is_started() {
+    let workspace = Workspace::new();
+    for command in [
+        "run -b millrace@none",
+        "max -b millrace@none",
+        "compare -b millrace@none",
+        "table --millrace none",
+        "idle --millrace none",
+    ] {
+        workspace.fails(&format!("{command} --json missing/a"), "cannot write missing/a");
+    }
+    workspace.fails("run -b millrace@none --html .", "it is a directory");
+
+    workspace.write("old.json", "1");
+    workspace.fails("run -b script@/bin/false --json old.json --html new.html", "exited");
+    assert_eq!(workspace.json("old.json"), 1);
+    assert!(!workspace.0.path().join("new.html").exists());
+}
+
+#[test]
+fn a_workload_file_sends_the_users_lines_and_flags_override_it() {
+    let workspace = Workspace::new();
+    let line = "x".repeat(500);
+    workspace.write("loads/app.log", format!("\u{feff}{line}\r\n\r\n{line}\r\n"));
+    workspace.write(
+        "loads/app.yaml",
+        "payload-file: app.log\nwarmup: 0\nduration: 77\nrecords: 5\npartitions: 2\nconsumers: 0\n\
+         topic-config:\n  retention.ms: 1000\n",
+    );
+    workspace.bench("run --profile mock -w loads/app.yaml --records 20 --json run.json").unwrap();
+
+    let run = &workspace.json("run.json")[0];
+    assert_eq!(run["totals"]["acknowledged_bytes"], 20 * line.len());
+    assert_eq!(run["plan"]["duration_s"], json!(77.0));
+    assert_eq!(run["plan"]["topic_configs"], json!([["retention.ms", "1000"]]));
+    assert!(workspace.bench("plot run.json").unwrap().contains("latency-by-percentile.svg"));
+
+    let comparison = json!([{
+        "load": { "name": "../app", "why": "", "plan": run["plan"] },
+        "sides": [{ "name": "mock", "runs": [run] }],
+    }]);
+    workspace.write("compare.json", comparison.to_string());
+    let files = workspace.bench("plot compare.json").unwrap();
+    assert!(files.lines().any(|file| file == "./app-publish-latency-by-percentile.svg"), "{files}");
+}
+
+#[test]
+fn invalid_input_is_rejected_with_its_cause() {
+    let workspace = Workspace::new();
+    workspace.write("app.gz", b"\x1f\x8b\x08");
+    for (text, reason) in [
+        ("partition: 3", "--partitions"),
+        ("rate: 1\nrate: 2", "duplicate"),
+        ("codec: lz5", "unknown codec"),
+        ("rate:", "invalid rate"),
+        ("payload-file: app.gz", "decompress"),
+        (include_str!("../../openmessaging/drivers/sync.yaml"), "driver file"),
+    ] {
+        workspace.write("bad.yaml", text);
+        workspace.fails("workloads bad.yaml", reason);
+    }
+
+    workspace.fails("run --profile other", "profile other does not exist");
+    workspace.write("other.json", "[1]");
+    workspace.fails("plot other.json", "is not a report");
+}
+
+#[test]
+fn an_openmessaging_workload_is_translated() {
+    let workspace = Workspace::new();
+    let workload = include_str!("../../openmessaging/workloads/fixed-rate.yaml");
+    let workload = workload.replace("topics: 1", "topics: 2\nother: 1").replace("GB: 0", "GB: 1");
+    workspace.write("omb.yaml", workload);
+
+    let text = workspace.bench("workloads omb.yaml").unwrap();
+    for part in [
+        "1024 B each",
+        "2 producers, 1 x 2 consumers, 32 partitions",
+        "starts after 21 s",
+        "other is not supported",
+    ] {
+        assert!(text.contains(part), "{text}");
+    }
+}
+
+#[test]
+fn max_stops_when_the_generator_cannot_offer_the_rate() {
+    let workspace = Workspace::new();
+    // All records are due within 50 µs, and no machine creates them that fast. Without
+    // acknowledgements and with few bytes, the broker cannot add to the latency.
+    let load = "--rate 4e8 --records 20000 --record-size 50 --partitions 2 --consumers 0 \
+        --warmup 0 --linger 0 --acks 0 --codec gzip";
+    let text = workspace.bench(&format!("max --profile mock {load} --p99 0.1 --json max.json"));
+
+    assert!(text.unwrap().contains("the generator was the limit"));
+    assert_eq!(workspace.json("max.json")["tried"].as_array().unwrap().len(), 2);
+    assert!(workspace.bench("plot max.json").unwrap().contains("table.svg"));
+}

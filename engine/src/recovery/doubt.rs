@@ -28,9 +28,7 @@ pub(super) fn change_since(
     let mut known = checkpoint.segments.iter().peekable();
     for (base, length) in logs(entries) {
         while let Some(gone) = known.next_if(|segment| segment.base_offset < base.0) {
-            if gone.bytes > 0 {
-                change.note(Offset(gone.base_offset), |change| &mut change.missing);
-            }
+            change.note(Offset(gone.base_offset), |change| &mut change.missing);
         }
         match known.next_if(|segment| segment.base_offset == base.0) {
             Some(segment) if segment.bytes == length => {}

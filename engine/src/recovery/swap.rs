@@ -40,7 +40,10 @@ impl Log {
         let mut swap = Swap::default();
         let mut has_any = false;
         for (entry, (base, suffix)) in parsed() {
-            if suffix == LOG_SUFFIX {
+            // The indexes of a replaced segment would later be taken for the remains of a lost one.
+            if [LOG_SUFFIX, TIME_INDEX_SUFFIX].contains(&suffix)
+                && swap.existing.last() != Some(&base)
+            {
                 swap.existing.push(base);
             }
             let Some(kind) = suffix.strip_suffix(SWAP_SUFFIX) else {
@@ -59,15 +62,6 @@ impl Log {
             swap.names.push(entry.name.clone());
         }
         if has_any {
-            // Indexes without their segment would later be taken for the remains of a lost one.
-            let first = swap.unread.first().map_or(Offset(i64::MAX), |(base, _)| base.next());
-            let replaced = first..swap.existing.last().copied().unwrap_or_default();
-            for (_, (base, suffix)) in parsed() {
-                let is_orphan = swap.existing.binary_search(&base).is_err();
-                if suffix == TIME_INDEX_SUFFIX && is_orphan && replaced.contains(&base) {
-                    swap.covered.push(base);
-                }
-            }
             recovery.swap = Some(Box::new(swap));
         }
         has_any

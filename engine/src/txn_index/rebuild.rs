@@ -95,6 +95,11 @@ impl Log {
         rebuild.segment = segment.base_offset;
         rebuild.offsets = next..self.segment_end(index);
 
+        if segment.bytes == 0 && rebuild.offsets.end > next {
+            rebuild.source = None;
+            return self.scan_for_aborts(rebuild, ops);
+        }
+
         // The final name of a pinned segment still belongs to the file that it replaces.
         let pinned = segment.file.get().filter(|_| segment.is_pinned);
         let scanner = Scanner::new(0, segment.bytes, segment.base_offset);

@@ -80,6 +80,18 @@ fn reads_of_lost_records_fail_across_restarts_until_the_file_is_restored() {
 }
 
 #[test]
+fn an_unfinished_compaction_does_not_hide_the_loss_of_a_later_segment() {
+    let mut rig = filled(true);
+    let first = logs(&rig).remove(0);
+    let opening = end_of(&mut rig, End::Killed);
+    rig.write_whole(&format!("{first}.swap"), rig.file(&first));
+    let lost = cut(&mut rig, 2, None);
+
+    rig.reopen(opening);
+    assert_eq!(unreadable(&mut rig), lost);
+}
+
+#[test]
 fn a_running_log_neither_skips_nor_reuses_the_offsets_of_a_lost_file() {
     for length in lengths() {
         for is_active in [false, true] {

@@ -116,7 +116,7 @@ fn bare_decoder(codec: Codec) -> impl FnMut(&[u8]) -> bool {
             inflate.decompress(block, &mut output, flate2::FlushDecompress::Finish).is_ok()
         }
         Codec::Snappy => snap::raw::Decoder::new().decompress(block, &mut output).is_ok(),
-        Codec::Lz4 => lz4_flex::block::decompress_into(block, &mut output).is_ok(),
+        Codec::Lz4 => lz4::block::decompress_to_buffer(block, Some(64 << 10), &mut output).is_ok(),
         Codec::Zstd => zstd.decompress(&mut output[..], block).is_ok(),
     }
 }

@@ -86,12 +86,7 @@ pub fn decompress(
             let mut plain = output::Output::default();
             snappy::decompress(packed, &mut plain, limit_bytes).map(|()| plain.into_vec())
         }
-        Codec::Lz4 => read_bounded(
-            codec,
-            lz4_flex::frame::FrameDecoder::new(packed),
-            packed.len(),
-            limit_bytes,
-        ),
+        Codec::Lz4 => lz4_decompress(packed, limit_bytes),
         Codec::Zstd => zstd_decompress(packed, limit_bytes),
     }
 }
@@ -138,6 +133,23 @@ pub fn compress(codec: Codec, plain: &[u8], level: Level) -> Result<Vec<u8>, Com
                 .map_err(|error| CompressionError::Corrupt { codec, reason: error.to_string() })
         }
         Codec::Zstd => zstd_compress(plain, level),
+    }
+}
+
+fn lz4_decompress(packed: &[u8], limit_bytes: usize) -> Result<Vec<u8>, CompressionError> {
+    let decoder = lz4_flex::frame::FrameDecoder::new(packed);
+    let result = read_bounded(Codec::Lz4, decoder, packed.len(), limit_bytes);
+    if !matches!(result, Err(CompressionError::Corrupt { .. })) {
+        return result;
+    }
+
+    // Every stored batch must be readable. Validation and Kafka use the reference decoder, which
+    // reads a match at offset 0 as zeros, whereas `lz4_flex` refuses it.
+    let mut plain = output::Output::default();
+    match lz4::decompress(packed, &mut plain, limit_bytes) {
+        Some(()) => Ok(plain.into_vec()),
+        None if plain.length > limit_bytes => Err(CompressionError::TooLarge { limit_bytes }),
+        None => result,
     }
 }
 

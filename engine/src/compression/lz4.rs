@@ -44,7 +44,8 @@ pub(super) fn check_frame(frame: &[u8]) -> Result<(), &'static str> {
     }
 }
 
-/// Decodes one frame directly into `plain`. The library's frame decoder copies each block twice, and
+/// Decodes one frame directly into `plain`, with the reference library's bounds-checked block
+/// decoder, which Kafka also uses. The frame decoder of `lz4_flex` copies each block twice, and
 /// zeroes a buffer of the declared block size, which is 4 MiB with some clients.
 pub(super) fn decompress(frame: &[u8], plain: &mut Output, limit_bytes: usize) -> Option<()> {
     let hash = |bytes: &[u8]| XxHash32::oneshot(0, bytes).to_le_bytes();
@@ -73,7 +74,8 @@ pub(super) fn decompress(frame: &[u8], plain: &mut Output, limit_bytes: usize) -
             room.get_mut(..block.len())?.copy_from_slice(block);
             block.len()
         } else {
-            lz4_flex::block::decompress_into(block, room).ok()?
+            let room_bytes = i32::try_from(room.len()).ok()?;
+            ::lz4::block::decompress_to_buffer(block, Some(room_bytes), room).ok()?
         };
         plain.length += written;
         if written == 0 || block.len() > block_bytes_max || plain.length > limit_bytes {

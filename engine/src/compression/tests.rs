@@ -79,6 +79,22 @@ fn a_producer_may_not_send_lz4_frames_that_java_consumers_cannot_read() {
     assert!(decompress_produced(Codec::Lz4, &linked, 100).is_err());
 }
 
+// Kafka 4.3.1 decodes this frame to the same bytes.
+#[test]
+fn an_lz4_match_at_offset_zero_reveals_nothing_of_an_earlier_batch() {
+    let earlier = compress(Codec::Lz4, &[0xff; 1000], None).expect("packs");
+    assert_eq!(with_decompressed(Codec::Lz4, &earlier, 1000, <[u8]>::len), Ok(1000));
+
+    let literals = [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12];
+    let block_start = [17, 0, 0, 0, 0x14, b'a', 0, 0, 0xc0];
+    let frame = [&GOLDEN_LZ4_LINKED[..7], &block_start, &literals, &[0; 4]].concat();
+    let expected = Ok([&b"a"[..], &[0; 8], &literals].concat());
+    assert_eq!(with_decompressed(Codec::Lz4, &frame, 100, <[u8]>::to_vec), expected);
+    assert_eq!(decompress(Codec::Lz4, &frame, 100), expected);
+    let too_large = Err(CompressionError::TooLarge { limit_bytes: 20 });
+    assert_eq!(decompress(Codec::Lz4, &frame, 20), too_large);
+}
+
 const GOLDEN_GZIP: &[u8] = &[
     0x1f, 0x8b, 0x08, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x03, 0xcb, 0xcd, 0xcc, 0xc9, 0x29, 0x4a,
     0x4c, 0x4e, 0x55, 0xc8, 0x45, 0x67, 0x70, 0x01, 0x00, 0xb7, 0x57, 0xfc, 0x9e, 0x1b, 0x00, 0x00,

@@ -295,13 +295,18 @@ pub(crate) fn write_all(
     mut cursor: Cursor,
     mut position: u64,
 ) -> (u64, io::Result<()>) {
-    let mut small = [IoSlice::new(&[]); PARTS_SMALL];
+    // Most writes have one batch, and filling the larger array would cost more than gathering it.
+    let mut pair = [IoSlice::new(&[]); 2];
+    let mut small;
     let mut large = Vec::new();
     let mut calls = 0;
     cursor.advance(chunks, 0);
     while cursor.chunk < chunks.len() {
         let rest = (chunks.len() - cursor.chunk).min(sys::IOV_MAX);
-        let parts = if rest <= PARTS_SMALL {
+        let parts = if rest <= pair.len() {
+            &mut pair[..]
+        } else if rest <= PARTS_SMALL {
+            small = [IoSlice::new(&[]); PARTS_SMALL];
             &mut small[..]
         } else {
             large.resize(rest, IoSlice::new(&[]));

@@ -53,7 +53,14 @@ impl Outbox {
     }
 
     /// Emits one batch for each receiver at the end of a turn.
+    #[inline]
     pub(crate) fn post(&mut self, ops: &mut Vec<Op<MessageBatch>>) {
+        if !self.receivers.is_empty() {
+            self.post_batches(ops);
+        }
+    }
+
+    fn post_batches(&mut self, ops: &mut Vec<Op<MessageBatch>>) {
         let is_little = std::mem::take(&mut self.work_bytes) <= LIGHT_BYTES_MAX;
         self.receivers.sort_unstable();
         for to in self.receivers.drain(..) {

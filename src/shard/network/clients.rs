@@ -227,6 +227,10 @@ impl Network {
 
     /// Sends the ready responses of every connection that has new ones.
     pub(crate) fn flush_clients(&mut self, cx: &mut Context) {
+        if self.flushable.is_empty() {
+            return;
+        }
+
         let mut flushable = std::mem::take(&mut self.flushable);
         for key in flushable.drain(..) {
             let Some(client) = self.clients.get_mut(key) else { continue };

@@ -267,6 +267,24 @@ impl Replicas {
         if !self.wals.grown.is_empty() && !self.has_deferred_logs() {
             self.fit_wals(cx);
         }
+
+        // Most shards have no write-ahead log. A deadline or a response may outlive the last one.
+        let is_unused = self.wals.by_dir.is_empty()
+            && self.wals.deadline.is_none()
+            && self.wals.responses.is_empty();
+        let has_touched = !is_unused && self.advance_wals(cx, network);
+
+        if self.wals.making_until.is_some() {
+            self.maybe_report_applied(cx);
+        }
+        if self.has_unidentified_logs() && self.wals.making.is_empty() {
+            self.store_topic_ids(cx);
+        }
+        has_touched
+    }
+
+    /// Starts the next groups and delivers the results. Returns whether a log was touched.
+    fn advance_wals(&mut self, cx: &mut Context, network: &Network) -> bool {
         let has_replies = cx.is_serving() && network.has_unsent_replies();
         let (partitions, mut has_touched) = (&mut self.partitions, false);
         for (wal, since) in self.wals.by_dir.values_mut() {
@@ -309,12 +327,6 @@ impl Replicas {
                 partition.log.on_wal(cx.now, response);
                 partitions.has_moved = true;
             }
-        }
-        if self.wals.making_until.is_some() {
-            self.maybe_report_applied(cx);
-        }
-        if self.has_unidentified_logs() && self.wals.making.is_empty() {
-            self.store_topic_ids(cx);
         }
         has_touched
     }

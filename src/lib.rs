@@ -15,6 +15,7 @@ pub mod secured;
 pub mod server;
 pub mod setup;
 pub mod shard;
+pub mod shard_loads;
 pub mod startup;
 pub mod telemetry;
 pub mod token_keys;

@@ -38,6 +38,7 @@ use crate::memory::Memory;
 use crate::metrics::counters::Counters;
 use crate::setup::{BoundListener, METADATA_DIRECTORY, Setup};
 use crate::shard::{MessageBatch, Shard};
+use crate::shard_loads::ShardLoads;
 
 /// Facts about the host that the caller reads from the operating system.
 #[derive(Clone, Debug)]
@@ -371,6 +372,7 @@ fn setup(
         tier: crate::config::tier::settings(&view, shards, &memory),
         replication_use: Arc::default(),
         descriptors: Arc::new(Descriptors::new(sys::open_files_max(), shards)),
+        shard_loads: Arc::new(ShardLoads::new(shards, ShardLoads::HANDOFF_NS)),
         restrictions: Arc::default(),
         share_sessions: Arc::default(),
         telemetry: Arc::default(),

@@ -151,6 +151,8 @@ pub struct Setup {
     pub replication_use: Arc<ReplicationUse>,
     /// The budget of file descriptors.
     pub descriptors: Arc<crate::descriptors::Descriptors>,
+    /// The work that each shard has done.
+    pub shard_loads: Arc<crate::shard_loads::ShardLoads>,
     /// The connections that exceed a connection limit.
     pub restrictions: Arc<crate::shard::Restrictions>,
     /// The share sessions. A member may use its session on connections of different shards.

@@ -146,6 +146,9 @@ impl Shard {
         self.replicas.limit_open_files(&mut self.cx, first_op);
         std::mem::swap(&mut self.cx.ops, ops);
         self.cx.outbox.post(ops);
+        if self.cx.work_ns > 0 {
+            self.cx.setup.shard_loads.add(self.cx.id, self.cx.work_ns);
+        }
         self.cx.responses.release_spare();
         self.cx.inbox.release_spare();
     }
@@ -301,6 +304,7 @@ impl Shard {
             |message| message.downcast().map(|message| receive(*message)).err()
         }
         let unrouted = Some(message)
+            .and_then(route(|it| self.handler().on_delegation(from, it)))
             .and_then(route(|it| self.network.on_message(&mut self.cx, from, it)))
             .and_then(route(|it| self.replicas.on_message(&mut self.cx, it)))
             .and_then(route(|it| self.metadata().on_message(it)))

@@ -21,7 +21,7 @@ pub(crate) mod queue;
 pub(crate) mod space;
 
 use bytes::{Buf as _, Bytes};
-use millrace_io::{Now, Op, OpenMode, Token, recycle};
+use millrace_io::{FileRef, Now, Op, OpenMode, Token, recycle};
 
 use crate::Offset;
 use crate::append::queue::{Ack, AppendOutcome, Queued, Storage, Tip};
@@ -241,6 +241,12 @@ impl Log {
             appender.in_flight.push((queued.stamped.header, queued.before));
         }
         chunks
+    }
+
+    /// Returns the file and the position of an operation in flight, if it appends queued batches.
+    pub fn append_target(&self, token: Token) -> Option<(&FileRef, u64)> {
+        let active = self.segments.last().filter(|_| self.is_append(token))?;
+        Some((active.file.get()?, active.bytes))
     }
 
     pub(crate) fn on_written<M>(&mut self, now: Now, outcome: Outcome, ops: &mut Vec<Op<M>>) {

@@ -97,6 +97,24 @@ impl FetchResponseWriter {
 
     /// Writes a partition. `records` replaces the records field of `partition`.
     pub fn partition(&mut self, partition: &PartitionData, records: Option<Chunk>) {
+        self.begin_partition(partition, records.as_ref().map_or(0, Chunk::len));
+        if let Some(records) = records.filter(|records| !records.is_empty()) {
+            self.end_fields(recycle::take());
+            self.chunks.push(records);
+        }
+        self.end_partition(partition);
+    }
+
+    /// Like [`Self::partition`], but copies the records. For a few, that costs less than a chunk.
+    pub fn copied_partition(&mut self, partition: &PartitionData, records: &[u8]) {
+        self.begin_partition(partition, records.len());
+        self.writer.raw(records);
+        self.end_partition(partition);
+    }
+
+    /// Writes the fields before a partition's records.
+    #[inline]
+    fn begin_partition(&mut self, partition: &PartitionData, records_bytes: usize) {
         assert!(self.partitions_due > 0, "more partitions than announced");
         let (version, form, writer) = (self.version, self.form, &mut self.writer);
         writer.i32(partition.partition_index);
@@ -114,13 +132,13 @@ impl FetchResponseWriter {
             writer.i32(partition.preferred_read_replica);
         }
         // A byte string's length is encoded like an array count.
-        field::write_count(writer, form, Some(records.as_ref().map_or(0, Chunk::len)));
-        if let Some(records) = records.filter(|records| !records.is_empty()) {
-            self.end_fields(recycle::take());
-            self.chunks.push(records);
-        }
-        if form == Form::Compact {
-            partition_tags(&mut self.writer, partition, version);
+        field::write_count(writer, form, Some(records_bytes));
+    }
+
+    #[inline]
+    fn end_partition(&mut self, partition: &PartitionData) {
+        if self.form == Form::Compact {
+            partition_tags(&mut self.writer, partition, self.version);
         }
         self.partitions_due -= 1;
         if self.partitions_due == 0 {

@@ -253,6 +253,10 @@ counters! {
     Gauge partitions,
     /// Waiting Fetch requests that an append woke up.
     Counter waiters_woken,
+    /// Fetch responses whose records came from a copy of the latest append instead of the file.
+    Counter fetches_from_memory,
+    /// Produced batches that a less busy shard validated for the connection's shard.
+    Counter batches_delegated,
     /// Partitions that waiting Fetch requests and fetch sessions watch for changes.
     Gauge fetch_waiters,
     /// Partition reads for Fetch requests. Idle partitions of a fetch session are not read.

@@ -57,7 +57,7 @@ impl Api {
             waiting: Vec::new(),
             fetches: Fetches::new(cx),
             produce_spares: Spares::default(),
-            deferred_produces: DeferredRequests::default(),
+            deferred_produces: DeferredRequests::new(cx),
             producer_ids: 0..0,
             uncreated: Uncreated::default(),
             pushes: Pushes::default(),

@@ -13,6 +13,7 @@ mod metadata_log;
 pub(crate) mod move_id;
 mod outbox;
 pub(crate) mod partition;
+mod recent_append;
 mod sent;
 pub(crate) mod shares;
 pub(crate) mod tokens;
@@ -34,6 +35,7 @@ pub(crate) use partition::{
     LOG_END, LogSize, OwnerRequest, OwnerResponse, PartitionId, PartitionRead, ReadDone, Verified,
     WaiterRef, Watch, owner_of,
 };
+pub(crate) use recent_append::RecentAppend;
 pub(crate) use tokens::{
     CERTIFICATES_OWNER, CHANNEL_OWNER, COMPACTION_OWNER, CONTROLLER_OWNER, GROUP_TASKS_OWNER,
     GROUPS_OWNER, LIFECYCLE_OWNER, LOG_OWNER_BASE, LOGINS_OWNER, METADATA_OWNER, MIRROR_OWNER,

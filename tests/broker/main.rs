@@ -21,6 +21,7 @@ mod corpus;
 mod corrupt;
 mod descriptors;
 mod dynamic;
+mod fast_paths;
 mod fetch_sessions;
 mod fetch_waits;
 mod full_disk;

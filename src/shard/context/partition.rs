@@ -17,6 +17,7 @@ use millrace_share::{StateRequest, StateResult};
 use millrace_transactions::{Decision, Producer, Protocol, TxnRequest, TxnResponse};
 use millrace_wire::Uuid;
 
+use crate::shard::context::recent_append::RecentAppend;
 use crate::shard::context::shares::{ShareRequest, ShareResponse};
 
 /// The timestamp that looks up the log end offset. The protocol has no such value.
@@ -217,6 +218,8 @@ impl From<ErrorCode> for AppendFailure {
 pub(crate) struct ReadDone {
     /// The file range to send, if there are records.
     pub plan: Option<ReadPlan>,
+    /// A copy that contains the whole range, if it was just appended.
+    pub recent: Option<RecentAppend>,
     pub high_watermark: i64,
     pub last_stable_offset: i64,
     pub log_start_offset: i64,

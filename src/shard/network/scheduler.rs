@@ -229,6 +229,11 @@ impl Network {
         }
     }
 
+    /// Whether requests wait for a later slice.
+    pub(crate) const fn is_congested(&self) -> bool {
+        self.scheduler.is_congested
+    }
+
     /// The next connection that may have requests to run.
     #[inline]
     pub(crate) fn next_runnable(&mut self, cx: &mut Context) -> Option<Key> {

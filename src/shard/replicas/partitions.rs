@@ -5,6 +5,7 @@
 pub(super) mod damage;
 pub(crate) mod events;
 mod reads;
+mod recent_appends;
 pub(crate) mod recovered;
 mod requests;
 pub(crate) mod scrub;
@@ -120,6 +121,7 @@ pub(crate) struct Partitions {
     full: u64,
     events: Vec<LogEvent>,
     recovered: recovered::Recovered,
+    recent_appends: recent_appends::RecentAppends,
     scrubber: scrub::Scrubber,
     pub(super) damaged: damage::DamagedSegments,
 }
@@ -146,6 +148,7 @@ impl Partitions {
             full: 0,
             events: Vec::new(),
             recovered: recovered::Recovered::default(),
+            recent_appends: recent_appends::RecentAppends::default(),
             scrubber: scrub::Scrubber::default(),
             damaged: damage::DamagedSegments::default(),
         }

@@ -124,6 +124,8 @@ pub fn setup(
         tier: None,
         replication_use: Arc::default(),
         descriptors: millrace::descriptors::Descriptors::new(None, shards).into(),
+        // A free handoff makes the shards delegate even small batches.
+        shard_loads: millrace::shard_loads::ShardLoads::new(shards, 0).into(),
         restrictions: std::sync::Arc::default(),
         share_sessions: Arc::default(),
         telemetry: Arc::default(),

@@ -4,6 +4,7 @@
 //! partition's owning shard appends them. The response is sent when every partition has replied.
 //! Transactional batches are handled in `produce/transaction.rs`.
 
+mod balancer;
 pub(crate) mod deferred;
 pub(crate) mod transaction;
 
@@ -28,7 +29,7 @@ use millrace_wire::{Reader, WireError};
 use crate::error_map;
 use crate::metrics::counters::Stage;
 use crate::shard::api::Handler;
-use crate::shard::api::handlers::produce::deferred::Unvalidated;
+use crate::shard::api::handlers::produce::deferred::{Delegate, Unvalidated};
 use crate::shard::api::handlers::produce::transaction::InTransaction;
 use crate::shard::api::requests::Pending;
 use crate::shard::context::{
@@ -55,6 +56,8 @@ pub(crate) struct Waiting {
     timeout_ms: i32,
     /// The batches that wait for a later turn, in order. They count in `left`.
     unvalidated: VecDeque<Unvalidated>,
+    /// The other shard that validates them, if any.
+    delegate: Option<Delegate>,
 }
 
 impl Waiting {
@@ -70,6 +73,7 @@ impl Waiting {
             acks: 0,
             timeout_ms: 0,
             unvalidated: VecDeque::new(),
+            delegate: None,
         }
     }
 }
@@ -169,7 +173,7 @@ impl Handler<'_> {
             self.start_produce_timeout(key, &mut waiting);
         } else {
             self.network.suspend_requests(to.client);
-            self.defer_validation(key);
+            self.defer_validation(key, &waiting);
         }
         self.api.requests.insert(Pending::Produce(waiting));
         Ok(())
@@ -212,7 +216,7 @@ impl Handler<'_> {
     }
 
     /// Validates a partition's batch and sends it to the partition's owner, or defers both if the
-    /// request has used up its turn.
+    /// request has used up its turn or another shard validates it.
     #[inline]
     fn append(
         &mut self,
@@ -234,7 +238,11 @@ impl Handler<'_> {
         let index = partition.index;
         let records = request.frame.slice(partition.records.unwrap_or_default());
         let origin = Origin::Client { produce_version: request.to.version };
-        if effort.spent_ns < TURN_NS && waiting.unvalidated.is_empty() {
+        if self.cx.setup.shards > 1 && waiting.left == 0 {
+            waiting.delegate = self.choose_delegate(request, info, &records);
+        }
+        if effort.spent_ns < TURN_NS && waiting.unvalidated.is_empty() && waiting.delegate.is_none()
+        {
             let validated =
                 validate_within(&records, origin, &info.rules, self.cx.now.wall, effort);
             if !validated.as_ref().is_err_and(Effort::is_exceeded_by) {

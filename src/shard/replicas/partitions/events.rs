@@ -29,8 +29,17 @@ impl Replicas {
     ) {
         let mut events = std::mem::take(&mut self.partitions.events);
         if let Some(partition) = self.partitions.slab.at_mut(slot) {
-            if let Completion::Wrote { chunks, .. } = &completion {
+            if let Completion::Wrote { token, chunks, result } = &completion {
                 self.partitions.recovered.note_write(&partition.log, chunks);
+
+                let recent_appends = &mut self.partitions.recent_appends;
+                recent_appends.invalidate(slot);
+                if !partition.waiters.is_empty()
+                    && result.is_ok()
+                    && let Some((file, position)) = partition.log.append_target(*token)
+                {
+                    recent_appends.insert(slot, file, position, chunks);
+                }
             }
             partition.log.on_completion(cx.now, completion, &mut cx.ops, &mut events);
             if let Some(ns) = partition.log.take_sync_ns() {
@@ -54,6 +63,10 @@ impl Replicas {
 
     /// Ends the turn of each touched log, which submits its queued batches as one write.
     pub(crate) fn end_log_turns(&mut self, cx: &mut Context, network: &mut Network) {
+        if self.partitions.touched.is_empty() {
+            return;
+        }
+
         let mut events = std::mem::take(&mut self.partitions.events);
         while let Some(slot) = self.partitions.touched.pop() {
             let Some(partition) = self.partitions.slab.at_mut(slot) else { continue };
@@ -65,7 +78,9 @@ impl Replicas {
             if deadline.is_none_or(|at| partition.deadline.is_none_or(|set| at < set)) {
                 self.deadlines.reset(&mut partition.deadline, deadline, Timer::Log(slot));
             }
-            self.on_log_events(cx, network, slot, &mut events);
+            if !events.is_empty() {
+                self.on_log_events(cx, network, slot, &mut events);
+            }
         }
         self.partitions.events = events;
     }

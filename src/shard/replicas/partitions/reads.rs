@@ -102,7 +102,8 @@ impl Replicas {
         let (id, offset) = (partition.id, Offset(query.offset));
         let is_at_end = plan.is_none() && offset == partition.read_limit(query);
         let replica_number = slot * u32::from(cx.setup.shards) + u32::from(cx.id.0);
-        let mut done = ReadDone { plan, is_at_end, replica_number, ..partition.offsets() };
+        let recent = plan.as_ref().and_then(|plan| self.partitions.recent_appends.find(slot, plan));
+        let mut done = ReadDone { plan, recent, is_at_end, replica_number, ..partition.offsets() };
         let is_watched =
             query.watch == Watch::Always || query.watch == Watch::IfEmpty && done.plan.is_none();
         if is_watched && !partition.is_deleted {

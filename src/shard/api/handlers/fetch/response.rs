@@ -20,11 +20,13 @@ use super::subscription::{Fetch, FetchKind, Part};
 use crate::metrics::counters::Stage;
 use crate::shard::api::Handler;
 use crate::shard::api::requests::Pending;
-use crate::shard::context::{Context, First};
+use crate::shard::context::{Context, First, ReadDone};
 use crate::shard::network::{Network, ReplyTo};
 
 /// The first version that returns the current leader to a client that used the wrong broker.
 const HINT_FROM: i16 = 16;
+/// The most bytes of records that are copied into the buffer of a response.
+const COPIED_BYTES_MAX: usize = 4 << 10;
 
 impl Handler<'_> {
     pub(super) fn respond_to_fetch(&mut self, key: Key) {
@@ -59,6 +61,10 @@ impl Handler<'_> {
         let head = FetchResponseHead { session_id, ..FetchResponseHead::default() };
         let count = topics.clone().count();
         let mut writer = FetchResponseWriter::new(to.correlation_id, to.version, head, count);
+        let is_from_memory = is_in_memory(parts, &fetches.included);
+        if is_from_memory {
+            self.cx.counters.fetches_from_memory.add(1);
+        }
         for slots in topics {
             match &parts[slots[0]].topic {
                 TopicKey::Name(name) => writer.topic(name, Uuid::ZERO, slots.len()),
@@ -66,14 +72,7 @@ impl Handler<'_> {
             }
             for entry in slots.iter().map(|slot| &parts[*slot]) {
                 let data = partition_data(self.cx, self.network, fetch, entry);
-                writer.partition(
-                    &data,
-                    plan_of(entry).map(|plan| Chunk::File {
-                        file: plan.file.clone(),
-                        position: plan.position,
-                        length: plan.length,
-                    }),
-                );
+                write_partition(&mut writer, &data, entry, is_from_memory);
             }
         }
         let chunks = writer.finish(&[]);
@@ -129,6 +128,48 @@ impl Handler<'_> {
 
 fn plan_of(entry: &Entry<Part>) -> Option<&ReadPlan> {
     entry.state.done()?.plan.as_ref()
+}
+
+/// Returns whether a response takes its records from recent appends. They must have all of them,
+/// and a client that does not read may hold only one append or a small copy.
+fn is_in_memory(parts: &FetchSet<Part>, included: &[u32]) -> bool {
+    let mut ranges = 0;
+    let mut bytes = 0;
+    for slot in included {
+        let Some(done) = parts[*slot].state.done() else { continue };
+        let Some(plan) = &done.plan else { continue };
+        if done.recent.is_none() {
+            return false;
+        }
+        ranges += 1;
+        bytes += plan.length as usize;
+    }
+    ranges == 1 || (1..=COPIED_BYTES_MAX).contains(&bytes)
+}
+
+fn write_partition(
+    writer: &mut FetchResponseWriter,
+    data: &PartitionData,
+    entry: &Entry<Part>,
+    is_from_memory: bool,
+) {
+    let Some(ReadDone { plan: Some(plan), recent, .. }) = entry.state.done() else {
+        return writer.partition(data, None);
+    };
+
+    if is_from_memory
+        && let Some(append) = recent
+        && let Some(records) = append.records(plan)
+    {
+        if records.len() <= COPIED_BYTES_MAX {
+            return writer.copied_partition(data, records);
+        }
+        return writer.partition(data, Some(Chunk::Bytes(append.share(records))));
+    }
+
+    let range =
+        Chunk::File { file: plan.file.clone(), position: plan.position, length: plan.length };
+    writer.partition(data, Some(range));
 }
 
 /// Lists the partitions that have something to report, and drops the records beyond `max_bytes`.

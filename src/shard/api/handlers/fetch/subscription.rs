@@ -160,6 +160,11 @@ impl Fetch {
         let part = &mut entry.state;
         if let Ok(done) = part.result.insert(result) {
             part.waiter = part.waiter.or(done.waiter);
+            if self.min_bytes > 1 {
+                // The fetch may continue to wait, and must not hold a copy for each partition.
+                done.recent = None;
+            }
+
             let is_negative = self.has_negative_limit || entry.request.partition_max_bytes < 0;
             if is_negative && done.plan.is_some() {
                 part.result = Some(Err(ErrorCode::UnknownServerError));

@@ -71,7 +71,7 @@ impl Handler<'_> {
             }
         }
         self.network.recognize_greeting(self.cx, request.to.client);
-        if !body.padding.is_empty() && self.network.is_node_connection(self.cx, &request.to) {
+        if !body.padding.is_empty() && self.network.is_node(request.to.client) {
             self.cx.send(ShardId(0), MetadataMessage::Witnessed);
         }
 

@@ -326,6 +326,7 @@ fn endpoints(
     endpoints.collect()
 }
 
+#[expect(clippy::too_many_lines, reason = "each field takes one line")]
 fn setup(
     loaded: &Loaded,
     machine: &Machine,

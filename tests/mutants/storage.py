@@ -23,9 +23,11 @@ MUTANTS = [
            "|| frees_name", "|| frees_name && !@", test=("sim", "a_large_topic_is_created")),
     Mutant("late-fill", "zeros are written over groups of the write-ahead log", "engine/src/wal.rs",
            "self.filled < end", "self.filled < if @ { position } else { end }", kind=("--power",)),
-    Mutant("stale-append", "the copy of an append keeps the bytes of earlier ones", "src/shard/context/recent_append.rs",
+    Mutant("stale-append", "the copy of an append keeps the bytes of earlier ones",
+           "src/shard/context/recent_append.rs",
            "content.bytes.clear();", "if !@ { content.bytes.clear(); }", kind=("--broker",)),
-    Mutant("overtaken-delegate", "later requests overtake one that another shard validates", "src/shard/api/handlers/produce.rs",
+    Mutant("overtaken-delegate", "later requests overtake one that another shard validates",
+           "src/shard/api/handlers/produce.rs",
            "self.network.suspend_requests(to.client);",
            "if waiting.delegate.is_none() || !@ { self.network.suspend_requests(to.client); }", kind=("--broker",)),
 ]

@@ -169,7 +169,7 @@ pub(crate) fn table_command(args: &TableArgs) -> Result<()> {
         stop: &stop,
         // The files receive the results even if the terminal is gone.
         log: &|line| {
-            drop(writeln!(std::io::stderr(), "{:>5} s  {line}", begun.elapsed().as_secs()))
+            drop(writeln!(std::io::stderr(), "{:>5} s  {line}", begun.elapsed().as_secs()));
         },
     };
 

@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
 use serde::Deserialize;
-use serde::de::IgnoredAny;
 
 use crate::warn;
 
@@ -27,7 +26,7 @@ struct Workload {
     warmup_duration_minutes: Option<f64>,
     test_duration_minutes: f64,
     #[serde(flatten)]
-    unsupported: BTreeMap<String, IgnoredAny>,
+    unsupported: BTreeMap<String, serde_norway::Value>,
 }
 
 #[derive(Clone, Copy, Deserialize, PartialEq, Eq)]

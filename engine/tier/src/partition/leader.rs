@@ -11,7 +11,7 @@
 
 use std::sync::Arc;
 
-use millrace_engine::{Backlog, Log, Offset};
+use millrace_engine::{Backlog, LeaderEpoch, Log, Offset};
 use millrace_io::{Mono, Op};
 
 use super::{Done, Partition, Role, audit, damaged_end, history};
@@ -236,12 +236,7 @@ impl Partition {
             return Ok(());
         };
         let (assignment, log_end) = (self.assignment, log.log_end_offset());
-        if (current.generation, current.leader_epoch) > (identity.generation, assignment.epoch) {
-            let epoch = current.leader_epoch;
-            return Err(Error::conflict(format!(
-                "the leader of epoch {epoch} has taken over the tier"
-            )));
-        }
+        check_not_superseded(&current, identity.generation, assignment.epoch)?;
         if current.version.is_none() && log_end == Offset(0) {
             (self.skips_until, self.failures) = (None, 0);
             return Ok(());
@@ -569,6 +564,15 @@ impl Partition {
             commit(&io, &current, draft, settings.page_entries).await
         });
     }
+}
+
+/// Fails if a later leader has claimed the manifest.
+fn check_not_superseded(current: &Manifest, generation: i32, epoch: LeaderEpoch) -> Result<()> {
+    if (current.generation, current.leader_epoch) <= (generation, epoch) {
+        return Ok(());
+    }
+    let later = current.leader_epoch;
+    Err(Error::conflict(format!("the leader of epoch {later} has taken over the tier")))
 }
 
 async fn commit(io: &Io, current: &Manifest, draft: Manifest, page_entries: usize) -> Result<Done> {

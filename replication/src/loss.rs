@@ -22,6 +22,10 @@ pub const CLOCK_MARGIN_MS: i64 = 300_000;
 const LOSSES_MAX: usize = 32;
 /// The entry that asks the next leader for a [`LossReport`].
 const SUSPECTED: &str = "suspected";
+/// The setting of [`OFFSETS_TOPIC`] that stands for a loss of the whole [`SHARE_STATE_TOPIC`].
+const SHARE_STATE_SETTING: &str = "millrace.loss.share.state";
+const OFFSETS_TOPIC: &str = "__consumer_offsets";
+const SHARE_STATE_TOPIC: &str = "__share_group_state";
 
 /// A leader's statement that its log may lack records which consumers have read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -140,12 +144,33 @@ impl Losses {
 
 /// Whether the losses of a topic are recorded. Groups do not consume the coordinators' own topics.
 pub fn is_tracked(topic: &str) -> bool {
-    !["__consumer_offsets", "__share_group_state", "__transaction_state"].contains(&topic)
+    ![OFFSETS_TOPIC, SHARE_STATE_TOPIC, "__transaction_state"].contains(&topic)
 }
 
 /// Returns the record that makes a partition's next leader report the end of its log.
 pub fn suspect(image: &Image, topic: &str, index: i32) -> Record {
     Losses { is_suspected: true, ..Losses::of(image, topic, index) }.record(topic, index)
+}
+
+/// Returns the record that marks the share groups' state as lost, if a restored or recovered image
+/// lacks its topic. The groups' own records may be newer than the image, and refer to that state.
+pub fn suspect_share_state(image: &Image) -> Option<Record> {
+    let is_needed =
+        image.topic(OFFSETS_TOPIC).is_some() && image.topic(SHARE_STATE_TOPIC).is_none();
+    is_needed.then(|| {
+        Record::Config(ConfigRecord {
+            resource_type: ResourceType::Topic.id(),
+            resource_name: OFFSETS_TOPIC.to_owned(),
+            name: SHARE_STATE_SETTING.to_owned(),
+            value: Some(SUSPECTED.to_owned()),
+        })
+    })
+}
+
+/// Whether a partition of the share groups' state may lack what the groups have initialized.
+pub fn is_share_state_suspected(image: &Image, index: i32) -> bool {
+    Losses::of(image, SHARE_STATE_TOPIC, index) != Losses::default()
+        || image.topic_config(OFFSETS_TOPIC).is_some_and(|it| it.contains_key(SHARE_STATE_SETTING))
 }
 
 /// Returns the record that stores a report, unless the report is invalid, outdated or repeated.

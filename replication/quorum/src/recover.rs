@@ -134,6 +134,7 @@ pub fn plan(
         .iter()
         .filter(|it| loss::is_tracked(&it.topic) || &*it.topic == "__share_group_state");
     records.extend(tracked.map(|it| loss::suspect(&image, &it.topic, it.index)));
+    records.extend(loss::suspect_share_state(&image));
 
     skip_producer_ids(&image, &mut records);
 

@@ -57,7 +57,12 @@ pub(super) fn image(plan: &Plan, partitions: &[Restored], now: WallMs) -> Arc<Im
         broker_epoch: -1,
         next_producer_id,
     }));
-    Image::restore(0, &records).expect("whole topics were removed from a valid image")
+
+    let build = |records: &[Record]| {
+        Image::restore(0, records).expect("whole topics were removed from a valid image")
+    };
+    records.extend(loss::suspect_share_state(&build(&records)));
+    build(&records)
 }
 
 fn added_settings(plan: &Plan, now: WallMs) -> Vec<Record> {

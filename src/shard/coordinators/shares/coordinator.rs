@@ -9,7 +9,7 @@ use millrace_io::ticket::Ticket;
 use millrace_io::{Mono, Now};
 use millrace_net::ErrorCode;
 use millrace_replication::controller::NewTopic;
-use millrace_replication::loss::Losses;
+use millrace_replication::loss::{self, Losses};
 use millrace_replication::{Image, ImageDelta};
 use millrace_share::{
     CoordinatorConfig, Effect, SHARE_STATE_TOPIC, ShareCoordinator, ShareKey, StateRequest,
@@ -111,8 +111,7 @@ impl CoordinatorsMut<'_> {
         let key = &request.key;
         let topic = self.cx.image.topic_by_id(key.topic).filter(|_| partition_exists(self.cx, key));
         let losses = topic.map(|topic| Losses::of(&self.cx.image, &topic.name, key.partition));
-        let is_after_loss =
-            Losses::of(&self.cx.image, SHARE_STATE_TOPIC, id.index) != Losses::default();
+        let is_after_loss = loss::is_share_state_suspected(&self.cx.image, id.index);
 
         self.with_share_coordinator(id, |coordinator, now| {
             if is_after_loss {

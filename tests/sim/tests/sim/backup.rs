@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use millrace_replication::loss::is_share_state_suspected;
 use millrace_sim::cluster::tier::{COMPACTED, Checked, Run, TIERED};
 use millrace_tier::format::{Entry, Manifest, ObjectId};
 use millrace_tier::restore::{Mode, Options, Outcome};
@@ -308,6 +309,18 @@ fn offset_of_a_topic_that_was_left_out_does_not_apply_to_its_successor() -> Chec
     restore(&mut run, Options { excluded: vec![TIERED.into()], ..take_over() })?;
     run.create_topics(1)?;
     assert_eq!(run.committed_offset()?, -1);
+    Ok(())
+}
+
+#[test]
+fn restore_without_the_topic_of_the_share_groups_marks_their_state_as_lost() -> Checked {
+    let mut run = filled(1)?;
+    run.commit_and_upload(10)?;
+    assert!(!is_share_state_suspected(&run.plan_restore()?.catalog.image, 0));
+
+    restore(&mut run, take_over())?;
+    run.settle()?;
+    assert!(is_share_state_suspected(&run.plan_restore()?.catalog.image, 0));
     Ok(())
 }
 

@@ -35,6 +35,7 @@ use crate::shard::context::{Context, NodeCondition, PartitionId, Recipient};
 use crate::shard::network::{Channel, Network, Sent};
 use crate::shard::replicas::leading::Role;
 use crate::shard::replicas::partitions::{Partition, Partitions};
+use crate::shard::replicas::rebuild::Mismatch;
 use crate::shard::replicas::reports::Reports;
 use crate::shard::replicas::throttles::Side;
 use crate::shard::replicas::truncation::Divergence;
@@ -333,7 +334,10 @@ impl Replicas {
         }
         let is_compacted = partition.log.spec().config.cleanup_compact;
         if is_compacted && !partition.may_continue(cx, fetcher.requested_at, data) {
-            return self.on_behind_compaction(cx, id);
+            return self.on_mismatch(cx, id, Mismatch::BehindCompaction);
+        }
+        if is_compacted && self.rebuilds.lacks_start(id, &partition.log, data.log_start_offset) {
+            return self.on_mismatch(cx, id, Mismatch::MissingStart);
         }
         let mut appended = 0;
         for batch in batches(&data.records) {

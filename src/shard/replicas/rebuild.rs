@@ -2,17 +2,17 @@
 //!
 //! ```text
 //! Damaged ─▶ Leaving ── the controller removes it ─▶ Outside ─▶ copying ─▶ in the ISR again
-//!                                  behind compaction ───┘
+//!                                         a mismatch ───┘
 //! ```
 //!
 //! The controller removes a replica only if a member of the ISR has no known damage. The old
 //! directory is kept as `…-stray` until the new log has every committed offset of the old one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use millrace_engine::{LeaderEpoch, Offset};
+use millrace_engine::{LeaderEpoch, Log, Offset, Opening};
 use millrace_io::{Mono, ShardId};
 use millrace_replication::BrokerId;
 use millrace_replication::report::Condition;
@@ -35,7 +35,16 @@ enum Stage {
     /// The replica has asked to leave the ISR.
     Leaving,
     /// The replica does not fetch, because the leader would add it to the ISR again.
-    Outside { since: Mono, is_behind_compaction: bool },
+    Outside { since: Mono, mismatch: Option<Mismatch> },
+}
+
+/// How an undamaged follower of a compacted log differs from its leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Mismatch {
+    /// It may have missed tombstones or transaction markers.
+    BehindCompaction,
+    /// It starts later, although no retention applies.
+    MissingStart,
 }
 
 /// The previous directory of a replica that is being copied again.
@@ -54,12 +63,15 @@ struct OldCopy {
 pub(super) struct Rebuilds {
     stages: BTreeMap<PartitionId, Stage>,
     old_copies: BTreeMap<PartitionId, OldCopy>,
+    /// The logs that may have lost their first segments.
+    moved_starts: BTreeSet<PartitionId>,
 }
 
 impl Rebuilds {
     pub(super) fn forget(&mut self, id: PartitionId) {
         self.stages.remove(&id);
         self.old_copies.remove(&id);
+        self.moved_starts.remove(&id);
     }
 
     /// Whether a follower must not fetch.
@@ -75,6 +87,22 @@ impl Rebuilds {
         })
     }
 
+    /// Notes a log that starts later than it was known to, although no retention applies. A crash may
+    /// leave no other trace of lost segments, but a directory from Apache Kafka looks the same.
+    pub(super) fn check_start(&mut self, id: PartitionId, log: &Log, opening: &Opening) {
+        let config = &log.spec().config;
+        let checkpointed = opening.checkpoint.as_ref().map_or(0, |known| known.log_start);
+        let has_moved = log.log_start_offset() > opening.log_start.max(Offset(checkpointed));
+        if has_moved && config.cleanup_compact && !config.cleanup_delete {
+            self.moved_starts.insert(id);
+        }
+    }
+
+    /// Compares the start of such a log with the leader's, once.
+    pub(super) fn lacks_start(&mut self, id: PartitionId, log: &Log, leader_start: i64) -> bool {
+        self.moved_starts.remove(&id) && (0..log.log_start_offset().0).contains(&leader_start)
+    }
+
     /// Records that the leader skipped offsets of a log that is not compacted.
     #[cold]
     pub(super) fn on_gap_copied(&mut self, id: PartitionId) {
@@ -85,10 +113,10 @@ impl Rebuilds {
 }
 
 impl Replicas {
-    /// Has a follower rebuilt that may have missed tombstones or transaction markers.
+    /// Has a follower rebuilt that differs from its leader.
     #[cold]
-    pub(super) fn on_behind_compaction(&mut self, cx: &Context, id: PartitionId) {
-        let stage = Stage::Outside { since: cx.now.mono, is_behind_compaction: true };
+    pub(super) fn on_mismatch(&mut self, cx: &Context, id: PartitionId, mismatch: Mismatch) {
+        let stage = Stage::Outside { since: cx.now.mono, mismatch: Some(mismatch) };
         self.rebuilds.stages.insert(id, stage);
         self.look_at_replicas_soon(cx);
     }
@@ -122,11 +150,11 @@ impl Replicas {
         let must_leave = matches!(remedy, Some(Remedy::InPlace | Remedy::Rebuild));
 
         let next = match stage {
-            Stage::Outside { since, is_behind_compaction }
-                if !is_leader && (must_leave || is_behind_compaction) =>
+            Stage::Outside { since, mismatch }
+                if !is_leader && (must_leave || mismatch.is_some()) =>
             {
                 let since = if is_member { now } else { since };
-                Some(Stage::Outside { since, is_behind_compaction })
+                Some(Stage::Outside { since, mismatch })
             }
             _ if must_leave && is_member => Some(Stage::Leaving),
             Stage::Leaving if must_leave => {
@@ -135,7 +163,7 @@ impl Replicas {
                     partition = self.name_of(id),
                     "this replica lacks records, and has left the ISR until it is repaired"
                 );
-                Some(Stage::Outside { since: now, is_behind_compaction: false })
+                Some(Stage::Outside { since: now, mismatch: None })
             }
             Stage::Damaged | Stage::Leaving | Stage::Outside { .. } => {
                 remedy.map(|_| Stage::Damaged)
@@ -158,13 +186,12 @@ impl Replicas {
 
     /// Starts a replica again with an empty log, once nothing relies on its records.
     fn maybe_rebuild(&mut self, cx: &mut Context, id: PartitionId) {
-        let Some(&Stage::Outside { since, is_behind_compaction }) = self.rebuilds.stages.get(&id)
-        else {
+        let Some(&Stage::Outside { since, mismatch }) = self.rebuilds.stages.get(&id) else {
             return;
         };
         let partition = self.partitions.get(id).expect("a removed replica has no stage");
         let role = partition.replica.as_ref().map(|replica| &replica.role);
-        let is_needed = is_behind_compaction
+        let is_needed = mismatch.is_some()
             || self.partitions.damaged.remedy(cx.now.mono, id) == Some(Remedy::Rebuild);
         let is_possible = matches!(role, Some(Role::Following { is_ahead: false, .. }))
             && partition.is_open()
@@ -182,10 +209,10 @@ impl Replicas {
         cx.send(ShardId(0), ReplicaMessage::Cleaned(cleaner_key, Offset(0)));
         let path = self.set_partition_aside(cx, id).expect("the replica exists");
 
-        let reason = if is_behind_compaction {
-            "was behind for longer than delete.retention.ms"
-        } else {
-            "cannot be repaired in place"
+        let reason = match mismatch {
+            Some(Mismatch::BehindCompaction) => "was behind for longer than delete.retention.ms",
+            Some(Mismatch::MissingStart) => "lacks the first offsets of a compacted log",
+            None => "cannot be repaired in place",
         };
         warn!(
             target: target::REPLICATION,

@@ -59,6 +59,9 @@ impl Replicas {
         {
             self.suspect_loss(cx, id);
         }
+        if let Some(partition) = self.partitions.get(id) {
+            self.rebuilds.check_start(id, &partition.log, opening);
+        }
         if let Some(deferred) = &mut self.deferred
             && opening.has_diverged(report)
         {

@@ -30,6 +30,8 @@ type Table = BTreeMap<u8, u8>;
 pub enum Fault {
     /// A stopped or crashed node loses a segment or its end.
     LostSegment,
+    /// A node loses power, and then all files of a compacted log's first segment.
+    LostStart,
     /// All nodes crash, and each loses another segment.
     LostEverywhere,
     /// A bit flips in any segment of the running leader.
@@ -42,8 +44,9 @@ pub enum Fault {
 
 impl Fault {
     /// Every fault.
-    pub const ALL: [Self; 5] = [
+    pub const ALL: [Self; 6] = [
         Self::LostSegment,
+        Self::LostStart,
         Self::LostEverywhere,
         Self::FlippedBit,
         Self::FlippedBeforeCompaction,
@@ -76,7 +79,7 @@ pub fn play(
     let is_compacted = match fault {
         Fault::LostSegment | Fault::FlippedBit => run.cluster.rng.chance(500),
         Fault::LostEverywhere => false,
-        Fault::FlippedBeforeCompaction | Fault::BehindCompaction => true,
+        Fault::FlippedBeforeCompaction | Fault::BehindCompaction | Fault::LostStart => true,
     };
     run.create_topic(is_compacted)?;
     (0..22).try_for_each(|key| run.write(key, Some(0)))?;
@@ -178,6 +181,7 @@ impl Run {
                 let index = self.cluster.rng.index(count - 1);
                 self.lose_segment(leader, index, !(is_crash && is_compacted));
             }
+            Fault::LostStart => self.lose_start(),
             Fault::LostEverywhere => {
                 (0..REPLICAS).for_each(|node| self.lose_segment(node, node + 1, true));
             }
@@ -209,6 +213,17 @@ impl Run {
             _ => content.truncate(self.cluster.rng.index(content.len())),
         }
         disk.put(path, content);
+    }
+
+    fn lose_start(&mut self) {
+        // The first node may be the only controller.
+        let node = 1 + self.cluster.rng.index(REPLICAS - 1);
+        self.cluster.nodes[node].lose_power(self.cluster.now + SECOND);
+
+        let Some(first) = self.segments(node).into_iter().next() else { return };
+        for extension in ["log", "index", "timeindex"] {
+            self.cluster.nodes[node].world.disk_mut().erase(first.with_extension(extension));
+        }
     }
 
     fn flip_bit(&mut self, node: usize, index: usize) {

@@ -22,7 +22,10 @@ fn incomplete_replicas_are_repaired_and_serve_no_gap() {
             });
         }
 
-        if matches!(fault, Fault::FlippedBeforeCompaction | Fault::BehindCompaction) {
+        if matches!(
+            fault,
+            Fault::FlippedBeforeCompaction | Fault::BehindCompaction | Fault::LostStart
+        ) {
             assert!(rebuilds > 0, "{fault:?} never needed a rebuild");
         }
     }

@@ -96,7 +96,10 @@ impl Cluster {
         // No other node can replace a controller without a quorum.
         let first = usize::from(self.terms.control == Control::First);
         let any = first + self.rng.index(self.terms.brokers() - first);
-        let victim = self.quorum_leader().filter(|_| self.rng.chance(400)).unwrap_or(any);
+        let victim = self
+            .quorum_leader()
+            .filter(|index| self.rng.chance(400) && *index >= first)
+            .unwrap_or(any);
         if self.terms.control != Control::Played && self.rng.chance(500) {
             self.create_unreplicated_topic(victim)?;
         }

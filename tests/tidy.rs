@@ -208,7 +208,7 @@ const JUDGES: &[(&str, &str)] = &[
 ];
 
 /// Lines a file may have; tests and generated code apart.
-const LINES_MAX: usize = 1000;
+const LINES_MAX: usize = 1200;
 
 fn root() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))

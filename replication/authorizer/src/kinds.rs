@@ -26,7 +26,7 @@ macro_rules! kinds {
 
             /// Returns the variant with this id, if the id is valid in an access control entry.
             pub fn from_id(id: i8) -> Option<Self> {
-                Self::ALL.iter().copied().find(|it| it.id() == id)
+                Self::ALL.iter().copied().find(|variant| variant.id() == id)
             }
 
             /// Returns the name that Kafka uses.
@@ -119,6 +119,7 @@ impl ResourceKind {
             Alter, AlterConfigs, ClusterAction, Create, Delete, Describe, DescribeConfigs,
             IdempotentWrite, Read, Write,
         };
+
         match self {
             Self::Topic => {
                 &[Read, Write, Create, Delete, Alter, Describe, DescribeConfigs, AlterConfigs]

@@ -76,10 +76,11 @@ impl Authorizer {
         operation: Operation,
         (kind, name): (ResourceKind, &str),
     ) -> bool {
-        if self.is_super(requester.principal) {
+        if self.is_super_user(requester.principal) {
             return true;
         }
-        match self.rules.judge(requester, operation, kind, name) {
+
+        match self.rules.evaluate(requester, operation, kind, name) {
             Verdict::Allowed => true,
             Verdict::Denied => false,
             Verdict::NoEntry => self.config.allows_if_no_entry,
@@ -93,8 +94,8 @@ impl Authorizer {
         operation: Operation,
         (kind, name): (ResourceKind, &str),
     ) -> bool {
-        self.is_super(requester.principal)
-            || matches!(self.rules.judge(requester, operation, kind, name), Verdict::Allowed)
+        self.is_super_user(requester.principal)
+            || matches!(self.rules.evaluate(requester, operation, kind, name), Verdict::Allowed)
     }
 
     /// Whether the requester may perform an operation on at least one resource of a type. For
@@ -113,9 +114,10 @@ impl Authorizer {
     /// Returns the requester's authorized operations on a resource as the protocol's bit field,
     /// with one bit per operation id.
     pub fn operations(&self, requester: Requester<'_>, (kind, name): (ResourceKind, &str)) -> i32 {
-        let allowed = kind.operations().iter();
-        let allowed = allowed.filter(|operation| self.allows(requester, **operation, (kind, name)));
-        allowed.fold(0, |bits, operation| bits | 1 << operation.id())
+        kind.operations()
+            .iter()
+            .filter(|operation| self.allows(requester, **operation, (kind, name)))
+            .fold(0, |bits, operation| bits | 1 << operation.id())
     }
 
     /// Formats an entry for users and log messages, such as `User:a is allowed Read on Topic t*
@@ -124,13 +126,14 @@ impl Authorizer {
         let operation = Operation::from_id(entry.operation).map_or("?", Operation::name);
         let kind = ResourceKind::from_id(entry.resource_type).map_or("?", ResourceKind::name);
         let is_denied = entry.permission_type == Permission::Deny.id();
-        let said = if is_denied { "denied" } else { "allowed" };
-        let more = if entry.pattern_type == PatternType::Prefixed.id() { "*" } else { "" };
+        let permission = if is_denied { "denied" } else { "allowed" };
+        let suffix = if entry.pattern_type == PatternType::Prefixed.id() { "*" } else { "" };
+
         let AccessControlEntry { principal, host, resource_name: name, .. } = entry;
-        format!("{principal} is {said} {operation} on {kind} {name}{more} from {host}")
+        format!("{principal} is {permission} {operation} on {kind} {name}{suffix} from {host}")
     }
 
-    fn is_super(&self, principal: &Principal) -> bool {
+    fn is_super_user(&self, principal: &Principal) -> bool {
         self.config.super_users.contains(principal.as_str())
     }
 }

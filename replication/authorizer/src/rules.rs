@@ -8,7 +8,7 @@ use millrace_replication::image::AccessControlEntry;
 use crate::{Operation, PatternType, Permission, Requester, ResourceKind, WILDCARD};
 
 /// The wildcard principal.
-const EVERYBODY: &str = "User:*";
+const ANY_PRINCIPAL: &str = "User:*";
 
 /// The result of evaluating the entries for a resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,17 +33,18 @@ enum Host {
     Any,
     One(IpAddr),
     /// The entry's host is not a valid IP address, so it matches no client.
-    Nobody,
+    Invalid,
 }
 
 impl Rule {
-    fn is_for(&self, Requester { principal, host }: Requester<'_>) -> bool {
-        let is_from = match self.host {
+    fn applies_to(&self, Requester { principal, host }: Requester<'_>) -> bool {
+        let matches_host = match self.host {
             Host::Any => true,
             Host::One(address) => address == host.to_canonical(),
-            Host::Nobody => false,
+            Host::Invalid => false,
         };
-        is_from && (*self.principal == *EVERYBODY || *self.principal == *principal.as_str())
+        matches_host
+            && (*self.principal == *ANY_PRINCIPAL || *self.principal == *principal.as_str())
     }
 }
 
@@ -51,14 +52,14 @@ type ByName = BTreeMap<Box<str>, Vec<Rule>>;
 
 /// The entries for one resource type.
 #[derive(Debug, Default)]
-struct OfKind {
+struct ResourceRules {
     literal: ByName,
     prefixed: ByName,
 }
 
 /// All entries, by resource type.
 #[derive(Debug, Default)]
-pub(crate) struct Rules(BTreeMap<ResourceKind, OfKind>);
+pub(crate) struct Rules(BTreeMap<ResourceKind, ResourceRules>);
 
 impl Rules {
     pub(crate) fn new<'a>(entries: impl Iterator<Item = &'a AccessControlEntry>) -> Self {
@@ -78,7 +79,8 @@ impl Rules {
         let Some((by_name, rule)) = self.locate(entry) else { return };
         let name = entry.resource_name.as_str();
         let rules = by_name.get_mut(name).expect("the entry was inserted");
-        let position = rules.iter().position(|it| *it == rule).expect("the entry was inserted");
+        let position =
+            rules.iter().position(|stored| *stored == rule).expect("the entry was inserted");
 
         rules.swap_remove(position);
         if rules.is_empty() {
@@ -92,7 +94,7 @@ impl Rules {
         let host = match entry.host.parse::<IpAddr>() {
             Ok(address) => Host::One(address.to_canonical()),
             Err(_) if entry.host == WILDCARD => Host::Any,
-            Err(_) => Host::Nobody,
+            Err(_) => Host::Invalid,
         };
         let rule = Rule {
             principal: (*entry.principal).into(),
@@ -101,29 +103,31 @@ impl Rules {
             permission: Permission::from_id(entry.permission_type)?,
         };
 
-        let of_kind = self.0.entry(ResourceKind::from_id(entry.resource_type)?).or_default();
+        let resource_rules = self.0.entry(ResourceKind::from_id(entry.resource_type)?).or_default();
         let by_name = match PatternType::from_id(entry.pattern_type)? {
-            PatternType::Literal => &mut of_kind.literal,
-            PatternType::Prefixed => &mut of_kind.prefixed,
+            PatternType::Literal => &mut resource_rules.literal,
+            PatternType::Prefixed => &mut resource_rules.prefixed,
         };
         Some((by_name, rule))
     }
 
     /// Evaluates the entries for the requester's operation on a resource.
-    pub(crate) fn judge(
+    pub(crate) fn evaluate(
         &self,
         requester: Requester<'_>,
         operation: Operation,
         kind: ResourceKind,
         name: &str,
     ) -> Verdict {
-        let Some(of_kind) = self.0.get(&kind) else { return Verdict::NoEntry };
-        let literal = [name, WILDCARD].into_iter().filter_map(|name| of_kind.literal.get(name));
-        let mut verdict = Verdict::NoEntry;
+        let Some(resource_rules) = self.0.get(&kind) else { return Verdict::NoEntry };
+        let literal =
+            [name, WILDCARD].into_iter().filter_map(|name| resource_rules.literal.get(name));
+
+        let mut has_entries = false;
         let mut is_allowed = false;
-        for rule in literal.chain(Prefixes::new(&of_kind.prefixed, name)).flatten() {
-            verdict = Verdict::Denied;
-            if !rule.is_for(requester) {
+        for rule in literal.chain(Prefixes::new(&resource_rules.prefixed, name)).flatten() {
+            has_entries = true;
+            if !rule.applies_to(requester) {
                 continue;
             }
             match rule.permission {
@@ -134,7 +138,14 @@ impl Rules {
                 Permission::Allow => is_allowed |= rule.operation.includes(operation),
             }
         }
-        if is_allowed { Verdict::Allowed } else { verdict }
+
+        if is_allowed {
+            Verdict::Allowed
+        } else if has_entries {
+            Verdict::Denied
+        } else {
+            Verdict::NoEntry
+        }
     }
 
     /// Whether an entry allows the operation on a name or prefix that no other entry denies
@@ -145,27 +156,32 @@ impl Rules {
         operation: Operation,
         kind: ResourceKind,
     ) -> bool {
-        let Some(OfKind { literal, prefixed }) = self.0.get(&kind) else { return false };
-        let says = |rules: &[Rule], permission: Permission| {
+        let Some(ResourceRules { literal, prefixed }) = self.0.get(&kind) else { return false };
+        let has_rule = |rules: &[Rule], permission: Permission| {
             rules.iter().any(|rule| {
                 rule.permission == permission
-                    && rule.is_for(requester)
+                    && rule.applies_to(requester)
                     && [Operation::All, operation].contains(&rule.operation)
             })
         };
         let is_denied =
-            |name: &str| literal.get(name).is_some_and(|rules| says(rules, Permission::Deny));
-        let is_prefix_denied =
-            |name: &str| Prefixes::new(prefixed, name).any(|rules| says(rules, Permission::Deny));
+            |name: &str| literal.get(name).is_some_and(|rules| has_rule(rules, Permission::Deny));
+        let is_prefix_denied = |name: &str| {
+            Prefixes::new(prefixed, name).any(|rules| has_rule(rules, Permission::Deny))
+        };
+
         if is_denied(WILDCARD) {
             return false;
         }
-        literal.iter().any(|(name, rules)| {
-            says(rules, Permission::Allow)
+
+        let allows_literal = literal.iter().any(|(name, rules)| {
+            has_rule(rules, Permission::Allow)
                 && (**name == *WILDCARD || !is_denied(name) && !is_prefix_denied(name))
-        }) || prefixed
-            .iter()
-            .any(|(name, rules)| says(rules, Permission::Allow) && !is_prefix_denied(name))
+        });
+        allows_literal
+            || prefixed
+                .iter()
+                .any(|(name, rules)| has_rule(rules, Permission::Allow) && !is_prefix_denied(name))
     }
 }
 
@@ -176,12 +192,12 @@ impl Rules {
 struct Prefixes<'a> {
     by_name: &'a ByName,
     /// The string that the next match must be a prefix of.
-    left: Option<&'a str>,
+    remaining: Option<&'a str>,
 }
 
 impl<'a> Prefixes<'a> {
     const fn new(by_name: &'a ByName, name: &'a str) -> Self {
-        Self { by_name, left: Some(name) }
+        Self { by_name, remaining: Some(name) }
     }
 }
 
@@ -190,21 +206,29 @@ impl<'a> Iterator for Prefixes<'a> {
 
     fn next(&mut self) -> Option<Self::Item> {
         use std::ops::Bound::{Included, Unbounded};
-        while let Some(left) = self.left {
-            let mut below = self.by_name.range::<str, _>((Unbounded, Included(left)));
+
+        while let Some(remaining) = self.remaining {
+            let mut below = self.by_name.range::<str, _>((Unbounded, Included(remaining)));
             let (name, rules) = below.next_back()?;
-            let common = left.char_indices().zip(name.chars()).find(|((_, a), b)| a != b);
-            let common = common.map_or(left.len().min(name.len()), |((at, _), _)| at);
+            let common = common_prefix_len(remaining, name);
             if common < name.len() {
                 // The names differ here, so any remaining match is a prefix of their common part.
-                self.left = Some(&left[..common]);
+                self.remaining = Some(&remaining[..common]);
                 continue;
             }
+
             // This name matched, so the next match must be shorter.
-            let shorter = name.char_indices().next_back().map(|(at, _)| &left[..at]);
-            self.left = shorter;
+            self.remaining = name.char_indices().next_back().map(|(last, _)| &remaining[..last]);
             return Some(rules);
         }
         None
+    }
+}
+
+/// Returns the length in bytes of the characters with which both strings begin.
+fn common_prefix_len(a: &str, b: &str) -> usize {
+    match a.char_indices().zip(b.chars()).find(|((_, a), b)| a != b) {
+        Some(((position, _), _)) => position,
+        None => a.len().min(b.len()),
     }
 }

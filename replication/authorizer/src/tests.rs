@@ -10,17 +10,23 @@ use super::*;
 
 const HOST: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 1));
 
-/// `allow|deny PRINCIPAL OPERATION KIND NAME[*] HOST`, as tests write it; a name that ends with `*` is a
-/// prefix, `*` itself is all.
+/// Parses `allow|deny PRINCIPAL OPERATION KIND NAME[*] HOST`. A name that ends with `*` is a prefix,
+/// and `*` alone is the wildcard.
 fn entry(id: u128, text: &str) -> AccessControlEntry {
     let words: Vec<&str> = text.split(' ').collect();
     let [permission, principal, operation, kind, name, host] = words[..] else { panic!("{text}") };
     let is_prefix = name.len() > 1 && name.ends_with('*');
     let pattern = if is_prefix { PatternType::Prefixed } else { PatternType::Literal };
-    let find = |name: &str| Operation::ALL.iter().find(|it| it.name() == name).unwrap().id();
+    let find =
+        |name: &str| Operation::ALL.iter().find(|operation| operation.name() == name).unwrap().id();
+
     AccessControlEntry {
         id: Uuid(id),
-        resource_type: ResourceKind::ALL.iter().find(|it| it.name() == kind).unwrap().id(),
+        resource_type: ResourceKind::ALL
+            .iter()
+            .find(|candidate| candidate.name() == kind)
+            .unwrap()
+            .id(),
         resource_name: if is_prefix { name[..name.len() - 1].to_owned() } else { name.to_owned() },
         pattern_type: pattern.id(),
         principal: principal.to_owned(),
@@ -38,102 +44,116 @@ fn authorizer(texts: &[&str]) -> Authorizer {
     Authorizer::new(AuthorizerConfig::default(), entries(texts).iter())
 }
 
-fn may(authorizer: &Authorizer, user: &str, operation: Operation, topic: &str) -> bool {
+fn is_authorized(authorizer: &Authorizer, user: &str, operation: Operation, topic: &str) -> bool {
     let principal = Principal::user(user);
     let requester = Requester { principal: &principal, host: HOST };
     authorizer.allows(requester, operation, (ResourceKind::Topic, topic))
 }
 
 #[test]
-fn a_deny_decides_however_general_it_is() {
+fn general_deny_overrides_specific_allow() {
     let rules = authorizer(&["allow User:a Read Topic t *", "deny User:* Read Topic * *"]);
-    assert!(!may(&rules, "a", Operation::Read, "t"));
+    assert!(!is_authorized(&rules, "a", Operation::Read, "t"));
+
     let rules = authorizer(&["allow User:a Read Topic t *", "deny User:b All Topic * *"]);
-    assert!(may(&rules, "a", Operation::Read, "t"));
+    assert!(is_authorized(&rules, "a", Operation::Read, "t"));
 }
 
 #[test]
-fn rights_to_use_a_thing_include_seeing_it_and_denials_include_nothing() {
+fn allow_implies_describe_and_deny_implies_nothing() {
     let rules = authorizer(&["allow User:a Write Topic t *", "deny User:a Read Topic t *"]);
-    assert!(may(&rules, "a", Operation::Describe, "t"));
-    assert!(!may(&rules, "a", Operation::DescribeConfigs, "t"));
+    assert!(is_authorized(&rules, "a", Operation::Describe, "t"));
+    assert!(!is_authorized(&rules, "a", Operation::DescribeConfigs, "t"));
+
     let rules = authorizer(&["allow User:a AlterConfigs Topic t *"]);
-    assert!(may(&rules, "a", Operation::DescribeConfigs, "t"));
-    assert!(!may(&rules, "a", Operation::Describe, "t"));
+    assert!(is_authorized(&rules, "a", Operation::DescribeConfigs, "t"));
+    assert!(!is_authorized(&rules, "a", Operation::Describe, "t"));
 }
 
 #[test]
-fn an_address_is_one_however_it_is_written_and_a_name_is_none() {
+fn host_matches_any_notation_of_the_address_but_no_host_name() {
     let rules = |host: &str| authorizer(&[&format!("allow User:a Read Topic t {host}")]);
-    for (host, is_right) in
+    for (host, is_allowed) in
         [("10.0.0.1", true), ("::ffff:10.0.0.1", true), ("10.0.0.2", false), ("localhost", false)]
     {
-        assert_eq!(may(&rules(host), "a", Operation::Read, "t"), is_right, "{host}");
+        assert_eq!(is_authorized(&rules(host), "a", Operation::Read, "t"), is_allowed, "{host}");
     }
 }
 
-/// CVE-2026-118952: the rights of `Group:ops` were those of `User:ops`, too.
+/// CVE-2026-118952: the permissions of `Group:ops` also applied to `User:ops`.
 #[test]
-fn the_type_of_a_principal_counts() {
+fn principal_type_must_match() {
     let rules = authorizer(&["allow Group:ops Read Topic t *"]);
-    assert!(!may(&rules, "ops", Operation::Read, "t"));
+    assert!(!is_authorized(&rules, "ops", Operation::Read, "t"));
 }
 
 /// CVE-2024-27309: with one of several entries removed, the others of the resource were forgotten.
 #[test]
-fn of_several_entries_the_others_stay_when_one_is_removed() {
+fn removing_an_entry_keeps_the_others() {
     let all = entries(&[
         "allow User:a Read Topic t *",
         "deny User:b Read Topic t *",
         "allow User:* Read Topic * *",
     ]);
+
     for removed in 0..all.len() {
-        let left = all.iter().enumerate().filter(|(index, _)| *index != removed);
-        let rules = Authorizer::new(AuthorizerConfig::default(), left.map(|(_, entry)| entry));
-        assert_eq!(may(&rules, "b", Operation::Read, "t"), removed == 1, "without {removed}");
+        let remaining = all.iter().enumerate().filter(|(index, _)| *index != removed);
+        let rules = Authorizer::new(AuthorizerConfig::default(), remaining.map(|(_, entry)| entry));
+        assert_eq!(
+            is_authorized(&rules, "b", Operation::Read, "t"),
+            removed == 1,
+            "without {removed}"
+        );
     }
 }
 
 #[test]
-fn super_users_may_do_everything_and_others_what_no_entry_is_about_if_that_is_set() {
+fn super_users_bypass_entries_and_resources_without_entries_follow_the_setting() {
     let config = AuthorizerConfig {
         super_users: BTreeSet::from(["User:root".to_owned()]),
         allows_if_no_entry: true,
     };
     let rules = Authorizer::new(config, entries(&["deny User:* All Topic t *"]).iter());
-    assert!(may(&rules, "root", Operation::Delete, "t"));
-    assert!(!may(&rules, "a", Operation::Read, "t") && may(&rules, "a", Operation::Read, "u"));
+
+    assert!(is_authorized(&rules, "root", Operation::Delete, "t"));
+    assert!(
+        !is_authorized(&rules, "a", Operation::Read, "t")
+            && is_authorized(&rules, "a", Operation::Read, "u")
+    );
+
     let rules = authorizer(&[]);
-    assert!(!may(&rules, "a", Operation::Read, "u"));
+    assert!(!is_authorized(&rules, "a", Operation::Read, "u"));
 }
 
 #[test]
-fn who_may_write_somewhere_may_have_a_producer_id() {
-    let some = |texts: &[&str]| {
+fn allows_some_needs_one_resource_that_is_not_denied() {
+    let may_write_any = |texts: &[&str]| {
         let principal = Principal::user("a");
         let requester = Requester { principal: &principal, host: HOST };
         authorizer(texts).allows_some(requester, Operation::Write, ResourceKind::Topic)
     };
-    assert!(some(&["allow User:a Write Topic t *"]));
-    assert!(some(&["allow User:* All Topic ab* *", "deny User:a Write Topic abc* *"]));
-    assert!(!some(&["allow User:a Read Topic t *"]));
-    assert!(!some(&["allow User:a Write Topic abc* *", "deny User:a Write Topic ab* *"]));
-    assert!(!some(&["allow User:a Write Topic t *", "deny User:a Write Topic t *"]));
-    assert!(!some(&["allow User:a Write Topic t *", "deny User:* All Topic * *"]));
+
+    assert!(may_write_any(&["allow User:a Write Topic t *"]));
+    assert!(may_write_any(&["allow User:* All Topic ab* *", "deny User:a Write Topic abc* *"]));
+    assert!(!may_write_any(&["allow User:a Read Topic t *"]));
+    assert!(!may_write_any(&["allow User:a Write Topic abc* *", "deny User:a Write Topic ab* *"]));
+    assert!(!may_write_any(&["allow User:a Write Topic t *", "deny User:a Write Topic t *"]));
+    assert!(!may_write_any(&["allow User:a Write Topic t *", "deny User:* All Topic * *"]));
 }
 
 #[test]
-fn the_operations_told_are_one_bit_each() {
+fn authorized_operations_have_one_bit_each() {
     let rules = authorizer(&["allow User:a Read Topic t *"]);
     let principal = Principal::user("a");
     let requester = Requester { principal: &principal, host: HOST };
+
     assert_eq!(rules.operations(requester, (ResourceKind::Topic, "t")), 1 << 3 | 1 << 8);
     assert_eq!(rules.operations(requester, (ResourceKind::Topic, "u")), 0);
 }
 
-/// The rules as the head of the crate tells them, over all entries.
+/// Applies the rules in the crate documentation by scanning all entries.
 fn model(entries: &[AccessControlEntry], user: &str, operation: Operation, topic: &str) -> bool {
-    let about = |entry: &&AccessControlEntry| {
+    let matches_topic = |entry: &&AccessControlEntry| {
         let name = entry.resource_name.as_str();
         match entry.pattern_type {
             3 => name == topic || name == "*",
@@ -143,16 +163,19 @@ fn model(entries: &[AccessControlEntry], user: &str, operation: Operation, topic
     let user = format!("User:{user}");
     let for_user = entries
         .iter()
-        .filter(about)
+        .filter(matches_topic)
         .filter(|entry| entry.principal == user || entry.principal == "User:*")
         .filter(|entry| entry.host == "*" || entry.host == HOST.to_string());
+
     let (denies, allows): (Vec<_>, Vec<_>) = for_user.partition(|entry| entry.permission_type == 2);
-    let is = |entry: &&AccessControlEntry| [2, operation.id()].contains(&entry.operation);
-    if denies.iter().any(is) {
+    let names_operation =
+        |entry: &&AccessControlEntry| [2, operation.id()].contains(&entry.operation);
+    if denies.iter().any(names_operation) {
         return false;
     }
+
     let includes = |entry: &&AccessControlEntry| {
-        is(entry)
+        names_operation(entry)
             || operation == Operation::Describe && [3, 4, 6, 7].contains(&entry.operation)
             || operation == Operation::DescribeConfigs && entry.operation == 11
     };
@@ -168,8 +191,8 @@ fn any_entry() -> impl Strategy<Value = String> {
         words(&["a", "b", "ab", "abc", "a*", "ab*", "abc*", "b*", "*", "ä*", "äb"]),
         words(&["*", "10.0.0.1", "10.0.0.2"]),
     )
-        .prop_map(|(says, who, operation, name, host)| {
-            format!("{says} {who} {operation} Topic {name} {host}")
+        .prop_map(|(permission, principal, operation, name, host)| {
+            format!("{permission} {principal} {operation} Topic {name} {host}")
         })
 }
 
@@ -178,11 +201,12 @@ proptest! {
     fn any_set_of_entries_decides_as_the_model_does(texts in prop::collection::vec(any_entry(), 0..12)) {
         let all: Vec<_> = texts.iter().zip(1..).map(|(text, id)| entry(id, text)).collect();
         let rules = Authorizer::new(AuthorizerConfig::default(), all.iter());
+
         for user in ["a", "b", "c"] {
             for topic in ["a", "b", "ab", "abc", "abcd", "ac", "ba", "äb", "c"] {
                 for operation in Operation::ALL {
                     let expected = model(&all, user, *operation, topic);
-                    let reported = may(&rules, user, *operation, topic);
+                    let reported = is_authorized(&rules, user, *operation, topic);
                     prop_assert_eq!(reported, expected, "{} {:?} {}", user, operation, topic);
                 }
             }

@@ -119,9 +119,9 @@ impl ConfigKey {
     /// ". An empty value and the default value enable nothing.
     pub fn promise(&self, value: &str) -> Option<&'static str> {
         let Status::Promise(promise) = self.status else { return None };
-        let requests_for_nothing = value.trim().is_empty()
+        let enables_nothing = value.trim().is_empty()
             || self.default.is_some_and(|default| self.plain(value) == self.plain(default));
-        (!requests_for_nothing).then_some(promise)
+        if enables_nothing { None } else { Some(promise) }
     }
 
     /// Normalizes a value the way Kafka reports it: `TRUE` becomes `true`, `a , b` becomes `a,b`,
@@ -179,17 +179,20 @@ impl ConfigKey {
     }
 
     /// Returns Kafka's error message for a value that [`Self::check`] rejected with the error
-    /// `right`.
-    pub fn complaint(&self, value: &str, right: &str) -> String {
+    /// `expected`.
+    pub fn complaint(&self, value: &str, expected: &str) -> String {
         let name = self.name;
         let shown = if self.is_sensitive() { "[hidden]" } else { value };
         if self.promise(value).is_some() && self.check_form(value).is_ok() {
-            return format!("configuration '{name}' is '{shown}', must be {right}");
+            return format!("configuration '{name}' is '{shown}', must be {expected}");
         }
+
         let integer = value.trim().parse::<i64>().ok();
         let (kind, is_of_type) = match self.kind {
-            ConfigKind::Int => ("INT", integer.is_some_and(|it| i32::try_from(it).is_ok())),
-            ConfigKind::Short => ("SHORT", integer.is_some_and(|it| i16::try_from(it).is_ok())),
+            ConfigKind::Int => ("INT", integer.is_some_and(|number| i32::try_from(number).is_ok())),
+            ConfigKind::Short => {
+                ("SHORT", integer.is_some_and(|number| i16::try_from(number).is_ok()))
+            }
             ConfigKind::Long => ("LONG", integer.is_some()),
             ConfigKind::Double => ("DOUBLE", value.trim().parse::<f64>().is_ok()),
             ConfigKind::Boolean => ("BOOLEAN", false),
@@ -197,13 +200,14 @@ impl ConfigKey {
                 ("", true)
             }
         };
-        let why = match self.rule {
+
+        let reason = match self.rule {
             _ if self.kind == ConfigKind::Boolean => {
                 "Expected value to be either true or false".to_owned()
             }
             _ if !is_of_type => format!("Not a number of type {kind}"),
             Rule::AtLeast(min) => format!("Value must be at least {min}"),
-            Rule::Between(min, _) if integer.is_some_and(|it| it < min) => {
+            Rule::Between(min, _) if integer.is_some_and(|number| number < min) => {
                 format!("Value must be at least {min}")
             }
             Rule::Between(_, max) => format!("Value must be no more than {max}"),
@@ -225,9 +229,9 @@ impl ConfigKey {
             | Rule::NotEmpty
             | Rule::Set(_)
             | Rule::SetNotEmpty(_)
-            | Rule::ThrottledReplicas => format!("must be {right}"),
+            | Rule::ThrottledReplicas => format!("must be {expected}"),
         };
-        format!("Invalid value {shown} for configuration {name}: {why}")
+        format!("Invalid value {shown} for configuration {name}: {reason}")
     }
 
     fn check_integer(&self, value: &str, type_min: i64, type_max: i64) -> Result<(), String> {
@@ -244,6 +248,7 @@ impl ConfigKey {
             | Rule::SetNotEmpty(_)
             | Rule::ThrottledReplicas => (type_min, type_max, None),
         };
+
         match value.parse::<i64>() {
             Ok(number) if (min..=max).contains(&number) || or == Some(number) => Ok(()),
             Ok(_) | Err(_) => Err(match or {
@@ -273,6 +278,7 @@ impl ConfigKey {
             | Rule::SetNotEmpty(_)
             | Rule::ThrottledReplicas => (f64::MIN, f64::MAX),
         };
+
         match number {
             Some(number) if (min..=max).contains(&number) => Ok(()),
             Some(_) => Err(format!("a number from {min} to {max}")),
@@ -281,10 +287,10 @@ impl ConfigKey {
     }
 
     fn check_text(&self, value: &str) -> Result<(), String> {
-        let (right, what) = match self.rule {
+        let (is_valid, expected) = match self.rule {
             Rule::OneOf(allowed) => (allowed.contains(&value), one_of(allowed)),
             Rule::OneOfAnyCase(allowed) => {
-                (allowed.iter().any(|one| one.eq_ignore_ascii_case(value)), one_of(allowed))
+                (allowed.iter().any(|choice| choice.eq_ignore_ascii_case(value)), one_of(allowed))
             }
             Rule::NotEmpty => (!value.is_empty(), "a non-empty string".to_owned()),
             Rule::Any
@@ -296,7 +302,8 @@ impl ConfigKey {
             | Rule::SetNotEmpty(_)
             | Rule::ThrottledReplicas => (true, String::new()),
         };
-        if right { Ok(()) } else { Err(what) }
+
+        if is_valid { Ok(()) } else { Err(expected) }
     }
 
     fn check_list(&self, value: &str) -> Result<(), String> {
@@ -314,6 +321,7 @@ impl ConfigKey {
             | Rule::OneOfAnyCase(_)
             | Rule::NotEmpty => return Ok(()),
         };
+
         if values.is_empty() && !empty_allowed {
             return Err("a list that is not empty".to_owned());
         }
@@ -339,12 +347,12 @@ fn one_of(allowed: &[&str]) -> String {
 }
 
 fn check_throttled(values: &[&str]) -> Result<(), String> {
-    let pair = |value: &&str| {
+    let is_pair = |value: &&str| {
         value.split_once(':').is_some_and(|(partition, broker)| {
             partition.parse::<u32>().is_ok() && broker.parse::<u32>().is_ok()
         })
     };
-    if values.is_empty() || *values == ["*"] || values.iter().all(pair) {
+    if values.is_empty() || *values == ["*"] || values.iter().all(is_pair) {
         Ok(())
     } else {
         Err("a comma-separated list of partition:broker pairs, or *".to_owned())
@@ -356,6 +364,7 @@ fn double_text(value: f64) -> String {
     if value == 0.0 || (1e-3..1e7).contains(&value.abs()) || !value.is_finite() {
         return format!("{value:?}");
     }
+
     let text = format!("{value:e}");
     match text.split_once('e') {
         Some((digits, power)) if digits.contains('.') => format!("{digits}E{power}"),
@@ -409,7 +418,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_are_told_as_kafka_tells_them() {
+    fn values_are_normalized_as_in_kafka() {
         let key = |kind, rule| ConfigKey {
             name: "name",
             kind,
@@ -419,6 +428,7 @@ mod tests {
             status: Status::Used,
             doc: "",
         };
+
         // The expected values come from DescribeConfigs of Kafka 4.3.1 and `Double.toString`.
         for (kind, rule, value, reported) in [
             (ConfigKind::Boolean, Rule::Any, " TRUE ", "true"),

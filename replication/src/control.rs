@@ -127,10 +127,12 @@ pub struct Voter {
 pub fn kraft_voters(voters: &[Voter]) -> ControlRecord {
     let mut value = Writer::new();
     value.i16(0);
+
     value.compact_array_count(Some(voters.len()));
     for voter in voters {
         value.i32(voter.id.0);
         value.uuid(voter.directory_id);
+
         value.compact_array_count(Some(voter.endpoints.len()));
         for (name, host, port) in &voter.endpoints {
             value.compact_nullable_string(Some(name));
@@ -138,11 +140,13 @@ pub fn kraft_voters(voters: &[Voter]) -> ControlRecord {
             value.u16(*port);
             value.no_tagged_fields();
         }
+
         value.i16(voter.kraft_versions.0);
         value.i16(voter.kraft_versions.1);
-        value.no_tagged_fields();
-        value.no_tagged_fields();
+        value.no_tagged_fields(); // These end the version range.
+        value.no_tagged_fields(); // These end the voter.
     }
+
     value.no_tagged_fields();
     ControlRecord { key: key(ControlType::KraftVoters), value: value.into_vec() }
 }
@@ -152,6 +156,7 @@ pub fn read_kraft_voters(value: &[u8]) -> Result<Vec<Voter>, WireError> {
     let mut reader = Reader::new(value);
     let reader = &mut reader;
     let _version = reader.i16()?;
+
     let voters = field::read_array(reader, Form::Compact, VOTER_BYTES_MIN, |reader| {
         let id = BrokerId(reader.i32()?);
         let directory_id = reader.uuid()?;
@@ -162,11 +167,13 @@ pub fn read_kraft_voters(value: &[u8]) -> Result<Vec<Voter>, WireError> {
             reader.skip_tagged_fields()?;
             Ok((name, host, port))
         })?;
+
         let kraft_versions = (reader.i16()?, reader.i16()?);
-        reader.skip_tagged_fields()?;
-        reader.skip_tagged_fields()?;
+        reader.skip_tagged_fields()?; // These end the version range.
+        reader.skip_tagged_fields()?; // These end the voter.
         Ok(Voter { id, directory_id, endpoints, kraft_versions })
     })?;
+
     reader.skip_tagged_fields()?;
     Ok(voters)
 }
@@ -187,6 +194,7 @@ pub fn leader_change(
     let mut value = Writer::new();
     value.i16(0);
     value.i32(leader.0);
+
     for ids in [voters, granting] {
         value.compact_array_count(Some(ids.len()));
         for voter in ids {
@@ -194,6 +202,7 @@ pub fn leader_change(
             value.no_tagged_fields();
         }
     }
+
     value.no_tagged_fields();
     ControlRecord { key: key(ControlType::LeaderChange), value: value.into_vec() }
 }
@@ -214,15 +223,18 @@ mod tests {
         assert_eq!(hex(&header.key), "00000003");
         assert_eq!(hex(&header.value), "0000000001a200acf32200");
         assert_eq!(read_snapshot_header(&header.value), Ok(0x01a2_00ac_f322));
+
         let footer = snapshot_footer();
         assert_eq!(hex(&footer.key), "00000004");
         assert_eq!(hex(&footer.value), "000000");
+
         let version = kraft_version(1);
         assert_eq!(
             (hex(&version.key), hex(&version.value)),
             ("00000005".into(), "0000000100".into())
         );
         assert_eq!(read_kraft_version(&version.value), Ok(1));
+
         let voter = Voter {
             id: BrokerId(1),
             directory_id: Uuid(0xcee9_4e23_ab8a_4419_8172_b5bc_4090_8a69),
@@ -236,6 +248,7 @@ mod tests {
             "00000200000001cee94e23ab8a44198172b5bc40908a69020b434f4e54524f4c4c45520a3132372e302e30\
              2e3171a50000000001000000"
         );
+
         let leader = leader_change(BrokerId(1), &[BrokerId(1)], &[BrokerId(1)]);
         assert_eq!(hex(&leader.key), "00000002");
         assert_eq!(hex(&leader.value), "00000000000102000000010002000000010000");

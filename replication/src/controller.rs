@@ -70,6 +70,8 @@ pub use tokens::{
 };
 pub use topics::{CreatedTopic, NewTopic, TopicRef, create_topics, delete_topics};
 
+use std::collections::BTreeMap;
+
 use millrace_wire::TooLong;
 
 use crate::config_key::ConfigTables;
@@ -192,12 +194,22 @@ impl Refusal {
 pub type Meter<'a> = &'a mut dyn FnMut(usize) -> bool;
 
 /// Rejects the operation if it would exceed the client's mutation quota.
-fn measure(meter: Meter<'_>, partitions: usize) -> Result<(), Refusal> {
+fn check_mutation_quota(meter: Meter<'_>, partitions: usize) -> Result<(), Refusal> {
     if meter(partitions) {
         return Ok(());
     }
-    let why = "the client has created and deleted partitions faster than its quota allows";
-    Err(Refusal::new(RefusalKind::ThrottlingQuotaExceeded, why))
+
+    let message = "the client has created and deleted partitions faster than its quota allows";
+    Err(Refusal::new(RefusalKind::ThrottlingQuotaExceeded, message))
+}
+
+/// Counts how often each key occurs, so that all duplicates in a request can be rejected.
+fn count_occurrences<K: Ord>(keys: impl Iterator<Item = K>) -> BTreeMap<K, usize> {
+    let mut counts = BTreeMap::new();
+    for key in keys {
+        *counts.entry(key).or_default() += 1;
+    }
+    counts
 }
 
 impl std::fmt::Display for Refusal {
@@ -233,6 +245,11 @@ pub enum Mode {
 }
 
 impl<T> Decision<T> {
+    /// Returns an empty decision with room for the results of `items` items.
+    fn with_capacity(items: usize) -> Self {
+        Self { records: Vec::new(), responses: Vec::with_capacity(items) }
+    }
+
     /// Discards the records if the request is only validated.
     fn in_mode(mut self, mode: Mode) -> Self {
         if mode == Mode::Validate {

@@ -163,7 +163,7 @@ impl Image {
 
     /// Returns the registrations of brokers that are neither fenced nor shutting down.
     pub fn live_brokers(&self) -> impl DoubleEndedIterator<Item = &BrokerRegistration> {
-        self.brokers().filter(|broker| !broker.fenced && !broker.in_controlled_shutdown)
+        self.brokers().filter(|broker| broker.is_live())
     }
 
     /// All controllers' registrations, by id.

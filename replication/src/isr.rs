@@ -29,7 +29,7 @@ struct Follower {
     end: i64,
     /// The leader's log end offset at an earlier fetch, whose time is `fetched_ms`. A follower that
     /// reaches this offset was caught up as of that time.
-    end_then: i64,
+    leader_end_at_fetch: i64,
     fetched_ms: u64,
     /// The last time at which the follower was fully caught up, in ms.
     caught_up_ms: u64,
@@ -120,26 +120,32 @@ impl Leading {
             // An AlterPartition response has already delivered a newer state.
             return;
         }
+
         if partition.partition_epoch > self.partition_epoch {
-            (self.proposed, self.is_waiting) = (None, false);
+            self.proposed = None;
+            self.is_waiting = false;
         }
         self.partition_epoch = partition.partition_epoch;
+
         // A follower that left the ISR must fetch again before it rejoins: its disk may have failed since.
         for id in self.isr.iter().filter(|id| !partition.isr.contains(id)) {
             if let Some(follower) = self.followers.get_mut(id) {
-                (follower.caught_up_ms, follower.fetched_ms, follower.is_idle) = (0, 0, false);
+                follower.caught_up_ms = 0;
+                follower.fetched_ms = 0;
+                follower.is_idle = false;
             }
         }
         self.isr.clone_from(&partition.isr);
         self.is_recovering = partition.leader_recovery_state != 0;
+
         let others = partition.replicas.iter().filter(|id| **id != self.me);
-        let known = std::mem::take(&mut self.followers);
+        let previous = std::mem::take(&mut self.followers);
         for id in others {
             // A new ISR member counts as just caught up. Nothing is known about other new replicas.
             let in_sync = Follower { end: -1, caught_up_ms: now_ms, ..Follower::default() };
             let unknown = Follower { end: -1, broker_epoch: -1, ..Follower::default() };
             let new = if self.isr.contains(id) { in_sync } else { unknown };
-            self.followers.insert(*id, known.get(id).copied().unwrap_or(new));
+            self.followers.insert(*id, previous.get(id).copied().unwrap_or(new));
         }
     }
 
@@ -148,22 +154,24 @@ impl Leading {
     /// Returns `false` if the broker is not a replica of the partition.
     pub fn on_fetch(&mut self, fetched: Fetched, end: i64, now_ms: u64) -> bool {
         let Some(follower) = self.followers.get_mut(&fetched.broker) else { return false };
+
         follower.is_idle = fetched.offset >= end;
         if follower.is_idle {
             follower.caught_up_ms = now_ms;
-        } else if follower.fetched_ms > 0 && fetched.offset >= follower.end_then {
+        } else if follower.fetched_ms > 0 && fetched.offset >= follower.leader_end_at_fetch {
             follower.caught_up_ms = follower.caught_up_ms.max(follower.fetched_ms);
         }
         follower.end = fetched.offset;
-        (follower.broker_epoch, follower.log_start) = (fetched.broker_epoch, fetched.log_start);
+        follower.broker_epoch = fetched.broker_epoch;
+        follower.log_start = fetched.log_start;
 
         // Producers may keep more in flight than one fetch returns. A member of the ISR then never
         // reaches the end that its previous fetch saw, however briefly each record waits for it.
-        let is_on_its_way = follower.fetched_ms > 0
-            && fetched.offset < follower.end_then.min(end)
+        let is_catching_up = follower.fetched_ms > 0
+            && fetched.offset < follower.leader_end_at_fetch.min(end)
             && self.isr.contains(&fetched.broker);
-        if !is_on_its_way {
-            follower.end_then = end;
+        if !is_catching_up {
+            follower.leader_end_at_fetch = end;
             follower.fetched_ms = now_ms;
         }
         true
@@ -174,7 +182,7 @@ impl Leading {
     ///
     /// `fetched_ms` returns the time of a broker's latest fetch of any partition.
     pub fn on_idle_fetches(&mut self, end: i64, fetched_ms: impl Fn(BrokerId) -> u64) {
-        for (id, follower) in self.followers.iter_mut().filter(|(_, it)| it.is_idle) {
+        for (id, follower) in self.followers.iter_mut().filter(|(_, follower)| follower.is_idle) {
             follower.caught_up_ms = follower.caught_up_ms.max(fetched_ms(*id));
             follower.is_idle = follower.end >= end;
         }
@@ -196,8 +204,8 @@ impl Leading {
     ///
     /// `log_start` is the leader's log start offset.
     pub fn deleted_to(&self, image: &Image, log_start: i64) -> i64 {
-        let living = self.followers.iter().filter(|(id, _)| is_living(image, **id));
-        living.map(|(_, follower)| follower.log_start).fold(log_start, i64::min)
+        let unfenced = self.followers.iter().filter(|(id, _)| is_unfenced(image, **id));
+        unfenced.map(|(_, follower)| follower.log_start).fold(log_start, i64::min)
     }
 
     /// Selects a preferred read replica: an in-sync follower in the same rack as broker `near` that
@@ -205,9 +213,13 @@ impl Leading {
     pub fn replica_near(&self, image: &Image, near: BrokerId, offset: i64) -> Option<BrokerId> {
         let rack = |id| image.broker(id).and_then(|broker| broker.rack.as_deref());
         let wanted = rack(near)?;
+
         let is_near = |(id, follower): &(&BrokerId, &Follower)| {
-            let has_it = follower.log_start <= offset && follower.end >= offset;
-            has_it && rack(**id) == Some(wanted) && self.isr.contains(id) && is_living(image, **id)
+            let has_offset = follower.log_start <= offset && follower.end >= offset;
+            has_offset
+                && rack(**id) == Some(wanted)
+                && self.isr.contains(id)
+                && is_unfenced(image, **id)
         };
         let near = self.followers.iter().filter(is_near);
         near.max_by_key(|(_, follower)| follower.end).map(|(id, _)| *id)
@@ -238,16 +250,19 @@ impl Leading {
         if self.is_under_min_isr(min_isr) {
             return None;
         }
+
         let mut smallest = end;
         for (id, follower) in &self.followers {
             let is_joining = || {
-                let is_near = now_ms.saturating_sub(follower.caught_up_ms) <= lag_ms_max;
-                is_near && follower.caught_up_ms > 0 && is_eligible(image, *id, follower)
+                let is_recent = now_ms.saturating_sub(follower.caught_up_ms) <= lag_ms_max;
+                is_recent && follower.caught_up_ms > 0 && is_eligible(image, *id, follower)
             };
             if self.maximal_isr().any(|member| member == *id) || is_joining() {
                 smallest = smallest.min(follower.end);
             }
         }
+
+        // A member that has not fetched yet has the offset -1.
         (smallest >= 0).then_some(smallest)
     }
 
@@ -257,9 +272,13 @@ impl Leading {
     /// A follower that has not fetched in this epoch lags by the whole log, unless it is in the
     /// ISR.
     pub fn lag(&self, log: Range<i64>) -> u64 {
-        let reported =
-            self.followers.iter().filter(|(id, it)| it.end >= 0 || !self.isr.contains(id));
-        let slowest = reported.map(|(_, it)| it.end.max(log.start)).min().unwrap_or(log.end);
+        let reported = self
+            .followers
+            .iter()
+            .filter(|(id, follower)| follower.end >= 0 || !self.isr.contains(id));
+        let slowest =
+            reported.map(|(_, follower)| follower.end.max(log.start)).min().unwrap_or(log.end);
+        // A follower can be ahead of a new leader, which is no lag.
         u64::try_from(log.end - slowest).unwrap_or(0)
     }
 
@@ -290,7 +309,8 @@ impl Leading {
         if self.proposed.is_some() || self.is_waiting {
             return None;
         }
-        let is_late = |id: &BrokerId| {
+
+        let is_lagging = |id: &BrokerId| {
             self.followers.get(id).is_some_and(|follower| {
                 follower.end != end && now_ms.saturating_sub(follower.caught_up_ms) > lag_ms_max
             })
@@ -299,22 +319,26 @@ impl Leading {
             // With a stalled high watermark, a follower that was just removed for lagging would
             // otherwise rejoin.
             !self.isr.contains(id)
-                && !is_late(id)
+                && !is_lagging(id)
                 && follower.fetched_ms > 0
                 && follower.end >= high_watermark.max(self.epoch_start)
                 && is_eligible(image, *id, follower)
         };
-        let may_grow = !self.is_recovering && !self.isr.iter().any(is_late);
-        let joining = self.followers.iter().filter(|(id, it)| may_grow && joins(id, it));
+
+        // A proposal either shrinks the ISR, reports the end of a recovery, or grows the ISR.
+        let may_grow = !self.is_recovering && !self.isr.iter().any(is_lagging);
+        let joining =
+            self.followers.iter().filter(|(id, follower)| may_grow && joins(id, follower));
         if may_grow && joining.clone().next().is_none() {
             return None;
         }
-        let staying = self.isr.iter().filter(|id| !is_late(id));
+
+        let staying = self.isr.iter().filter(|id| !is_lagging(id));
         let isr: Vec<BrokerId> = staying.chain(joining.map(|(id, _)| id)).copied().collect();
         let epoch_of = |id: &BrokerId| {
-            let known = self.followers.get(id).map_or(-1, |follower| follower.broker_epoch);
+            let fetched = self.followers.get(id).map_or(-1, |follower| follower.broker_epoch);
             let registered = image.broker(*id).map_or(-1, |broker| broker.epoch);
-            (*id, if known > 0 { known } else { registered })
+            (*id, if fetched > 0 { fetched } else { registered })
         };
         let proposal = Proposal {
             leader_epoch: self.leader_epoch,
@@ -335,6 +359,7 @@ impl Leading {
         if partition_epoch != self.partition_epoch {
             return;
         }
+
         self.is_waiting = is_final;
         if !is_final {
             self.proposed = None;
@@ -342,7 +367,7 @@ impl Leading {
     }
 }
 
-fn is_living(image: &Image, id: BrokerId) -> bool {
+fn is_unfenced(image: &Image, id: BrokerId) -> bool {
     image.broker(id).is_some_and(|broker| !broker.fenced)
 }
 
@@ -350,8 +375,8 @@ fn is_living(image: &Image, id: BrokerId) -> bool {
 /// registered epoch.
 fn is_eligible(image: &Image, id: BrokerId, follower: &Follower) -> bool {
     image.broker(id).is_some_and(|broker| {
-        let is_known = follower.broker_epoch < 0 || follower.broker_epoch == broker.epoch;
-        !broker.fenced && !broker.in_controlled_shutdown && is_known
+        let has_epoch = follower.broker_epoch < 0 || follower.broker_epoch == broker.epoch;
+        !broker.fenced && !broker.in_controlled_shutdown && has_epoch
     })
 }
 
@@ -370,7 +395,8 @@ mod tests {
     fn image(fenced: &[i32]) -> std::sync::Arc<Image> {
         let mut draft = ImageDraft::new(&Image::empty());
         for id in 1..=3 {
-            let (broker_id, broker_epoch) = (BrokerId(id), i64::from(id) * 10);
+            let broker_id = BrokerId(id);
+            let broker_epoch = i64::from(id) * 10;
             let register = Record::RegisterBroker(RegisterBrokerRecord {
                 broker_id,
                 is_migrating_zk_broker: false,
@@ -385,6 +411,7 @@ mod tests {
                 cordoned_log_dirs: None,
             });
             draft.replay(0, &register).expect("it is the first");
+
             if !fenced.contains(&id) {
                 let change = BrokerRegistrationChangeRecord {
                     broker_id,
@@ -441,16 +468,18 @@ mod tests {
     }
 
     #[test]
-    fn who_is_put_out_stays_out_until_it_fetches() {
+    fn lagging_follower_stays_out_until_it_fetches() {
         let image = image(&[]);
         let mut leading = Leading::new(ME, &partition(&[1, 2], 0), 100, 1);
         fetch(&mut leading, 2, 100, 100, 1);
         let propose = |leading: &mut Leading| {
             leading.propose(&image, (150, 100), (500, LAG)).as_ref().map(ids)
         };
+
         assert_eq!(propose(&mut leading), Some(vec![1]));
         leading.on_partition(&partition(&[1], 1), 500);
         assert_eq!(propose(&mut leading), None);
+
         fetch(&mut leading, 2, 150, 150, 500);
         assert_eq!(propose(&mut leading), Some(vec![1, 2]));
     }
@@ -460,9 +489,11 @@ mod tests {
         let image = image(&[]);
         let mut leading = Leading::new(ME, &partition(&[1, 2], 0), 100, 1);
         fetch(&mut leading, 2, 100, 100, 2);
+
         leading.on_partition(&partition(&[1], 1), 3);
         assert_eq!(leading.propose(&image, (100, 100), (4, LAG)), None);
         assert_eq!(leading.high_watermark(&image, 150, 1, (4, LAG)), Some(150));
+
         fetch(&mut leading, 2, 150, 150, 5);
         assert!(leading.propose(&image, (150, 150), (5, LAG)).is_some());
     }
@@ -472,6 +503,7 @@ mod tests {
         let mut leading = Leading::new(ME, &partition(&[1, 2, 3], 0), 100, 1);
         fetch(&mut leading, 2, 100, 100, 1);
         fetch(&mut leading, 3, 100, 100, 1);
+
         // Broker 2 keeps fetching other partitions, and broker 3 has stalled.
         let propose = |leading: &mut Leading, end, now| {
             leading.on_idle_fetches(end, |id| if id.0 == 2 { now } else { 1 });
@@ -479,34 +511,38 @@ mod tests {
         };
         assert_eq!(propose(&mut leading, 100, 500), None);
         assert_eq!(propose(&mut leading, 101, 900), Some(vec![1, 2]));
+
         leading.on_partition(&partition(&[1, 2], 1), 900);
         assert_eq!(propose(&mut leading, 101, 900 + LAG), None);
         assert_eq!(propose(&mut leading, 101, 901 + LAG), Some(vec![1]));
     }
 
     #[test]
-    fn consumers_read_what_all_in_sync_have() {
+    fn high_watermark_is_the_lowest_end_in_the_isr() {
         let image = image(&[]);
         let mut leading = Leading::new(ME, &partition(&[1, 2, 3], 0), 100, 1);
-        let mark =
+        let high_watermark =
             |leading: &Leading, min_isr| leading.high_watermark(&image, 150, min_isr, (2, LAG));
-        assert_eq!(mark(&leading, 1), None, "nobody has said how far it is");
+        assert_eq!(high_watermark(&leading, 1), None, "no follower has fetched");
+
         fetch(&mut leading, 2, 150, 150, 2);
         fetch(&mut leading, 3, 120, 150, 2);
-        assert_eq!(mark(&leading, 1), Some(120));
+        assert_eq!(high_watermark(&leading, 1), Some(120));
+
         // With one replica in sync and a minimum of two, the high watermark does not advance.
         leading.on_partition(&partition(&[1], 1), 2);
-        assert_eq!(mark(&leading, 2), None);
+        assert_eq!(high_watermark(&leading, 2), None);
         assert!(leading.is_under_min_isr(2) && !leading.is_under_min_isr(1));
     }
 
     /// This covers the scenario of KAFKA-15021.
     #[test]
-    fn who_is_fenced_holds_nobody_up() {
+    fn fenced_follower_does_not_hold_back_the_high_watermark() {
         let mut leading = Leading::new(ME, &partition(&[1, 2, 3], 0), 100, 1);
         fetch(&mut leading, 3, 100, 100, 2);
         fetch(&mut leading, 2, 150, 150, 3);
         leading.on_partition(&partition(&[1, 2], 1), 3);
+
         assert_eq!(leading.high_watermark(&image(&[3]), 150, 2, (4, LAG)), Some(150));
     }
 
@@ -521,28 +557,31 @@ mod tests {
     }
 
     #[test]
-    fn consumers_are_sent_to_who_is_near_and_has_it() {
+    fn read_replica_is_in_the_same_rack_in_sync_and_has_the_offset() {
         let mut leading = Leading::new(ME, &partition(&[1, 2, 3], 0), 100, 1);
         fetch(&mut leading, 2, 90, 100, 2);
         fetch(&mut leading, 3, 100, 100, 2);
+
         let near = |leading: &Leading, id, offset| {
             leading.replica_near(&image(&[]), BrokerId(id), offset).map(|id| id.0)
         };
         assert_eq!(near(&leading, 3, 95), Some(3));
         assert_eq!(near(&leading, 2, 90), Some(2));
         assert_eq!(near(&leading, 2, 91), None, "it has not got that yet");
+
         leading.on_partition(&partition(&[1, 2], 1), 3);
         assert_eq!(near(&leading, 3, 95), None, "it is not in sync");
     }
 
     #[test]
-    fn records_are_deleted_once_all_who_live_have_no_more_of_them() {
+    fn low_watermark_is_the_lowest_log_start_of_unfenced_replicas() {
         let mut leading = Leading::new(ME, &partition(&[1, 2, 3], 0), 100, 1);
         let deletes = |leading: &mut Leading, id, log_start| {
             let broker_epoch = i64::from(id) * 10;
             let fetched = Fetched { broker: BrokerId(id), broker_epoch, offset: 100, log_start };
             leading.on_fetch(fetched, 100, 2);
         };
+
         deletes(&mut leading, 2, 40);
         assert_eq!(leading.deleted_to(&image(&[]), 40), 0, "3 has everything");
         assert_eq!(leading.deleted_to(&image(&[3]), 40), 40, "3 is away");
@@ -551,7 +590,7 @@ mod tests {
     }
 
     #[test]
-    fn who_lags_leaves_by_time_and_not_by_records() {
+    fn follower_leaves_the_isr_by_time_and_not_by_offset_lag() {
         let image = image(&[]);
         let mut leading = Leading::new(ME, &partition(&[1, 2, 3], 7), 0, 1);
         // Under steady load no follower ever reaches the log end, but broker 2 still keeps up.
@@ -559,6 +598,7 @@ mod tests {
             let end = i64::try_from(step * 10).unwrap();
             fetch(&mut leading, 2, end - 10, end, step * 10);
         }
+
         let proposal = leading.propose(&image, (200, 0), (201, LAG)).expect("3 never came");
         assert_eq!(ids(&proposal), [1, 2]);
         assert_eq!((proposal.leader_epoch, proposal.partition_epoch), (5, 7));
@@ -569,7 +609,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newcomer_needs_the_epochs_start_and_the_registration() {
+    fn joining_follower_needs_the_epoch_start_and_a_current_registration() {
         let mut leading = Leading::new(ME, &partition(&[1], 0), 100, 1);
         fetch(&mut leading, 2, 99, 150, 2);
         assert_eq!(
@@ -577,11 +617,14 @@ mod tests {
             None,
             "below the epoch's start"
         );
+
         fetch(&mut leading, 2, 100, 150, 3);
         assert_eq!(leading.propose(&image(&[2]), (150, 50), (3, LAG)), None, "fenced");
+
         let stale = Fetched { broker: BrokerId(2), broker_epoch: 19, offset: 100, log_start: 0 };
         leading.on_fetch(stale, 150, 3);
         assert_eq!(leading.propose(&image(&[]), (150, 50), (3, LAG)), None, "an earlier process");
+
         fetch(&mut leading, 2, 100, 150, 4);
         let proposal = leading.propose(&image(&[]), (150, 50), (4, LAG)).expect("it may join");
         assert_eq!(ids(&proposal), [1, 2]);
@@ -590,31 +633,34 @@ mod tests {
     }
 
     #[test]
-    fn what_a_new_leader_could_not_write_counts_for_nobody() {
+    fn failed_write_lowers_follower_ends_and_the_epoch_start() {
         let image = image(&[]);
         let mut leading = Leading::new(ME, &partition(&[1, 2], 0), 7, 1);
         fetch(&mut leading, 2, 7, 3, 2);
         leading.on_end_fallen(3);
         assert_eq!(leading.high_watermark(&image, 5, 2, (3, LAG)), Some(3), "2 has other records");
+
         fetch(&mut leading, 3, 3, 3, 3);
         let proposal = leading.propose(&image, (3, 3), (3, LAG));
         assert_eq!(proposal.as_ref().map(ids), Some(vec![1, 2, 3]), "the epoch begins at 3");
     }
 
     #[test]
-    fn an_older_state_is_passed_over_and_a_refusal_waits_for_news() {
+    fn older_state_is_ignored_and_a_final_refusal_waits_for_newer_metadata() {
         let image = image(&[]);
         let mut leading = Leading::new(ME, &partition(&[1, 2], 4), 0, 1);
         leading.on_partition(&partition(&[1, 2, 3], 3), 1);
         assert_eq!(leading.isr(), [BrokerId(1), BrokerId(2)]);
+
         fetch(&mut leading, 2, 10, 10, 2);
         fetch(&mut leading, 3, 10, 10, 2);
         assert!(leading.propose(&image, (10, 10), (2, LAG)).is_some());
         leading.on_refused(4, true);
         assert_eq!(leading.propose(&image, (10, 10), (3, LAG)), None);
+
         leading.on_partition(&partition(&[1, 2], 5), 3);
         leading.on_refused(4, true);
         let proposal = leading.propose(&image, (10, 10), (3, LAG));
-        assert!(proposal.is_some(), "the news came before the refusal");
+        assert!(proposal.is_some(), "the newer state arrived before the refusal");
     }
 }

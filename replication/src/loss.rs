@@ -75,8 +75,8 @@ impl Losses {
     /// Reads the losses of a partition. Nearly all partitions have none.
     pub fn of(image: &Image, topic: &str, index: i32) -> Self {
         let overrides = image.topic_config(topic);
-        let value = overrides.and_then(|it| it.get(&format!("{SETTING}{index}")));
-        value.map_or_else(Self::default, |it| Self::parse(it))
+        let value = overrides.and_then(|overrides| overrides.get(&format!("{SETTING}{index}")));
+        value.map_or_else(Self::default, |value| Self::parse(value))
     }
 
     /// Parses the value of the setting. Entries of an unknown form are ignored.
@@ -155,22 +155,24 @@ pub fn suspect(image: &Image, topic: &str, index: i32) -> Record {
 /// Returns the record that marks the share groups' state as lost, if a restored or recovered image
 /// lacks its topic. The groups' own records may be newer than the image, and refer to that state.
 pub fn suspect_share_state(image: &Image) -> Option<Record> {
-    let is_needed =
-        image.topic(OFFSETS_TOPIC).is_some() && image.topic(SHARE_STATE_TOPIC).is_none();
-    is_needed.then(|| {
-        Record::Config(ConfigRecord {
-            resource_type: ResourceType::Topic.id(),
-            resource_name: OFFSETS_TOPIC.to_owned(),
-            name: SHARE_STATE_SETTING.to_owned(),
-            value: Some(SUSPECTED.to_owned()),
-        })
-    })
+    if image.topic(OFFSETS_TOPIC).is_none() || image.topic(SHARE_STATE_TOPIC).is_some() {
+        return None;
+    }
+
+    Some(Record::Config(ConfigRecord {
+        resource_type: ResourceType::Topic.id(),
+        resource_name: OFFSETS_TOPIC.to_owned(),
+        name: SHARE_STATE_SETTING.to_owned(),
+        value: Some(SUSPECTED.to_owned()),
+    }))
 }
 
 /// Whether a partition of the share groups' state may lack what the groups have initialized.
 pub fn is_share_state_suspected(image: &Image, index: i32) -> bool {
     Losses::of(image, SHARE_STATE_TOPIC, index) != Losses::default()
-        || image.topic_config(OFFSETS_TOPIC).is_some_and(|it| it.contains_key(SHARE_STATE_SETTING))
+        || image
+            .topic_config(OFFSETS_TOPIC)
+            .is_some_and(|overrides| overrides.contains_key(SHARE_STATE_SETTING))
 }
 
 /// Returns the record that stores a report, unless the report is invalid, outdated or repeated.

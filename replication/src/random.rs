@@ -24,7 +24,7 @@ impl Random {
 
     /// Returns the next 32 random bits.
     pub fn u32(&mut self) -> u32 {
-        u32::try_from(self.u64() >> 32).unwrap_or(0)
+        (self.u64() >> 32) as u32
     }
 
     /// Returns a random (version 4) UUID that Kafka does not reserve.
@@ -34,6 +34,7 @@ impl Random {
     pub fn uuid(&mut self) -> millrace_wire::Uuid {
         loop {
             let bits = u128::from(self.u64()) << 64 | u128::from(self.u64());
+            // These bits hold the version and the variant (RFC 9562).
             let bits = bits & !(0xf << 76) | (0x4 << 76);
             let bits = bits & !(0x3 << 62) | (0x2 << 62);
             let id = millrace_wire::Uuid(bits);
@@ -50,7 +51,8 @@ mod tests {
 
     #[test]
     fn the_same_seed_gives_the_same_ids_and_they_are_version_4() {
-        let (mut a, mut b) = (Random::new(7), Random::new(7));
+        let mut a = Random::new(7);
+        let mut b = Random::new(7);
         for _ in 0..100 {
             let id = a.uuid();
             assert_eq!(id, b.uuid());

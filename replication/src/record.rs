@@ -22,15 +22,22 @@ pub const FRAME_VERSION: u32 = 1;
 ///
 /// In the node's own log, this means that the log is corrupt or was written by a newer Kafka. The
 /// broker must not start from such a log.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecordError {
     /// The bytes do not match the record type's schema.
+    #[error("metadata record: {0}")]
     Wire(WireError),
     /// The frame version is not [`FRAME_VERSION`].
+    #[error("metadata record: unsupported frame version {0}, expected 1")]
     FrameVersion(u32),
     /// The record type id is unknown.
+    #[error("metadata record: unknown type {0}")]
     UnknownType(u32),
     /// The record type is known, but this version of it is not.
+    #[error(
+        "metadata record of type {record_type}: unsupported version {version}, \
+         expected 0 to {version_max}"
+    )]
     UnknownVersion {
         /// The record's type number.
         record_type: u32,
@@ -40,6 +47,7 @@ pub enum RecordError {
         version_max: u32,
     },
     /// This many bytes follow the record's last field.
+    #[error("metadata record: {0} trailing bytes")]
     Trailing(usize),
 }
 
@@ -48,26 +56,6 @@ impl From<WireError> for RecordError {
         Self::Wire(error)
     }
 }
-
-impl std::fmt::Display for RecordError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Wire(error) => write!(f, "metadata record: {error}"),
-            Self::FrameVersion(version) => {
-                write!(f, "metadata record: unsupported frame version {version}, expected 1")
-            }
-            Self::UnknownType(id) => write!(f, "metadata record: unknown type {id}"),
-            Self::UnknownVersion { record_type, version, version_max } => write!(
-                f,
-                "metadata record of type {record_type}: unsupported version {version}, \
-                 expected 0 to {version_max}"
-            ),
-            Self::Trailing(bytes) => write!(f, "metadata record: {bytes} trailing bytes"),
-        }
-    }
-}
-
-impl std::error::Error for RecordError {}
 
 macro_rules! all_records {
     ($($variant:ident($body:ident) = $id:literal, $version_max:literal;)*) => {
@@ -195,6 +183,7 @@ impl Record {
                 30.. => 4,
             };
         }
+
         if matches!(self, Self::Partition(_) | Self::PartitionChange(_)) {
             return match metadata_version {
                 ..17 => 0,
@@ -202,6 +191,7 @@ impl Record {
                 23.. => 2,
             };
         }
+
         if let Self::BrokerRegistrationChange(change) = self {
             // Use the lowest version that has all the fields that are set.
             return match change {
@@ -211,6 +201,7 @@ impl Record {
                 _ => 0,
             };
         }
+
         // All other record types have only one version.
         self.version_max()
     }
@@ -222,6 +213,7 @@ impl Record {
         if frame != FRAME_VERSION {
             return Err(RecordError::FrameVersion(frame));
         }
+
         let record_type = reader.uvarint()?;
         let version = reader.uvarint()?;
         let record = Self::take(record_type, version, &mut reader)?;

@@ -82,6 +82,7 @@ impl LogSummary {
         if self.end < other.high_watermark {
             return false;
         }
+
         let shared = self.shared_end(other);
         let continues = shared >= other.end && self.end > other.end;
         let overrules = shared >= other.high_watermark || self.position().0 > other.position().0;
@@ -94,12 +95,13 @@ impl LogSummary {
         if self.epochs.is_empty() || other.epochs.is_empty() {
             return self.end.min(other.end);
         }
+
         let shared = |(epoch, _): &(i32, i64)| self.end_of(*epoch).min(other.end_of(*epoch));
         self.epochs.iter().rev().find_map(shared).unwrap_or(0)
     }
 
     fn end_of(&self, epoch: i32) -> Option<i64> {
-        let index = self.epochs.iter().position(|(known, _)| *known == epoch)?;
+        let index = self.epochs.iter().position(|(listed, _)| *listed == epoch)?;
         Some(self.epochs.get(index + 1).map_or(self.end, |(_, start)| *start))
     }
 }

@@ -8,6 +8,8 @@ use millrace_replication::{ConfigResource, Image, Record};
 use regex::{Regex, RegexBuilder};
 use serde::{Deserialize, Serialize};
 
+use crate::MirrorError;
+
 /// The size limit of the settings as JSON. It keeps a definition within one Kafka string.
 const SETTINGS_BYTES_MAX: usize = 24_000;
 
@@ -56,26 +58,30 @@ impl Settings {
 
     /// Validates the settings and compiles their patterns.
     pub fn check(&self) -> Result<Filter, String> {
-        let rules = [
-            (
-                !self.from.is_empty() && self.from.iter().all(|it| split_address(it).is_some()),
-                "the source's addresses must be HOST:PORT",
-            ),
-            (!self.topics.trim().is_empty(), "the topic pattern must not be empty"),
-            (!(1..1_000).contains(&self.throttle), "the throttle must be at least 1 kB/s"),
-            (
-                self.replication_factor.is_none_or(|it| it > 0),
-                "the replication factor must be at least 1",
-            ),
-            (
-                (100..=3_600_000).contains(&self.sync_interval_ms),
-                "the sync interval must be between 100 ms and one hour",
-            ),
-            (to_json(self).len() <= SETTINGS_BYTES_MAX, "the patterns must be shorter than 24 kB"),
-        ];
-        if let Some((_, rule)) = rules.iter().find(|(holds, _)| !holds) {
-            return Err((*rule).to_owned());
+        self.compile().map_err(|error| error.to_string())
+    }
+
+    pub(crate) fn compile(&self) -> Result<Filter, MirrorError> {
+        if self.from.is_empty() || self.from.iter().any(|address| split_address(address).is_none())
+        {
+            return Err(MirrorError::InvalidAddress);
         }
+        if self.topics.trim().is_empty() {
+            return Err(MirrorError::EmptyTopicPattern);
+        }
+        if (1..1_000).contains(&self.throttle) {
+            return Err(MirrorError::ThrottleTooLow);
+        }
+        if self.replication_factor.is_some_and(|factor| factor < 1) {
+            return Err(MirrorError::InvalidReplicationFactor);
+        }
+        if !(100..=3_600_000).contains(&self.sync_interval_ms) {
+            return Err(MirrorError::InvalidSyncInterval);
+        }
+        if to_json(self).len() > SETTINGS_BYTES_MAX {
+            return Err(MirrorError::PatternsTooLong);
+        }
+
         Ok(Filter {
             topics: compile(&self.topics)?,
             exclude: compile(&self.exclude)?,
@@ -114,7 +120,11 @@ impl Filter {
 fn alternatives(pattern: &str) -> impl Iterator<Item = &str> {
     let mut depth = 0;
     let parts = pattern.split(move |symbol| {
-        depth += i32::from(matches!(symbol, '{' | '[')) - i32::from(matches!(symbol, '}' | ']'));
+        match symbol {
+            '{' | '[' => depth += 1,
+            '}' | ']' => depth -= 1,
+            _ => {}
+        }
         symbol == ',' && depth == 0
     });
     parts.map(str::trim).filter(|part| !part.is_empty())
@@ -128,13 +138,13 @@ pub fn literal_names(pattern: &str) -> impl Iterator<Item = String> {
 }
 
 /// Compiles a comma-separated list of regular expressions, each of which must match a whole name.
-fn compile(pattern: &str) -> Result<Regex, String> {
+fn compile(pattern: &str) -> Result<Regex, MirrorError> {
     let alternatives = alternatives(pattern).collect::<Vec<_>>().join("|");
     let regex = RegexBuilder::new(&format!("^(?:{alternatives})$")).size_limit(1 << 21).build();
     regex.map_err(|error| {
         let error = error.to_string();
-        let why = error.lines().last().unwrap_or_default().trim_start_matches("error: ");
-        format!("'{pattern}' is not a regular expression ({why}); '.*' matches any text")
+        let reason = error.lines().last().unwrap_or_default().trim_start_matches("error: ");
+        MirrorError::InvalidPattern { pattern: pattern.to_owned(), reason: reason.to_owned() }
     })
 }
 
@@ -222,6 +232,7 @@ pub(crate) fn cluster_setting(name: String, value: Option<String>) -> Record {
 }
 
 pub(crate) fn setting(resource: ConfigResource, name: String, value: Option<String>) -> Record {
-    let (resource_type, resource_name) = (resource.kind.id(), resource.name);
+    let resource_type = resource.kind.id();
+    let resource_name = resource.name;
     Record::Config(ConfigRecord { resource_type, resource_name, name, value })
 }

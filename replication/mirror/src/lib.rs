@@ -10,6 +10,7 @@
 
 mod controller;
 mod definition;
+mod error;
 pub mod offset_gate;
 pub mod protocol;
 mod security;
@@ -20,5 +21,6 @@ pub use controller::{Controller, ReservedNames};
 pub use definition::{
     Filter, Mirror, Settings, State, is_definition, literal_names, split_address,
 };
+pub use error::MirrorError;
 pub use security::SourceSecurity;
 pub use topic::{MirroredTopic, SourceTopic};

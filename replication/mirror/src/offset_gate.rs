@@ -80,7 +80,7 @@ impl<T> OffsetGate<T> {
         if let Some(earlier) = &mut earlier {
             earlier.remove_reached_ends(ends);
         }
-        if let Some(earlier) = earlier.take_if(|it| self.awaited(it).next().is_none()) {
+        if let Some(earlier) = earlier.take_if(|snapshot| self.awaited(snapshot).next().is_none()) {
             self.held = Some(latest);
             return Release::Earlier(self.release(earlier));
         }
@@ -94,7 +94,10 @@ impl<T> OffsetGate<T> {
             ));
         }
 
-        self.held = Some(earlier.filter(|it| self.is_reachable(it, &latest)).unwrap_or(latest));
+        self.held = match earlier {
+            Some(earlier) if self.is_reachable(&earlier, &latest) => Some(earlier),
+            _ => Some(latest),
+        };
         Release::Nothing
     }
 
@@ -122,23 +125,28 @@ impl<T> OffsetGate<T> {
                 Health::Working if source_end.is_some() => continue,
                 Health::Failed => STUCK_MS,
                 Health::Working | Health::Stalled => {
-                    before.get(partition).map_or(0, |it| it.saturating_add(interval_ms))
+                    before.get(partition).map_or(0, |error_ms| error_ms.saturating_add(interval_ms))
                 }
             };
             self.error_ms.insert(partition.clone(), error_ms);
         }
     }
 
+    /// Returns the lagging partitions of a snapshot that are not stuck.
     fn awaited<'a>(&self, snapshot: &'a Snapshot<T>) -> impl Iterator<Item = &'a (String, i32)> {
         let lagging = snapshot.source_ends.keys();
-        lagging.filter(|partition| self.error_ms.get(*partition).is_none_or(|it| *it < STUCK_MS))
+        lagging.filter(|partition| {
+            self.error_ms.get(*partition).is_none_or(|error_ms| *error_ms < STUCK_MS)
+        })
     }
 
     /// Whether the ends that `earlier` waits for are known, and the source may still have them.
     fn is_reachable(&self, earlier: &Snapshot<T>, latest: &Snapshot<T>) -> bool {
         self.awaited(earlier).all(|partition| {
-            let both = earlier.source_ends[partition].zip(latest.source_ends.get(partition));
-            both.is_some_and(|(old, new)| new.is_none_or(|new| old <= new))
+            match (earlier.source_ends[partition], latest.source_ends.get(partition)) {
+                (Some(old_end), Some(new_end)) => new_end.is_none_or(|new_end| old_end <= new_end),
+                _ => false,
+            }
         })
     }
 

@@ -268,8 +268,8 @@ impl Response {
     /// Unwraps a response.
     pub fn decode(response: &AlterConfigsResponse) -> Self {
         serde_json::from_slice(&response.mirror).unwrap_or_else(|_| {
-            let why = "the broker or the active controller does not support mirrors";
-            Self::failed(ErrorCode::UnsupportedVersion, why)
+            let message = "the broker or the active controller does not support mirrors";
+            Self::failed(ErrorCode::UnsupportedVersion, message)
         })
     }
 }

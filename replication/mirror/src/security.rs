@@ -8,6 +8,7 @@ use millrace_replication::controller::mirror::MANAGED;
 use millrace_replication::{Image, Record};
 use serde::{Deserialize, Serialize};
 
+use crate::MirrorError;
 use crate::definition::{cluster_setting, to_json};
 
 /// The JSON is stored in parts of this size, because a value holds at most 32,767 bytes.
@@ -49,17 +50,21 @@ impl SourceSecurity {
     }
 
     /// Returns the records that replace the stored settings of a mirror with these.
-    pub(crate) fn records(&self, image: &Image, mirror: &str) -> Result<Vec<Record>, String> {
+    pub(crate) fn records(&self, image: &Image, mirror: &str) -> Result<Vec<Record>, MirrorError> {
         let json = if self.properties.is_empty() { String::new() } else { to_json(self) };
         if json.len() > BYTES_MAX {
-            return Err("the source's keystore and truststore must not exceed 500 kB".to_owned());
+            return Err(MirrorError::SecurityTooLarge);
         }
-        let (mut records, mut rest, mut number) = (Self::removal(image, mirror), json.as_str(), 0);
+
+        let mut records = Self::removal(image, mirror);
+        let mut rest = json.as_str();
+        let mut number = 0;
         while !rest.is_empty() {
             let (part, later) = rest.split_at(rest.floor_char_boundary(PART_BYTES));
             let name = format!("{}{number:02}", prefix(mirror));
             records.push(cluster_setting(name, Some(part.to_owned())));
-            (rest, number) = (later, number + 1);
+            rest = later;
+            number += 1;
         }
         Ok(records)
     }

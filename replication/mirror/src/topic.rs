@@ -21,7 +21,7 @@ pub(crate) const FAILED: &str = "millrace.mirror.failed.";
 /// The settings that are copied only when a topic is created, because they depend on the cluster.
 const INITIAL_SETTINGS: [&str; 4] =
     ["flush.messages", "flush.ms", "millrace.durability", "min.insync.replicas"];
-/// Likewise, and only if this cluster has an object store.
+/// The settings that are copied only at creation, and only if this cluster has an object store.
 pub(crate) const TIER_SETTINGS: [&str; 3] =
     ["local.retention.bytes", "local.retention.ms", "remote.storage.enable"];
 /// The `config_source` of a topic's own override in DescribeConfigs.
@@ -38,19 +38,20 @@ pub struct MirroredTopic<'a> {
 impl<'a> MirroredTopic<'a> {
     /// Returns the topics of a mirror, in name order.
     pub fn all(image: &'a Image, mirror: &'a str) -> impl Iterator<Item = Self> {
-        let marked = image.configs().filter(|(_, it)| it.contains_key(NAME));
+        let marked = image.configs().filter(|(_, overrides)| overrides.contains_key(NAME));
         marked.filter_map(move |(resource, _)| Self::named(image, mirror, &resource.name))
     }
 
     /// Returns a topic if this mirror writes it.
     pub fn named(image: &'a Image, mirror: &str, name: &str) -> Option<Self> {
-        let (topic, overrides) = (image.topic(name)?, image.topic_config(name)?);
+        let topic = image.topic(name)?;
+        let overrides = image.topic_config(name)?;
         (overrides.get(NAME)? == mirror).then_some(Self { topic, overrides })
     }
 
     /// Returns the id of the source's topic, which is zero if the source had no topic ids.
     pub fn source_id(self) -> Uuid {
-        self.overrides.get(SOURCE_ID).and_then(|it| it.parse().ok()).unwrap_or(Uuid::ZERO)
+        self.overrides.get(SOURCE_ID).and_then(|id| id.parse().ok()).unwrap_or(Uuid::ZERO)
     }
 
     /// Whether the source's topic with this id is the one that was copied.
@@ -69,7 +70,7 @@ impl<'a> MirroredTopic<'a> {
     }
 
     pub(crate) fn lacks_partitions(self, source: &SourceTopic) -> bool {
-        usize::try_from(source.partitions).is_ok_and(|it| it > self.topic.partition_count())
+        usize::try_from(source.partitions).is_ok_and(|count| count > self.topic.partition_count())
     }
 
     pub(crate) fn setting_changes(self, source: &SourceTopic) -> Vec<Record> {
@@ -109,20 +110,29 @@ impl SourceTopic {
         Self {
             name: topic.name.clone().unwrap_or_default(),
             id: topic.topic_id.0,
+            // A Kafka array has fewer than `i32::MAX` items.
             partitions: i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX),
-            replicas: partitions().map(|it| it.replica_nodes.len()).min().unwrap_or(1),
-            leader_epoch: partitions().map(|it| it.leader_epoch).fold(0, i32::max),
+            replicas: partitions()
+                .map(|partition| partition.replica_nodes.len())
+                .min()
+                .unwrap_or(1),
+            leader_epoch: partitions().map(|partition| partition.leader_epoch).fold(0, i32::max),
             settings: BTreeMap::new(),
         }
     }
 
     /// Adds the settings that are copied. A value that `table` does not allow is left out.
-    pub fn add_settings(&mut self, table: &[ConfigKey], all: Vec<DescribeConfigsResourceResult>) {
-        for DescribeConfigsResourceResult { name, value, config_source, .. } in all {
+    pub fn add_settings(
+        &mut self,
+        table: &[ConfigKey],
+        settings: Vec<DescribeConfigsResourceResult>,
+    ) {
+        for DescribeConfigsResourceResult { name, value, config_source, .. } in settings {
             let mut copied = followed_settings().chain(INITIAL_SETTINGS).chain(TIER_SETTINGS);
             let is_copied = EFFECTIVE_SETTINGS.contains(&name.as_str())
-                || config_source == TOPIC_SOURCE && copied.any(|it| it == name);
-            if let Some(value) = value.filter(|_| is_copied)
+                || config_source == TOPIC_SOURCE && copied.any(|copied_name| copied_name == name);
+            if is_copied
+                && let Some(value) = value
                 && find_key(table, &name).is_some_and(|key| key.check(&value).is_ok())
             {
                 self.settings.insert(name, value);

@@ -42,7 +42,7 @@ pub fn missing_topics(
     is_known: impl Fn(&str) -> bool,
 ) -> Vec<String> {
     let missing =
-        literal_names(&settings.topics).filter(|it| filter.has_topic(it) && !is_known(it));
+        literal_names(&settings.topics).filter(|name| filter.has_topic(name) && !is_known(name));
     let warning = |name| {
         format!(
             "topic {name} is not copied: the source lacks it, or hides it from the mirror's user"

@@ -30,7 +30,7 @@ fn offsets_wait_for_a_slow_partition_and_advance_although_it_always_lags() {
     for source in 10..20 {
         assert_eq!(round(gate, Some(source), 9, Health::Working), Release::Nothing);
     }
-    assert!(gate.warnings().any(|it| it.contains("job") && it.contains("out-0")));
+    assert!(gate.warnings().any(|warning| warning.contains("job") && warning.contains("out-0")));
 
     assert_eq!(round(gate, Some(20), 10, Health::Working), Release::Earlier(groups(Some(10))));
     assert_eq!(round(gate, Some(30), 30, Health::Working), Release::Latest(groups(Some(30))));
@@ -49,7 +49,7 @@ fn a_stuck_partition_is_overtaken_and_named_until_it_has_caught_up() {
         assert_eq!(round(gate, source, 0, health), Release::Latest(groups(source)));
 
         assert_eq!(round(gate, Some(20), 5, Health::Working), Release::Nothing);
-        assert!(gate.warnings().any(|it| it.contains("without waiting for out-0")));
+        assert!(gate.warnings().any(|warning| warning.contains("without waiting for out-0")));
         round(gate, Some(20), 20, Health::Working);
         assert_eq!(gate.warnings().count(), 0);
     }

@@ -29,7 +29,7 @@ pub enum Action {
     /// action is a barrier that [`crate::Quorum::on_loaded`] completes.
     LoadSnapshot(LogEnd),
     /// Append a chunk to the snapshot being received. Position 0 starts a new snapshot.
-    KeepPiece {
+    StoreChunk {
         /// The snapshot's id.
         snapshot: LogEnd,
         /// The chunk's byte position in the snapshot.
@@ -64,7 +64,7 @@ pub enum Action {
         /// The ticket that was passed in with the request.
         ticket: u64,
         /// The error, if any, and the leader as far as this node knows.
-        known: Known,
+        status: Known,
         /// The response body.
         response: Response,
     },
@@ -94,7 +94,7 @@ impl Action {
     const fn is_barrier(&self) -> bool {
         match self {
             Self::Store(_) | Self::TruncateTo(_) | Self::LoadSnapshot(_) => true,
-            Self::KeepPiece { .. }
+            Self::StoreChunk { .. }
             | Self::Append(_)
             | Self::AppendControls { .. }
             | Self::Send { .. }
@@ -125,6 +125,7 @@ impl Outbox {
         if self.barrier.is_some() {
             return None;
         }
+
         let action = self.queue.pop_front()?;
         if action.is_barrier() {
             self.barrier = Some(action.clone());
@@ -133,7 +134,7 @@ impl Outbox {
     }
 
     /// Completes the barrier in flight and returns it.
-    pub(crate) fn pass(&mut self) -> Option<Action> {
+    pub(crate) fn complete_barrier(&mut self) -> Option<Action> {
         self.barrier.take()
     }
 
@@ -144,8 +145,8 @@ impl Outbox {
 
     /// Whether a truncation or a snapshot load is queued or in flight.
     pub(crate) fn changes_log(&self) -> bool {
-        let mut all = self.barrier.iter().chain(&self.queue);
-        all.any(|action| matches!(action, Action::TruncateTo(_) | Action::LoadSnapshot(_)))
+        let mut pending = self.barrier.iter().chain(&self.queue);
+        pending.any(|action| matches!(action, Action::TruncateTo(_) | Action::LoadSnapshot(_)))
     }
 }
 
@@ -154,16 +155,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_stands_behind_a_barrier_waits_for_it() {
+    fn actions_after_a_barrier_wait_for_it() {
         let mut outbox = Outbox::default();
         for action in [Action::Committed(1), Action::TruncateTo(5), Action::Committed(2)] {
             outbox.push(action);
         }
+
         assert_eq!(outbox.take(), Some(Action::Committed(1)));
         assert_eq!(outbox.take(), Some(Action::TruncateTo(5)));
         assert_eq!(outbox.take(), None);
         assert!(outbox.changes_log());
-        assert_eq!(outbox.pass(), Some(Action::TruncateTo(5)));
+
+        assert_eq!(outbox.complete_barrier(), Some(Action::TruncateTo(5)));
         assert_eq!(outbox.take(), Some(Action::Committed(2)));
         assert!(outbox.is_clear());
     }

@@ -20,7 +20,7 @@ use crate::voters::key_of;
 use crate::{Joining, Quorum};
 
 /// How long a change may take before the requester gets a timeout with an unknown outcome, in ms.
-const CHANGE_MS: u64 = 10_000;
+const CHANGE_TIMEOUT_MS: u64 = 10_000;
 /// A new voter must have been fully caught up within this time, in ms.
 const CAUGHT_UP_MS: u64 = 3_600_000;
 
@@ -51,7 +51,7 @@ impl Change {
 impl Quorum {
     /// Returns the error that prevents a voter change now, if any. `level` is the minimum
     /// `kraft.version` that the change needs.
-    fn no_change(&self, level: i16) -> Option<Fault> {
+    fn voter_change_fault(&self, level: i16) -> Option<Fault> {
         let Role::Leader(leading) = &self.role else { return Some(Fault::NotLeaderOrFollower) };
         let committed = self.high_watermark.unwrap_or(0);
         if leading.change.is_some() || committed <= leading.epoch_start {
@@ -70,36 +70,43 @@ impl Quorum {
     }
 
     /// Appends a new voter set, and responds when it is appended or committed, as `ack` selects.
-    fn append_voters(&mut self, now: Mono, ticket: u64, ack: Ack, mut all: Vec<Voter>) {
-        all.sort_by_key(|voter| voter.id);
-        let end = self.append_controls(now, vec![Control::Voters(all)]);
-        if ack == Ack::Appended {
-            self.reply(ticket, None, Response::Nothing);
-        }
-        let ticket = Some(ticket).filter(|_| ack == Ack::Committed);
-        let until = now.plus_ms(CHANGE_MS);
+    fn append_voters(&mut self, now: Mono, ticket: u64, ack: Ack, mut voters: Vec<Voter>) {
+        voters.sort_by_key(|voter| voter.id);
+        let end = self.append_controls(now, vec![Control::Voters(voters)]);
+
+        let ticket = match ack {
+            Ack::Appended => {
+                self.reply(ticket, None, Response::Nothing);
+                None
+            }
+            Ack::Committed => Some(ticket),
+        };
+        let until = now.plus_ms(CHANGE_TIMEOUT_MS);
         self.set_change(Some(Change::Committing { ticket, end, until }));
-        self.advance(now);
+        self.advance_high_watermark(now);
     }
 
     pub(crate) fn add_voter(&mut self, now: Mono, ticket: u64, voter: Voter, ack: Ack) {
-        if let Some(fault) = self.no_change(1) {
+        if let Some(fault) = self.voter_change_fault(1) {
             return self.refuse(ticket, fault);
         }
         if self.voters().by_id(voter.id).is_some() {
             return self.refuse(ticket, Fault::DuplicateVoter);
         }
+
         let listener = self.config.own.endpoints.first().map(|(name, ..)| name);
-        let same = voter.endpoints.iter().find(|(name, ..)| Some(name) == listener);
-        let Some((_, host, port)) = same else {
+        let endpoint = voter.endpoints.iter().find(|(name, ..)| Some(name) == listener);
+        let Some((_, host, port)) = endpoint else {
             return self.refuse(ticket, Fault::InvalidRequest);
         };
+
         self.addresses.insert(voter.id, Address { host: host.clone(), port: *port });
         let target = Target::Node(voter.id);
         self.calls.forget(target);
         if !self.request(now, target, Request::Versions) {
             return self.refuse(ticket, Fault::RequestTimedOut);
         }
+
         let until = now.plus_ms(self.config.request_timeout_ms);
         self.set_change(Some(Change::Requesting { ticket, voter, ack, until }));
     }
@@ -108,27 +115,29 @@ impl Quorum {
     pub(crate) fn on_versions(&mut self, now: Mono, from: Target, versions: Option<(i16, i16)>) {
         let level = self.voters().kraft_version;
         let Role::Leader(leading) = &mut self.role else { return };
+        // A response is ignored if its change has timed out in the meantime.
         let Some(Change::Requesting { ticket, voter, ack, .. }) = leading.change.clone() else {
             return;
         };
         if from != Target::Node(voter.id) {
             return;
         }
+
         leading.change = None;
         let has_caught_up = has_caught_up(leading, now, key_of(&voter));
-        if !versions.is_some_and(|(least, most)| (least..=most).contains(&level)) {
+        if !versions.is_some_and(|(min, max)| (min..=max).contains(&level)) {
             self.refuse(ticket, Fault::InvalidRequest);
         } else if !has_caught_up {
             self.refuse(ticket, Fault::RequestTimedOut);
         } else {
-            let mut all = self.voters().all.clone();
-            all.push(voter);
-            self.append_voters(now, ticket, ack, all);
+            let mut voters = self.voters().all.clone();
+            voters.push(voter);
+            self.append_voters(now, ticket, ack, voters);
         }
     }
 
     /// Fails the change in progress if the node being added is unreachable.
-    pub(crate) fn on_unreachable(&mut self, _now: Mono, target: Target) {
+    pub(crate) fn on_unreachable(&mut self, target: Target) {
         let Role::Leader(leading) = &mut self.role else { return };
         if let Some(Change::Requesting { ticket, voter, .. }) = &leading.change
             && target == Target::Node(voter.id)
@@ -140,54 +149,61 @@ impl Quorum {
     }
 
     pub(crate) fn remove_voter(&mut self, now: Mono, ticket: u64, key: VoterKey) {
-        if let Some(fault) = self.no_change(1) {
+        if let Some(fault) = self.voter_change_fault(1) {
             return self.refuse(ticket, fault);
         }
-        let is_there = self.voters().by_id(key.id).is_some_and(|voter| key_of(voter) == key);
-        if !is_there || self.voters().all.len() == 1 {
+        let is_voter = self.voters().by_id(key.id).is_some_and(|voter| key_of(voter) == key);
+        if !is_voter || self.voters().all.len() == 1 {
             return self.refuse(ticket, Fault::VoterNotFound);
         }
-        if self.has_living_twin(now, key) {
+        if self.has_live_duplicate(now, key) {
             return self.refuse(ticket, Fault::RequestTimedOut);
         }
-        let rest = self.voters().without(key.id);
-        self.append_voters(now, ticket, Ack::Committed, rest);
+
+        let remaining = self.voters().without(key.id);
+        self.append_voters(now, ticket, Ack::Committed, remaining);
     }
 
     /// Whether a voter is alive while another process uses its id. That process assumes that it is
     /// the voter with a replaced disk, and asks to replace it in the voter set.
-    fn has_living_twin(&self, now: Mono, key: VoterKey) -> bool {
+    fn has_live_duplicate(&self, now: Mono, key: VoterKey) -> bool {
         let Role::Leader(leading) = &self.role else { return false };
         let is_recent = |at: Mono| at.plus_ms(self.config.fetch_timeout_ms) > now;
         let contact = leading.replicas.get(&key).and_then(|progress| progress.contact);
-        let lives = key == self.me || is_recent(contact.unwrap_or(leading.since));
-        let mut twins = leading.replicas.iter().filter(|(it, _)| it.id == key.id && **it != key);
-        lives && twins.any(|(_, progress)| progress.contact.is_some_and(is_recent))
+        let is_alive = key == self.me || is_recent(contact.unwrap_or(leading.since));
+
+        let mut duplicates =
+            leading.replicas.iter().filter(|(other, _)| other.id == key.id && **other != key);
+        is_alive && duplicates.any(|(_, progress)| progress.contact.is_some_and(is_recent))
     }
 
     pub(crate) fn update_voter(&mut self, now: Mono, ticket: u64, epoch: i32, voter: Voter) {
-        if let Some(fault) = self.not_leading(epoch) {
+        if let Some(fault) = self.leadership_fault(epoch) {
             return self.refuse(ticket, fault);
         }
         let key = key_of(&voter);
         let Some(recorded) = self.voters().find(key).cloned() else {
             return self.refuse(ticket, Fault::VoterNotFound);
         };
+
         if self.voters().kraft_version == 0 {
+            // Static voters are not in the log. An upgrade of `kraft.version` writes these entries.
             if let Role::Leader(leading) = &mut self.role {
-                leading.reported.insert(voter.id, voter);
+                leading.voter_updates.insert(voter.id, voter);
             }
             return self.reply(ticket, None, Response::Nothing);
         }
         if recorded == voter {
             return self.reply(ticket, None, Response::Nothing);
         }
-        if let Some(fault) = self.no_change(1) {
+
+        if let Some(fault) = self.voter_change_fault(1) {
             return self.refuse(ticket, fault);
         }
-        let mut all = self.voters().without(voter.id);
-        all.push(voter);
-        self.append_voters(now, ticket, Ack::Committed, all);
+
+        let mut voters = self.voters().without(voter.id);
+        voters.push(voter);
+        self.append_voters(now, ticket, Ack::Committed, voters);
     }
 
     /// Upgrades to `kraft.version` 1, which moves the voter set from the configuration into the
@@ -195,41 +211,45 @@ impl Quorum {
     ///
     /// Returns the offset after the appended records.
     pub fn raise_kraft_version(&mut self, now: Mono) -> Result<i64, Fault> {
-        if let Some(fault) = self.no_change(0) {
+        if let Some(fault) = self.voter_change_fault(0) {
             return Err(fault);
         }
         let Role::Leader(leading) = &self.role else { return Err(Fault::NotLeaderOrFollower) };
         if self.voters().kraft_version > 0 {
             return Err(Fault::InvalidRequest);
         }
-        let mut all = vec![self.config.own.clone()];
-        for voter in self.others() {
-            let reported = leading.reported.get(&voter.id);
-            let reported = reported.filter(|it| it.kraft_versions.1 >= 1);
-            all.push(reported.ok_or(Fault::UnsupportedVersion)?.clone());
+
+        let mut voters = vec![self.config.own.clone()];
+        for voter in self.other_voters() {
+            match leading.voter_updates.get(&voter.id) {
+                Some(update) if update.kraft_versions.1 >= 1 => voters.push(update.clone()),
+                _ => return Err(Fault::UnsupportedVersion),
+            }
         }
-        all.sort_by_key(|voter| voter.id);
+        voters.sort_by_key(|voter| voter.id);
+
         // Voter keys include the directory id from now on, so move each voter's progress to its new
         // key.
-        let ends: Vec<_> =
-            all.iter().map(|it| (key_of(it), self.voters().key_of(key_of(it)))).collect();
         if let Role::Leader(leading) = &mut self.role {
-            for (key, before) in ends {
-                if let Some(progress) = leading.replicas.remove(&before) {
-                    leading.replicas.insert(key, progress);
+            for new_key in voters.iter().map(key_of) {
+                let old_key = self.voters.latest().key_of(new_key);
+                if let Some(progress) = leading.replicas.remove(&old_key) {
+                    leading.replicas.insert(new_key, progress);
                 }
             }
         }
-        let end = self.append_controls(now, vec![Control::KraftVersion(1), Control::Voters(all)]);
-        let until = now.plus_ms(CHANGE_MS);
+
+        let end =
+            self.append_controls(now, vec![Control::KraftVersion(1), Control::Voters(voters)]);
+        let until = now.plus_ms(CHANGE_TIMEOUT_MS);
         self.set_change(Some(Change::Committing { ticket: None, end, until }));
-        self.advance(now);
+        self.advance_high_watermark(now);
         self.settle(now);
         Ok(end)
     }
 
     /// Completes the change in progress if the high watermark has passed it.
-    pub(crate) fn end_change(&mut self, now: Mono) {
+    pub(crate) fn complete_change(&mut self, now: Mono) {
         let committed = self.high_watermark.unwrap_or(0);
         let Role::Leader(leading) = &mut self.role else { return };
         if let Some(Change::Committing { ticket, end, .. }) = leading.change
@@ -240,21 +260,20 @@ impl Quorum {
                 self.reply(ticket, None, Response::Nothing);
             }
         }
+
         // A leader that removed itself resigns once the removal is committed.
         if !self.is_voter() && self.voters.changed_at() <= committed {
-            self.turn(now, Cause::Resigns);
+            self.transition(now, Cause::Resigns);
         }
     }
 
     /// Responds with a timeout to an overdue change. Its record stays in the log and may still be
     /// committed.
-    pub(crate) fn end_late_change(&mut self, now: Mono) {
+    pub(crate) fn expire_change(&mut self, now: Mono) {
         let Role::Leader(leading) = &mut self.role else { return };
-        if leading.change.as_ref().is_some_and(|change| change.until() <= now) {
-            let ticket = leading.change.take().and_then(|change| change.ticket());
-            if let Some(ticket) = ticket {
-                self.refuse(ticket, Fault::RequestTimedOut);
-            }
+        let overdue = leading.change.take_if(|change| change.until() <= now);
+        if let Some(ticket) = overdue.and_then(|change| change.ticket()) {
+            self.refuse(ticket, Fault::RequestTimedOut);
         }
     }
 
@@ -269,17 +288,24 @@ impl Quorum {
         let voters = self.voters();
         let own = &self.config.own;
         if let Some(recorded) = voters.find(self.me) {
-            let is_news = voters.kraft_version == 0 || recorded != own;
-            return is_news.then(|| Request::UpdateVoter { epoch: self.epoch, voter: own.clone() });
+            if voters.kraft_version != 0 && recorded == own {
+                return None;
+            }
+            return Some(Request::UpdateVoter { epoch: self.epoch, voter: own.clone() });
         }
+
         // A former voter does not rejoin automatically, because it was removed deliberately. One
         // that another disk has replaced meanwhile takes the place of that disk.
         let joins = self.config.joining == Joining::ByItself
             && voters.kraft_version > 0
             && !self.voters.was_last(self.me)
             && !self.is_stopping;
-        joins.then(|| match voters.by_id(self.me.id) {
-            Some(before) => Request::RemoveVoter(key_of(before)),
+        if !joins {
+            return None;
+        }
+
+        Some(match voters.by_id(self.me.id) {
+            Some(replaced) => Request::RemoveVoter(key_of(replaced)),
             None => Request::AddVoter { voter: own.clone(), ack: Ack::Appended },
         })
     }

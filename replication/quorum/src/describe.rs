@@ -44,25 +44,29 @@ impl Quorum {
         let me = self.voters().key_of(self.me);
         let describe = |key: VoterKey, progress: Option<&Progress>| {
             if key == me {
-                let log_end_offset = self.log.end().offset;
-                let (last_fetch, last_caught_up) = (Some(now), Some(now));
-                return ReplicaDescription { key, log_end_offset, last_fetch, last_caught_up };
+                return ReplicaDescription {
+                    key,
+                    log_end_offset: self.log.end().offset,
+                    last_fetch: Some(now),
+                    last_caught_up: Some(now),
+                };
             }
             let progress = progress.copied().unwrap_or_default();
             ReplicaDescription {
                 key,
-                log_end_offset: progress.contact.map_or(-1, |_| progress.end),
+                log_end_offset: if progress.contact.is_some() { progress.end } else { -1 },
                 last_fetch: progress.contact,
                 last_caught_up: progress.caught_up,
             }
         };
+
         let voters = self.voters().all.iter().map(key_of);
         let voters: Vec<_> = voters.map(|key| describe(key, leading.replicas.get(&key))).collect();
         let is_observer = |key: &VoterKey| voters.iter().all(|voter| voter.key != *key);
         let observers = leading.replicas.iter().filter(|(key, _)| is_observer(key));
         let observers = observers.map(|(key, progress)| describe(*key, Some(progress))).collect();
+
         let high_watermark = self.high_watermark.unwrap_or(-1);
-        let (leader, epoch) = (self.me.id, self.epoch);
-        Ok(Description { leader, epoch, high_watermark, voters, observers })
+        Ok(Description { leader: self.me.id, epoch: self.epoch, high_watermark, voters, observers })
     }
 }

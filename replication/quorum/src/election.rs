@@ -13,6 +13,20 @@ use crate::voters::Voters;
 /// The name of the file in the metadata log directory.
 pub const FILE_NAME: &str = "quorum-state";
 
+/// Why the contents of the file are invalid.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "each variant has its message")]
+pub enum ParseError {
+    #[error("{0}")]
+    Json(String),
+    #[error("{0} is missing or not a number")]
+    MissingNumber(&'static str),
+    #[error("votedDirectoryId is missing or not a valid id")]
+    MissingDirectoryId,
+    #[error("unsupported version {0}")]
+    UnsupportedVersion(i32),
+}
+
 /// The last election that a node knows of.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ElectionState {
@@ -43,6 +57,7 @@ impl ElectionState {
             })
             .to_string();
         }
+
         let directory = self.voted.map_or(Uuid::ZERO, |key| key.directory_id);
         json!({
             "leaderId": leader,
@@ -54,23 +69,26 @@ impl ElectionState {
         .to_string()
     }
 
-    /// Parses the contents of the file. The error describes what is invalid.
-    pub fn from_json(text: &str) -> Result<Self, String> {
-        let value: Value = serde_json::from_str(text).map_err(|error| error.to_string())?;
-        let number = |name: &str| {
+    /// Parses the contents of the file.
+    pub fn from_json(text: &str) -> Result<Self, ParseError> {
+        let value: Value =
+            serde_json::from_str(text).map_err(|error| ParseError::Json(error.to_string()))?;
+        let number = |name: &'static str| {
             let number = value.get(name).and_then(Value::as_i64);
             let number = number.and_then(|number| i32::try_from(number).ok());
-            number.ok_or_else(|| format!("{name} is missing or not a number"))
+            number.ok_or(ParseError::MissingNumber(name))
         };
+
         let directory_id = match number("data_version")? {
             0 => Uuid::ZERO,
             1 => {
                 let text = value.get("votedDirectoryId").and_then(Value::as_str);
                 let id = text.and_then(|text| text.parse().ok());
-                id.ok_or("votedDirectoryId is missing or not a valid id")?
+                id.ok_or(ParseError::MissingDirectoryId)?
             }
-            version => return Err(format!("unsupported version {version}")),
+            version => return Err(ParseError::UnsupportedVersion(version)),
         };
+
         let id = |number: i32| (number >= 0).then_some(BrokerId(number));
         Ok(Self {
             epoch: number("leaderEpoch")?,
@@ -118,12 +136,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_file_is_the_one_that_kafka_writes() {
+    fn file_format_matches_kafka() {
         // Apache Kafka 4.3.1 wrote this text.
-        let first = r#"{"clusterId":"","leaderId":1,"leaderEpoch":1,"votedId":-1,"appliedOffset":0,"currentVoters":[],"data_version":0}"#;
-        let second = r#"{"leaderId":1,"leaderEpoch":1,"votedId":-1,"votedDirectoryId":"AAAAAAAAAAAAAAAAAAAAAA","data_version":1}"#;
+        let version_0 = r#"{"clusterId":"","leaderId":1,"leaderEpoch":1,"votedId":-1,"appliedOffset":0,"currentVoters":[],"data_version":0}"#;
+        let version_1 = r#"{"leaderId":1,"leaderEpoch":1,"votedId":-1,"votedDirectoryId":"AAAAAAAAAAAAAAAAAAAAAA","data_version":1}"#;
         let state = ElectionState { epoch: 1, leader: Some(BrokerId(1)), voted: None };
-        for (text, kraft_version) in [(first, 0), (second, 1)] {
+
+        for (text, kraft_version) in [(version_0, 0), (version_1, 1)] {
             assert_eq!(ElectionState::from_json(text), Ok(state));
             assert_eq!(state.to_json(&Voters { kraft_version, all: Vec::new() }), text);
         }
@@ -141,6 +160,7 @@ mod tests {
         };
         let dynamic = Voters { kraft_version: 1, all: vec![voter] };
         assert_eq!(ElectionState::from_json(&state.to_json(&dynamic)), Ok(state));
+
         let configured = Voters { kraft_version: 0, ..dynamic };
         let text = state.to_json(&configured);
         assert!(text.contains(r#""currentVoters":[{"voterId":3}]"#), "{text}");
@@ -149,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_file_is_told() {
+    fn corrupt_file_is_rejected() {
         for text in ["", "{}", r#"{"data_version":2}"#, r#"{"data_version":0,"leaderId":1}"#] {
             assert!(ElectionState::from_json(text).is_err(), "{text}");
         }

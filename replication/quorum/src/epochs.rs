@@ -54,24 +54,33 @@ impl Epochs {
         self.position(self.synced)
     }
 
+    /// Asserts that the offsets and the epochs are in order.
+    pub(crate) fn check_invariants(&self) {
+        debug_assert!(self.start.offset <= self.end && self.synced <= self.end, "{self:?}");
+        debug_assert!(self.starts.is_sorted_by(|a, b| a.epoch < b.epoch), "{self:?}");
+        debug_assert!(self.starts.is_sorted_by_key(|start| start.start_offset), "{self:?}");
+    }
+
+    /// Returns `offset` together with the epoch of the record before it.
     pub(crate) fn position(&self, offset: i64) -> LogEnd {
-        let below = self.starts.iter().rev().find(|it| it.start_offset < offset);
-        LogEnd { epoch: below.map_or(self.start.epoch, |it| it.epoch), offset }
+        let below = self.starts.iter().rev().find(|start| start.start_offset < offset);
+        LogEnd { epoch: below.map_or(self.start.epoch, |start| start.epoch), offset }
     }
 
     /// Returns the latest epoch that is not greater than `epoch`, and its end offset. A log whose
     /// last epoch is `epoch` can match this log at most up to there. Source: KIP-279.
     pub fn end_of(&self, epoch: i32) -> LogEnd {
-        let count = self.starts.partition_point(|it| it.epoch <= epoch);
+        let count = self.starts.partition_point(|start| start.epoch <= epoch);
         let offset = self.starts.get(count).map_or(self.end, |next| next.start_offset);
-        let found = count.checked_sub(1).and_then(|last| self.starts.get(last));
-        LogEnd { epoch: found.map_or(self.start.epoch, |it| it.epoch), offset }
+        let latest = count.checked_sub(1).and_then(|last| self.starts.get(last));
+        LogEnd { epoch: latest.map_or(self.start.epoch, |start| start.epoch), offset }
     }
 
     pub(crate) fn append(&mut self, epoch: i32, next_offset: i64) {
         assert!(next_offset > self.end, "an append to {next_offset} behind {}", self.end);
-        let last = self.starts.last().map_or(-1, |it| it.epoch);
+        let last = self.starts.last().map_or(-1, |start| start.epoch);
         assert!(epoch >= last, "epoch {epoch} behind {last}");
+
         if epoch > last {
             self.starts.push(EpochStart { epoch, start_offset: self.end });
         }
@@ -82,9 +91,9 @@ impl Epochs {
         self.synced = self.synced.max(offset.min(self.end));
     }
 
-    pub(crate) fn truncation(&mut self, end: i64) {
+    pub(crate) fn truncate(&mut self, end: i64) {
         assert!(end >= self.start.offset, "cut to {end}, below {}", self.start.offset);
-        self.starts.retain(|it| it.start_offset < end);
+        self.starts.retain(|start| start.start_offset < end);
         self.end = self.end.min(end);
         self.synced = self.synced.min(end);
     }
@@ -94,11 +103,14 @@ impl Epochs {
         if start.offset <= self.start.offset || start.offset > self.end {
             return;
         }
-        let at = self.position(start.offset).epoch;
-        self.start = LogEnd { epoch: at, offset: start.offset };
-        let behind = self.starts.iter().position(|it| it.start_offset > start.offset);
-        let kept = behind.unwrap_or(self.starts.len()).saturating_sub(1);
-        self.starts.drain(..kept);
+
+        let epoch = self.position(start.offset).epoch;
+        self.start = LogEnd { epoch, offset: start.offset };
+
+        // The epoch that contains the new start is kept, and begins there.
+        let first_later = self.starts.iter().position(|entry| entry.start_offset > start.offset);
+        let obsolete = first_later.unwrap_or(self.starts.len()).saturating_sub(1);
+        self.starts.drain(..obsolete);
         if let Some(first) = self.starts.first_mut() {
             first.start_offset = first.start_offset.max(start.offset);
         }
@@ -132,15 +144,17 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_forgets_epochs_and_what_was_synced() {
+    fn truncation_drops_later_epochs_and_lowers_the_synced_offset() {
         let mut log = log();
         log.sync(9);
-        log.truncation(6);
+        log.truncate(6);
         assert_eq!(log.end(), LogEnd { epoch: 1, offset: 6 });
         assert_eq!(log.synced(), log.end());
+
         log.sync(9);
         assert_eq!(log.synced().offset, 6);
         log.append(2, 7);
+
         assert_eq!(log.end_of(2), LogEnd { epoch: 2, offset: 7 });
     }
 
@@ -150,6 +164,7 @@ mod tests {
         log.begin_at(LogEnd { epoch: 1, offset: 5 });
         assert_eq!(log.start(), LogEnd { epoch: 1, offset: 5 });
         assert_eq!(log.end_of(1), LogEnd { epoch: 1, offset: 6 });
+
         log.begin_at(LogEnd { epoch: 3, offset: 9 });
         assert_eq!((log.start(), log.end()), (log.end(), log.end()));
         assert_eq!(log.end_of(3), LogEnd { epoch: 3, offset: 9 });

@@ -6,7 +6,7 @@ use millrace_replication::BrokerId;
 use crate::calls::Target;
 use crate::message::{Fault, Known, Request, Response, ResponseBody};
 use crate::role::{Role, RoleName};
-use crate::vote::VoteRequested;
+use crate::vote::VoteRequest;
 use crate::{Action, Quorum};
 
 /// How often to poll a node that does not know the leader either, in ms.
@@ -25,38 +25,36 @@ impl Quorum {
                 self.refuse(ticket, Fault::InvalidRequest);
             }
             Request::Vote { receiver, candidate, epoch, last, kind } => {
-                self.on_vote(now, ticket, VoteRequested { receiver, candidate, epoch, last, kind });
+                self.on_vote(now, ticket, VoteRequest { receiver, candidate, epoch, last, kind });
+            }
+            Request::BeginEpoch { epoch, .. } | Request::EndEpoch { epoch, .. }
+                if epoch < self.epoch =>
+            {
+                self.refuse(ticket, Fault::FencedLeaderEpoch);
             }
             Request::BeginEpoch { receiver, leader, epoch, address } => {
-                if epoch < self.epoch {
-                    self.refuse(ticket, Fault::FencedLeaderEpoch);
-                } else {
-                    if let Some(address) = address {
-                        self.addresses.insert(leader, address);
-                    }
-                    self.hear(now, epoch, Some(leader));
-                    self.on_begin_epoch(now);
-                    let fault = (!self.is_me(receiver)).then_some(Fault::InvalidVoterKey);
-                    self.reply(ticket, fault, Response::Nothing);
+                if let Some(address) = address {
+                    self.addresses.insert(leader, address);
                 }
+                self.observe_leader(now, epoch, Some(leader));
+                self.on_begin_epoch(now);
+
+                let fault = if self.is_me(receiver) { None } else { Some(Fault::InvalidVoterKey) };
+                self.reply(ticket, fault, Response::Nothing);
             }
             Request::EndEpoch { leader, epoch, successors } => {
-                if epoch < self.epoch {
-                    self.refuse(ticket, Fault::FencedLeaderEpoch);
-                } else {
-                    self.hear(now, epoch, Some(leader));
-                    self.on_end_epoch(now, &successors);
-                    self.reply(ticket, None, Response::Nothing);
-                }
+                self.observe_leader(now, epoch, Some(leader));
+                self.on_end_epoch(now, &successors);
+                self.reply(ticket, None, Response::Nothing);
             }
             Request::Fetch(fetch) => self.on_fetch(now, ticket, fetch),
             Request::FetchSnapshot { replica, epoch, snapshot, position, bytes_max } => {
-                if let Some(fault) = self.not_leading(epoch) {
+                if let Some(fault) = self.leadership_fault(epoch) {
                     self.refuse(ticket, fault);
                 } else {
-                    self.note_contact(now, replica);
+                    self.record_contact(now, replica);
                     if self.snapshot == Some(snapshot) && snapshot.offset > 0 {
-                        self.reply(ticket, None, Response::Piece { snapshot, position, bytes_max });
+                        self.reply(ticket, None, Response::Chunk { snapshot, position, bytes_max });
                     } else {
                         self.refuse(ticket, Fault::SnapshotNotFound);
                     }
@@ -68,6 +66,7 @@ impl Quorum {
             // The network layer responds to ApiVersions itself.
             Request::Versions => self.refuse(ticket, Fault::InvalidRequest),
         }
+
         self.settle(now);
     }
 
@@ -80,11 +79,13 @@ impl Quorum {
             }
             return false;
         }
+
         let (to, address) = match target {
             Target::Node(id) => (Some(id), self.address_of(id)),
             Target::Server(index) => (None, self.config.bootstrap_servers.get(index).cloned()),
         };
         let Some(address) = address else { return false };
+
         let call = self.calls.begin(target, now.plus_ms(self.config.request_timeout_ms));
         self.emit(Action::Send { call, to, address, request });
         true
@@ -100,33 +101,37 @@ impl Quorum {
     /// Whether a request names no node, or a second leader of the current epoch. If the sender is
     /// such a leader, it finds the conflict in the response and stops.
     fn is_impossible_leader(&self, leader: BrokerId, epoch: i32) -> bool {
-        leader.0 < 0 || epoch == self.epoch && self.leader.is_some_and(|known| known != leader)
+        leader.0 < 0 || epoch == self.epoch && self.leader.is_some_and(|current| current != leader)
     }
 
     /// Handles the response to the request `call`.
-    pub fn on_response(&mut self, now: Mono, call: u64, known: Known, response: ResponseBody) {
+    pub fn on_response(&mut self, now: Mono, call: u64, status: Known, response: ResponseBody) {
         if let Some(target) = self.calls.end(call) {
-            self.calls.note_response(target);
-            if let (Some(leader), Some(address)) = (known.leader, known.address.clone())
-                && known.epoch >= self.epoch
+            self.calls.record_response(target);
+            if let (Some(leader), Some(address)) = (status.leader, status.address.clone())
+                && status.epoch >= self.epoch
                 && leader != self.me.id
             {
                 self.addresses.insert(leader, address);
             }
+
             let before = (self.role.name(), self.epoch);
-            if known.epoch < 0 {
+            if status.epoch < 0 {
                 // Some response types carry no epoch.
-                self.take_response(now, target, known.fault, response);
-            } else if !self.hear(now, known.epoch, known.leader) {
+                self.dispatch_response(now, target, status.fault, response);
+            } else if !self.observe_leader(now, status.epoch, status.leader) {
                 self.pause(now, target);
             } else if before == (self.role.name(), self.epoch) {
-                self.take_response(now, target, known.fault, response);
+                // After a change of role or epoch, the body would belong to the previous role.
+                self.dispatch_response(now, target, status.fault, response);
             }
         }
+
         self.settle(now);
     }
 
-    fn take_response(
+    /// Passes the body of a response to the current role.
+    fn dispatch_response(
         &mut self,
         now: Mono,
         target: Target,
@@ -135,6 +140,7 @@ impl Quorum {
     ) {
         match self.role.name() {
             RoleName::Prospective | RoleName::Candidate => {
+                // Votes are requested only from voters, never from bootstrap servers.
                 let Target::Node(id) = target else { return };
                 if fault == Some(Fault::UnsupportedVersion) {
                     self.skip_pre_vote(now);
@@ -142,20 +148,21 @@ impl Quorum {
                     self.count_vote(now, id, response == ResponseBody::Vote { granted: true });
                 }
             }
-            RoleName::Leader => self.on_leaders_response(now, target, fault, response),
+            RoleName::Leader => self.on_response_as_leader(now, target, fault, response),
             RoleName::Resigned => {
-                if let (Role::Resigned { farewell, .. }, Target::Node(id)) =
+                if let (Role::Resigned { resignation, .. }, Target::Node(id)) =
                     (&mut self.role, target)
                 {
-                    farewell.reported.insert(id);
+                    resignation.acknowledged.insert(id);
                 }
                 self.calls.pause(target, now.plus_ms(LEADERLESS_MS));
             }
             RoleName::Unattached => self.calls.pause(target, now.plus_ms(LEADERLESS_MS)),
-            RoleName::Follower => self.on_followers_response(now, target, fault, response),
+            RoleName::Follower => self.on_response_as_follower(now, target, fault, response),
         }
     }
 
+    /// Delays the next request to a node by the retry backoff.
     pub(crate) fn pause(&mut self, now: Mono, target: Target) {
         self.calls.pause(target, now.plus_ms(self.config.retry_backoff_ms));
     }
@@ -166,9 +173,9 @@ impl Quorum {
             self.calls.back_off(now, target, self.config.retry_backoff_ms);
             let is_leader = self.leader.is_some_and(|id| target == Target::Node(id));
             if is_leader && matches!(self.role, Role::Follower(_)) {
-                self.miss_leader(now);
+                self.on_leader_disconnected(now);
             }
-            self.on_lost_by(now, target);
+            self.on_lost_as_leader(target);
         }
         self.settle(now);
     }

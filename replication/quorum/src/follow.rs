@@ -19,24 +19,24 @@ use crate::{Action, Epochs, Quorum, is_same_voter};
 /// How long the leader may delay a Fetch response, in ms.
 const WAIT_MS: u64 = 500;
 /// The maximum number of snapshot bytes in one response.
-const PIECE_BYTES: u32 = 1 << 20;
+const CHUNK_BYTES: u32 = 1 << 20;
 /// The minimum delay before a follower that lost its leader connection starts an election, in ms.
 /// The actual delay is random, up to twice this. Starting before the other voters notice costs them
 /// only a pre-vote.
-const MISSED_MS: u64 = 100;
+const DISCONNECTED_MS: u64 = 100;
 
 /// What a follower knows of its leader.
 #[derive(Debug)]
 pub(crate) struct Following {
     until: Mono,
     since: Mono,
-    hears_leader: bool,
+    has_leader_contact: bool,
     /// The snapshot being fetched, and the number of bytes received so far.
-    reading: Option<(LogEnd, u64)>,
+    download: Option<(LogEnd, u64)>,
     /// Whether this node has sent its voter information to the leader.
     has_introduced_itself: bool,
     /// The last high watermark that the leader reported, or a negative value if it had none.
-    mark: i64,
+    leader_high_watermark: i64,
 }
 
 impl Following {
@@ -44,15 +44,15 @@ impl Following {
         Self {
             until,
             since: now,
-            hears_leader: false,
-            reading: None,
+            has_leader_contact: false,
+            download: None,
             has_introduced_itself: false,
-            mark: -1,
+            leader_high_watermark: -1,
         }
     }
 
-    pub(crate) const fn mark(&self) -> i64 {
-        self.mark
+    pub(crate) const fn leader_high_watermark(&self) -> i64 {
+        self.leader_high_watermark
     }
 
     pub(crate) const fn until(&self) -> Mono {
@@ -60,8 +60,8 @@ impl Following {
     }
 
     /// Whether the leader has responded in this epoch and is still believed to be reachable.
-    pub(crate) const fn hears_leader(&self) -> bool {
-        self.hears_leader
+    pub(crate) const fn has_leader_contact(&self) -> bool {
+        self.has_leader_contact
     }
 }
 
@@ -79,13 +79,14 @@ impl Quorum {
 
     fn fetch_request(&self) -> Request {
         // After a lost connection the reply must come before this node stands for election.
-        let is_unheard = matches!(&self.role, Role::Follower(it) if !it.hears_leader);
+        let lacks_contact =
+            matches!(&self.role, Role::Follower(following) if !following.has_leader_contact);
         Request::Fetch(Fetch {
             replica: self.me,
             epoch: self.epoch,
             last: self.log.end(),
             high_watermark: self.high_watermark.unwrap_or(-1),
-            wait_ms: if is_unheard { 0 } else { WAIT_MS },
+            wait_ms: if lacks_contact { 0 } else { WAIT_MS },
         })
     }
 
@@ -95,47 +96,54 @@ impl Quorum {
     }
 
     /// Sends a Fetch to every voter and bootstrap server to discover the leader.
-    pub(crate) fn look_for_leader(&mut self, now: Mono) {
+    pub(crate) fn discover_leader(&mut self, now: Mono) {
         if !self.may_fetch() {
             return;
         }
-        let nodes = self.others().map(|voter| Target::Node(voter.id));
+
+        let nodes = self.other_voters().map(|voter| Target::Node(voter.id));
         let servers = (0..self.config.bootstrap_servers.len()).map(Target::Server);
-        let all: Vec<Target> = nodes.chain(servers).collect();
-        for target in all {
+        let targets: Vec<Target> = nodes.chain(servers).collect();
+        for target in targets {
             self.request(now, target, self.fetch_request());
         }
     }
 
     /// Sends the next request to the leader.
     pub(crate) fn follow(&mut self, now: Mono) {
-        let update_at_ms = self.config.introduction_ms;
-        let Some(leader) = self.leader else { return };
+        let introduction_ms = self.config.introduction_ms;
+        let Some(leader) = self.leader else {
+            debug_assert!(false, "a follower knows its leader");
+            return;
+        };
         let target = Target::Node(leader);
         let Some(following) = self.following() else { return };
         let until = following.until;
-        let reading = following.reading;
+        let download = following.download;
         let introduces_itself = !following.has_introduced_itself
-            && following.hears_leader
-            && following.since.plus_ms(update_at_ms) <= now;
+            && following.has_leader_contact
+            && following.since.plus_ms(introduction_ms) <= now;
+
         self.wake_at(until);
         if !self.may_fetch() {
             return;
         }
+
         if introduces_itself && let Some(request) = self.introduction() {
             self.request(now, target, request);
             return;
         }
-        let request = reading.map_or_else(
-            || self.fetch_request(),
-            |(snapshot, position)| Request::FetchSnapshot {
+
+        let request = match download {
+            Some((snapshot, position)) => Request::FetchSnapshot {
                 replica: self.me,
                 epoch: self.epoch,
                 snapshot,
                 position,
-                bytes_max: PIECE_BYTES,
+                bytes_max: CHUNK_BYTES,
             },
-        );
+            None => self.fetch_request(),
+        };
         self.request(now, target, request);
     }
 
@@ -143,7 +151,7 @@ impl Quorum {
     pub(crate) fn on_begin_epoch(&mut self, now: Mono) {
         let until = now.plus_ms(self.config.fetch_timeout_ms);
         if matches!(self.role, Role::Prospective { .. }) && self.leader_address().is_some() {
-            self.turn(now, Cause::LeaderFound);
+            self.transition(now, Cause::LeaderFound);
         } else if let Some(following) = self.following() {
             following.until = until;
         }
@@ -152,38 +160,41 @@ impl Quorum {
     /// Handles EndQuorumEpoch, in which the leader resigns and lists its preferred successors.
     /// Source: KIP-595.
     pub(crate) fn on_end_epoch(&mut self, now: Mono, successors: &[VoterKey]) {
-        let most = self.config.election_backoff_ms_max;
-        let place = successors.iter().position(|key| is_same_voter(*key, self.me));
-        let wait_ms = match place {
+        let max_ms = self.config.election_backoff_ms_max;
+        let rank = successors.iter().position(|key| is_same_voter(*key, self.me));
+        let wait_ms = match rank {
             Some(0) => 0,
-            Some(place) => {
+            Some(rank) => {
+                // Each successor waits twice as long as the one before it. The sender chooses the
+                // length of the list, so the shifts may be out of range.
                 let count = u32::try_from(successors.len()).unwrap_or(u32::MAX);
-                let unit = most.checked_shr(count - 1).unwrap_or(0).max(1);
-                let place = u32::try_from(place).unwrap_or(u32::MAX);
-                unit.checked_shl(place - 1).unwrap_or(most).min(most)
+                let unit_ms = max_ms.checked_shr(count - 1).unwrap_or(0).max(1);
+                let rank = u32::try_from(rank).unwrap_or(u32::MAX);
+                unit_ms.checked_shl(rank - 1).unwrap_or(max_ms).min(max_ms)
             }
-            None => most,
+            None => max_ms,
         };
+
         if let Some(following) = self.following() {
             following.until = now.plus_ms(wait_ms);
-            following.hears_leader = false;
+            following.has_leader_contact = false;
         }
     }
 
     /// Shortens the election timeout after the leader connection closed, since the leader may have
     /// crashed.
-    pub(crate) fn miss_leader(&mut self, now: Mono) {
-        let until = now.plus_ms(MISSED_MS + self.random.u64() % MISSED_MS);
+    pub(crate) fn on_leader_disconnected(&mut self, now: Mono) {
+        let until = now.plus_ms(DISCONNECTED_MS + self.random.u64() % DISCONNECTED_MS);
         if let Some(following) = self.following()
-            && following.hears_leader
+            && following.has_leader_contact
         {
-            following.hears_leader = false;
+            following.has_leader_contact = false;
             following.until = following.until.min(until);
         }
     }
 
     /// Handles a response from the leader.
-    pub(crate) fn on_followers_response(
+    pub(crate) fn on_response_as_follower(
         &mut self,
         now: Mono,
         target: Target,
@@ -194,31 +205,38 @@ impl Quorum {
             self.on_refused(now, fault);
             return self.pause(now, target);
         }
+
         let until = now.plus_ms(self.config.fetch_timeout_ms);
         if let Some(following) = self.following() {
-            (following.until, following.hears_leader) = (until, true);
+            following.until = until;
+            following.has_leader_contact = true;
         }
+
         match response {
             ResponseBody::Records { batches, high_watermark } => {
                 if let Some(following) = self.following() {
-                    following.mark = high_watermark;
+                    following.leader_high_watermark = high_watermark;
                 }
                 if !self.append_all(batches) {
                     self.pause(now, target);
                 }
                 self.commit_to(high_watermark.min(self.log.end().offset));
             }
-            ResponseBody::Diverging(end) => self.part(end),
+            ResponseBody::Diverging(end) => self.truncate_diverged(end),
             ResponseBody::Snapshot(snapshot) => {
                 if let Some(following) = self.following() {
-                    following.reading = Some((snapshot, 0));
+                    following.download = Some((snapshot, 0));
                 }
             }
-            ResponseBody::Piece { size, position, bytes } => self.keep_piece(size, position, bytes),
+            ResponseBody::Chunk { size, position, bytes } => {
+                self.store_chunk(size, position, bytes);
+            }
             ResponseBody::Nothing => {
+                // This acknowledges an introduction. A node that is not a voter yet sends another.
                 let is_voter = self.is_voter();
                 if let Some(following) = self.following() {
-                    (following.since, following.has_introduced_itself) = (now, is_voter);
+                    following.since = now;
+                    following.has_introduced_itself = is_voter;
                 }
             }
             ResponseBody::Vote { .. } | ResponseBody::Versions(_) => self.pause(now, target),
@@ -228,7 +246,7 @@ impl Quorum {
     fn on_refused(&mut self, now: Mono, fault: Fault) {
         let Some(following) = self.following() else { return };
         match fault {
-            Fault::SnapshotNotFound | Fault::PositionOutOfRange => following.reading = None,
+            Fault::SnapshotNotFound | Fault::PositionOutOfRange => following.download = None,
             Fault::UnsupportedVersion | Fault::InvalidRequest => {
                 following.has_introduced_itself = true;
             }
@@ -249,12 +267,13 @@ impl Quorum {
         for batch in batches {
             let end = self.log.end();
             // A batch of a newer epoch is from another leader, which must announce itself first.
-            let follows = batch.base_offset == end.offset
+            let continues_log = batch.base_offset == end.offset
                 && batch.next_offset > batch.base_offset
                 && (end.epoch..=self.epoch).contains(&batch.epoch);
-            if !follows {
+            if !continues_log {
                 return false;
             }
+
             self.log.append(batch.epoch, batch.next_offset);
             self.voters.read(batch.base_offset, batch.next_offset, &batch.controls);
             self.emit(Action::Append(batch));
@@ -263,36 +282,40 @@ impl Quorum {
     }
 
     /// Truncates the log because it diverges from the leader's log after `end`.
-    fn part(&mut self, end: LogEnd) {
+    fn truncate_diverged(&mut self, end: LogEnd) {
         let own = self.log.end_of(end.epoch);
         let to = if own.epoch == end.epoch { own.offset.min(end.offset) } else { own.offset };
-        if to < self.high_watermark.unwrap_or(0) {
-            let committed = self.high_watermark.unwrap_or(0);
+        let committed = self.high_watermark.unwrap_or(0);
+        if to < committed {
             return self.emit(Action::End(format!(
                 "the metadata log diverges from the leader's log at offset {to}, below the \
                  high watermark {committed}; truncating it would lose committed records"
             )));
         }
-        self.log.truncation(to);
-        self.voters.truncation(to);
+
+        self.log.truncate(to);
+        self.voters.truncate(to);
         self.emit(Action::TruncateTo(to));
     }
 
-    fn keep_piece(&mut self, size: u64, position: u64, bytes: bytes::Bytes) {
+    /// Stores the next chunk of the snapshot being fetched. An unexpected chunk abandons the download.
+    fn store_chunk(&mut self, size: u64, position: u64, bytes: bytes::Bytes) {
         let Some(following) = self.following() else { return };
-        let Some((snapshot, held)) = &mut following.reading else { return };
+        let Some((snapshot, received)) = &mut following.download else { return };
         let snapshot = *snapshot;
-        if position != *held || bytes.is_empty() {
-            following.reading = None;
+        if position != *received || bytes.is_empty() {
+            following.download = None;
             return;
         }
-        *held += bytes.len() as u64;
-        let is_whole = *held >= size;
-        if is_whole {
-            following.reading = None;
+
+        *received += bytes.len() as u64;
+        let is_complete = *received >= size;
+        if is_complete {
+            following.download = None;
         }
-        self.emit(Action::KeepPiece { snapshot, position, bytes });
-        if is_whole {
+
+        self.emit(Action::StoreChunk { snapshot, position, bytes });
+        if is_complete {
             self.emit(Action::LoadSnapshot(snapshot));
         }
     }
@@ -302,10 +325,11 @@ impl Quorum {
     /// `controls` holds the snapshot's control records, once the snapshot is synced and the log
     /// starts at its end. It is `None` if the snapshot is corrupt and the log is unchanged.
     pub fn on_loaded(&mut self, now: Mono, controls: Option<&[Control]>) {
-        let done = self.outbox.pass();
+        let done = self.outbox.complete_barrier();
         let Some(Action::LoadSnapshot(snapshot)) = done else {
             panic!("a snapshot is loaded that was not asked for: {done:?}")
         };
+
         if let Some(controls) = controls {
             self.log = Epochs::new(snapshot, Vec::new(), snapshot.offset);
             self.voters.restart(snapshot.offset, controls);

@@ -58,7 +58,7 @@ pub use message::{
     VoteKind, VoterKey,
 };
 pub use role::RoleName;
-use role::{Cause, Farewell, Role, Standing, Votes};
+use role::{Cause, Resignation, Role, VoterStatus, Votes};
 pub use voters::{History, Voters};
 
 /// The directory of the metadata log within a log directory, named as in Kafka.
@@ -129,7 +129,7 @@ impl Config {
 
 /// The persistent state that was found on disk at startup.
 #[derive(Clone, Debug)]
-pub struct Found {
+pub struct StartupState {
     /// The contents of the file [`election::FILE_NAME`], or `None` if it does not exist.
     pub election: Option<ElectionState>,
     /// The log, which must be fully synced.
@@ -169,8 +169,8 @@ pub struct Quorum {
 
 impl Quorum {
     /// Starts a node from its persistent state. `seed` determines its random election timeouts.
-    pub fn start(now: Mono, config: Config, seed: u64, found: Found) -> Self {
-        let election = found.election.unwrap_or_default();
+    pub fn start(now: Mono, config: Config, seed: u64, state: StartupState) -> Self {
+        let election = state.election.unwrap_or_default();
         let me = VoterKey { id: config.own.id, directory_id: config.own.directory_id };
         let mut quorum = Self {
             me,
@@ -179,10 +179,10 @@ impl Quorum {
             voted: election.voted,
             role: Role::Unattached { until: now },
             stored: election,
-            high_watermark: found.snapshot.map(|it| it.offset).filter(|offset| *offset > 0),
-            log: found.log,
-            snapshot: found.snapshot,
-            voters: found.voters,
+            high_watermark: state.snapshot.map(|id| id.offset).filter(|offset| *offset > 0),
+            log: state.log,
+            snapshot: state.snapshot,
+            voters: state.voters,
             addresses: BTreeMap::new(),
             calls: Calls::default(),
             outbox: Outbox::default(),
@@ -192,26 +192,28 @@ impl Quorum {
             wake: None,
             config,
         };
-        quorum.take_role_up(now);
+
+        quorum.restore_role(now);
         quorum.settle(now);
         quorum
     }
 
     /// Restores the role of the previous process. A former leader restarts as resigned, because its
     /// leader state was not persisted.
-    fn take_role_up(&mut self, now: Mono) {
+    fn restore_role(&mut self, now: Mono) {
         let log_epoch = self.log.end().epoch;
-        let until = self.election_time(now);
+        let until = self.election_deadline(now);
         if self.epoch < log_epoch {
-            (self.epoch, self.leader, self.voted) = (log_epoch, None, None);
+            self.set_epoch(log_epoch);
         }
+
         let has_voted_for_itself =
             self.voted.is_some_and(|key| is_same_voter(key, self.me)) && self.is_voter();
-        self.role = if self.is_alone() {
+        self.role = if self.is_only_voter() {
             // The only voter does not need to wait for an election timeout.
             Role::Unattached { until: now }
         } else if self.leader == Some(self.me.id) {
-            Role::Resigned { until, farewell: Farewell::default() }
+            Role::Resigned { until, resignation: Resignation::default() }
         } else if self.leader.is_none() && has_voted_for_itself {
             let mut votes = Votes::default();
             votes.granted.insert(self.me.id);
@@ -240,7 +242,7 @@ impl Quorum {
 
     /// Reports that the last [`Action::Store`] or [`Action::TruncateTo`] is complete and durable.
     pub fn on_done(&mut self, now: Mono) {
-        let done = self.outbox.pass();
+        let done = self.outbox.complete_barrier();
         assert!(
             matches!(done, Some(Action::Store(_) | Action::TruncateTo(_))),
             "something is done that was not asked for: {done:?}"
@@ -253,7 +255,7 @@ impl Quorum {
         // While a truncation is pending, the offset may refer to records that are being removed.
         if !self.outbox.changes_log() {
             self.log.sync(offset);
-            self.advance(now);
+            self.advance_high_watermark(now);
         }
         self.settle(now);
     }
@@ -263,8 +265,8 @@ impl Quorum {
     pub fn stop(&mut self, now: Mono) {
         self.is_stopping = true;
         match self.role.name() {
-            RoleName::Leader => self.turn(now, Cause::Resigns),
-            RoleName::Prospective | RoleName::Candidate => self.turn(now, Cause::TimedOut),
+            RoleName::Leader => self.transition(now, Cause::Resigns),
+            RoleName::Prospective | RoleName::Candidate => self.transition(now, Cause::TimedOut),
             RoleName::Unattached | RoleName::Resigned | RoleName::Follower => {}
         }
         self.settle(now);
@@ -274,8 +276,8 @@ impl Quorum {
     pub fn may_stop(&self) -> bool {
         let is_quiet = match &self.role {
             Role::Leader(_) => false,
-            Role::Resigned { farewell, .. } => {
-                self.others().all(|voter| farewell.reported.contains(&voter.id))
+            Role::Resigned { resignation, .. } => {
+                self.other_voters().all(|voter| resignation.acknowledged.contains(&voter.id))
             }
             Role::Unattached { .. }
             | Role::Prospective { .. }
@@ -336,15 +338,17 @@ impl Quorum {
     /// previous process did.
     pub fn is_caught_up(&self) -> bool {
         let committed = self.high_watermark.unwrap_or(0);
-        let mark = match &self.role {
+        let leader_high_watermark = match &self.role {
             Role::Leader(_) => committed,
-            Role::Follower(following) => following.mark(),
+            Role::Follower(following) => following.leader_high_watermark(),
             Role::Unattached { .. }
             | Role::Prospective { .. }
             | Role::Candidate { .. }
             | Role::Resigned { .. } => return false,
         };
-        mark > 0 && committed >= mark && self.log.position(committed).epoch == self.epoch
+        leader_high_watermark > 0
+            && committed >= leader_high_watermark
+            && self.log.position(committed).epoch == self.epoch
     }
 
     /// Whether this node is in the voter set.
@@ -355,12 +359,29 @@ impl Quorum {
         self.voters().find(self.me).is_some() && !is_superseded && !is_waiting
     }
 
-    fn is_alone(&self) -> bool {
+    /// Asserts that the role agrees with the election state, and that the log's offsets are in order.
+    /// It does nothing in a release build.
+    pub fn check_invariants(&self) {
+        self.log.check_invariants();
+
+        match self.role.name() {
+            RoleName::Leader | RoleName::Resigned => {
+                debug_assert_eq!(self.leader, Some(self.me.id));
+            }
+            RoleName::Candidate => {
+                debug_assert!(self.voted.is_some_and(|key| is_same_voter(key, self.me)));
+            }
+            RoleName::Follower => debug_assert!(self.leader.is_some()),
+            RoleName::Unattached | RoleName::Prospective => {}
+        }
+    }
+
+    fn is_only_voter(&self) -> bool {
         self.is_voter() && self.voters().all.len() == 1
     }
 
     /// Returns the voters other than this node.
-    fn others(&self) -> impl Iterator<Item = &Voter> {
+    fn other_voters(&self) -> impl Iterator<Item = &Voter> {
         let me = self.voters().find(self.me).map(|voter| voter.id);
         self.voters().all.iter().filter(move |voter| Some(voter.id) != me)
     }
@@ -370,11 +391,13 @@ impl Quorum {
         if let Some(address) = self.addresses.get(&id) {
             return Some(address.clone());
         }
-        let own = Some(&self.config.own).filter(|own| own.id == id);
+
+        let node =
+            if self.config.own.id == id { &self.config.own } else { self.voters().by_id(id)? };
         let listener = self.config.own.endpoints.first().map(|(name, ..)| name);
-        let endpoints = &own.or_else(|| self.voters().by_id(id))?.endpoints;
-        let same = endpoints.iter().find(|(name, ..)| Some(name) == listener);
-        let (_, host, port) = same.or_else(|| endpoints.first())?;
+        let endpoints = &node.endpoints;
+        let on_own_listener = endpoints.iter().find(|(name, ..)| Some(name) == listener);
+        let (_, host, port) = on_own_listener.or_else(|| endpoints.first())?;
         Some(Address { host: host.clone(), port: *port })
     }
 
@@ -383,27 +406,27 @@ impl Quorum {
     }
 
     /// Builds the error and leader information that every response carries.
-    fn known(&self, fault: Option<Fault>) -> Known {
+    fn status(&self, fault: Option<Fault>) -> Known {
         let leader = self.leader();
         let address = leader.and_then(|id| self.address_of(id));
         Known { fault, epoch: self.epoch, leader, address }
     }
 
-    fn standing(&self) -> Standing {
+    fn voter_status(&self) -> VoterStatus {
         if !self.is_voter() || self.is_stopping {
-            Standing::Observer
+            VoterStatus::Observer
         } else if self.leader.is_some_and(|id| id != self.me.id) && self.leader_address().is_some()
         {
-            Standing::VoterWithLeader
+            VoterStatus::VoterWithLeader
         } else {
-            Standing::Voter
+            VoterStatus::Voter
         }
     }
 
     /// Returns a randomized election deadline, so that voters do not time out together.
-    fn election_time(&mut self, now: Mono) -> Mono {
-        let least = self.config.election_timeout_ms;
-        now.plus_ms(least + self.random.u64() % least.max(1))
+    fn election_deadline(&mut self, now: Mono) -> Mono {
+        let min_ms = self.config.election_timeout_ms;
+        now.plus_ms(min_ms + self.random.u64() % min_ms.max(1))
     }
 
     /// Queues an action, preceded by a store of the election state if that has changed.
@@ -417,71 +440,82 @@ impl Quorum {
     }
 
     fn reply(&mut self, ticket: u64, fault: Option<Fault>, response: Response) {
-        let known = self.known(fault);
-        self.emit(Action::Reply { ticket, known, response });
+        let status = self.status(fault);
+        self.emit(Action::Reply { ticket, status, response });
     }
 
     fn refuse(&mut self, ticket: u64, fault: Fault) {
         self.reply(ticket, Some(fault), Response::Nothing);
     }
 
+    /// Sets a new epoch, in which this node knows no leader and has not voted.
+    const fn set_epoch(&mut self, epoch: i32) {
+        self.epoch = epoch;
+        self.leader = None;
+        self.voted = None;
+    }
+
     /// Moves to a higher epoch that another node has reported.
     fn enter_epoch(&mut self, now: Mono, epoch: i32) {
         assert!(epoch > self.epoch, "from epoch {} to {epoch}", self.epoch);
-        (self.epoch, self.leader, self.voted) = (epoch, None, None);
-        self.turn(now, Cause::NewEpoch);
+        self.set_epoch(epoch);
+        self.transition(now, Cause::NewEpoch);
     }
 
     /// Processes the epoch and leader from a message. Returns `false` if the epoch is stale.
-    fn hear(&mut self, now: Mono, epoch: i32, leader: Option<BrokerId>) -> bool {
+    fn observe_leader(&mut self, now: Mono, epoch: i32, leader: Option<BrokerId>) -> bool {
         if epoch < self.epoch {
             return false;
         }
         if epoch > self.epoch {
             self.enter_epoch(now, epoch);
         }
+
         // Ignore claims that this node is the leader: it knows its own role.
         let Some(leader) = leader.filter(|id| *id != self.me.id) else { return true };
-        let known = self.leader.replace(leader);
-        if let Some(other) = known.filter(|known| *known != leader) {
-            self.leader = known;
+        let previous = self.leader.replace(leader);
+        if let Some(other) = previous.filter(|previous| *previous != leader) {
+            self.leader = previous;
             self.emit(Action::End(format!(
                 "epoch {epoch} of the metadata quorum has two leaders: {} and {}",
                 other.0, leader.0
             )));
             return true;
         }
-        let turns = match self.role.name() {
+
+        let becomes_follower = match self.role.name() {
             RoleName::Unattached | RoleName::Candidate => true,
             // A prospective node has lost contact with the leader it knows, so only a new leader
             // counts.
-            RoleName::Prospective => known.is_none(),
+            RoleName::Prospective => previous.is_none(),
             RoleName::Leader | RoleName::Resigned | RoleName::Follower => false,
         };
-        if turns && self.leader_address().is_some() {
-            self.turn(now, Cause::LeaderFound);
+        if becomes_follower && self.leader_address().is_some() {
+            self.transition(now, Cause::LeaderFound);
         }
         true
     }
 
     /// Performs a role transition. All role changes go through here; [`role`] has the table.
-    fn turn(&mut self, now: Mono, cause: Cause) {
+    fn transition(&mut self, now: Mono, cause: Cause) {
         let before = self.role.name();
-        let next = role::next(before, cause, self.standing());
+        let next = role::next(before, cause, self.voter_status());
         let next = next.unwrap_or_else(|| panic!("{before:?} cannot meet {cause:?}"));
         if before == next && cause == Cause::Refused {
             return;
         }
+
         let successors = self.stop_leading();
         self.calls.clear();
-        let until = self.election_time(now);
+        let until = self.election_deadline(now);
+
         match next {
             RoleName::Unattached => {
                 if before == RoleName::Resigned && cause == Cause::TimedOut {
                     // A former leader cannot vote in the epoch that it led.
-                    (self.epoch, self.leader, self.voted) = (self.epoch + 1, None, None);
+                    self.set_epoch(self.epoch + 1);
                 }
-                let until = if self.is_alone() { now } else { until };
+                let until = if self.is_only_voter() { now } else { until };
                 self.role = Role::Unattached { until };
             }
             RoleName::Prospective => {
@@ -489,14 +523,15 @@ impl Quorum {
                 self.count_vote(now, self.me.id, true);
             }
             RoleName::Candidate => {
-                (self.epoch, self.leader, self.voted) = (self.epoch + 1, None, Some(self.me));
+                self.set_epoch(self.epoch + 1);
+                self.voted = Some(self.me);
                 self.role = Role::Candidate { until, votes: Votes::default() };
                 self.count_vote(now, self.me.id, true);
             }
             RoleName::Leader => self.begin_leading(now),
             RoleName::Resigned => {
-                let farewell = Farewell { successors, ..Farewell::default() };
-                self.role = Role::Resigned { until, farewell };
+                let resignation = Resignation { successors, ..Resignation::default() };
+                self.role = Role::Resigned { until, resignation };
             }
             RoleName::Follower => {
                 let until = now.plus_ms(self.config.fetch_timeout_ms);
@@ -511,23 +546,24 @@ impl Quorum {
         self.wake = None;
         if let Some(until) = self.role_deadline() {
             if until <= now {
-                self.turn(now, Cause::TimedOut);
+                self.transition(now, Cause::TimedOut);
             }
             if let Some(until) = self.role_deadline() {
                 self.wake_at(until);
             }
         }
-        self.calls.give_up(now, self.config.retry_backoff_ms);
+
+        self.calls.expire(now, self.config.retry_backoff_ms);
         match self.role.name() {
-            RoleName::Unattached => self.look_for_leader(now),
+            RoleName::Unattached => self.discover_leader(now),
             RoleName::Prospective | RoleName::Candidate => self.request_votes(now),
             RoleName::Leader => self.lead(now),
             RoleName::Resigned => {
-                self.say_farewell(now);
+                self.announce_resignation(now);
                 // The next leader announces itself only to voters. It fences this node's broker
                 // unless a heartbeat arrives well before the election timeout.
                 if !self.is_voter() {
-                    self.look_for_leader(now);
+                    self.discover_leader(now);
                 }
             }
             RoleName::Follower => self.follow(now),
@@ -535,6 +571,12 @@ impl Quorum {
         if let Some(deadline) = self.calls.next_deadline() {
             self.wake_at(deadline);
         }
+
+        self.report_leader_change();
+    }
+
+    /// Notifies the owner if the epoch or its leader has changed since the last notification.
+    fn report_leader_change(&mut self) {
         let leader = self.leader();
         if self.reported != (self.epoch, leader) {
             self.reported = (self.epoch, leader);
@@ -556,16 +598,15 @@ impl Quorum {
     /// truncated or replaced by a snapshot.
     fn role_deadline(&self) -> Option<Mono> {
         match &self.role {
-            Role::Prospective { until, .. }
-            | Role::Candidate { until, .. }
-            | Role::Resigned { until, .. } => Some(*until).filter(|_| !self.is_stopping),
-            Role::Unattached { until } => {
-                Some(*until).filter(|_| self.is_voter() && !self.is_stopping)
-            }
             Role::Leader(leading) => self.quorum_deadline(leading),
-            Role::Follower(following) => {
-                Some(following.until()).filter(|_| !self.outbox.changes_log())
-            }
+            Role::Follower(_) if self.outbox.changes_log() => None,
+            Role::Follower(following) => Some(following.until()),
+            _ if self.is_stopping => None,
+            Role::Unattached { .. } if !self.is_voter() => None,
+            Role::Unattached { until }
+            | Role::Prospective { until, .. }
+            | Role::Candidate { until, .. }
+            | Role::Resigned { until, .. } => Some(*until),
         }
     }
 }

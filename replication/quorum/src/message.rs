@@ -205,7 +205,7 @@ pub enum Response {
     },
     /// A FetchSnapshot response. The owner adds the chunk, or an error if the position is out of
     /// range.
-    Piece {
+    Chunk {
         /// The snapshot's id.
         snapshot: LogEnd,
         /// The chunk's byte position in the snapshot.
@@ -237,7 +237,7 @@ pub enum ResponseBody {
         high_watermark: i64,
     },
     /// A FetchSnapshot response.
-    Piece {
+    Chunk {
         /// The size of the whole snapshot in bytes.
         size: u64,
         /// The chunk's byte position in the snapshot.

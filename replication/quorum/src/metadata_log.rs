@@ -30,7 +30,7 @@ use crate::message::{Address, Batch, Fault, Known, LogEnd, Request, Response, Re
 use crate::wire::responses::Content;
 use crate::{Action, Config, Quorum, Voters, records};
 
-pub use start::{Starting, snapshot_id, snapshot_name};
+pub use start::{StartError, Starting, snapshot_id, snapshot_name};
 
 /// The maximum number of log bytes in one response.
 const READ_BYTES: u32 = 1 << 20;
@@ -113,20 +113,20 @@ pub enum Event {
 
 /// A response that is waiting for its records to be read.
 #[derive(Clone, Debug)]
-struct Reading {
+struct PendingReply {
     ticket: u64,
-    known: Known,
+    status: Known,
     response: Response,
 }
 
 /// A log operation that must finish before the quorum can continue.
 #[derive(Debug)]
-enum Change {
+enum LogChange {
     /// The log is being truncated.
-    Cutting,
-    /// A snapshot is replacing the log: first the snapshot is written, then the log is truncated
-    /// and restarted at its end offset.
+    Truncating,
+    /// The leader's snapshot is being written, after which it replaces the log.
     Writing(LogEnd, Bytes),
+    /// The log is being truncated and restarted at the end of that snapshot.
     Restarting(LogEnd, Bytes),
 }
 
@@ -140,16 +140,17 @@ pub struct MetadataLog {
     held: VecDeque<Batch>,
     /// The offset below which all records are committed.
     committed: i64,
-    change: Option<Change>,
+    change: Option<LogChange>,
     /// The snapshot that is served to followers.
     snapshot: Option<(LogEnd, Bytes)>,
-    /// The snapshot being written. `receiving` holds the one being fetched from the leader.
-    making: Option<(LogEnd, Bytes)>,
+    /// This node's own snapshot while it is being written.
+    pending_snapshot: Option<(LogEnd, Bytes)>,
+    /// The received part of the leader's snapshot.
     receiving: Vec<u8>,
-    /// The responses whose records are being read, by read number. `unwritten` holds those whose
-    /// records are not in the file yet.
-    reading: BTreeMap<u32, Reading>,
-    unwritten: Vec<(i64, Reading)>,
+    /// The responses whose records are being read, by read number.
+    reading: BTreeMap<u32, PendingReply>,
+    /// The responses whose records are not in the file yet, each with its first offset.
+    unwritten: Vec<(i64, PendingReply)>,
     last_read: u32,
     events: Vec<Event>,
 }
@@ -181,8 +182,9 @@ impl MetadataLog {
         let mut events = Vec::new();
         self.log.take_events(&mut events);
         self.on_log_events(now, ops, events);
+
         self.quorum.on_time(now.mono);
-        self.carry_out(now, ops);
+        self.execute_actions(now, ops);
     }
 
     /// Handles a request. The response is an [`Event::Reply`] with the same ticket.
@@ -193,7 +195,7 @@ impl MetadataLog {
         (ticket, request): (u64, Request),
     ) {
         self.quorum.on_request(now.mono, ticket, request);
-        self.carry_out(now, ops);
+        self.execute_actions(now, ops);
     }
 
     /// Handles the response to a request that this node sent.
@@ -201,35 +203,35 @@ impl MetadataLog {
         &mut self,
         now: Now,
         ops: &mut Vec<Op<M>>,
-        (call, known, response): (u64, Known, ResponseBody),
+        (call, status, response): (u64, Known, ResponseBody),
     ) {
-        self.quorum.on_response(now.mono, call, known, response);
-        self.carry_out(now, ops);
+        self.quorum.on_response(now.mono, call, status, response);
+        self.execute_actions(now, ops);
     }
 
     /// Handles a request that failed without a response.
     pub fn on_lost<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>, call: u64) {
         self.quorum.on_lost(now.mono, call);
-        self.carry_out(now, ops);
+        self.execute_actions(now, ops);
     }
 
     /// Resigns as leader; see [`Quorum::resign`].
     pub fn resign<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         self.quorum.resign(now.mono);
-        self.carry_out(now, ops);
+        self.execute_actions(now, ops);
     }
 
     /// Upgrades to `kraft.version` 1; see [`Quorum::raise_kraft_version`].
     pub fn raise_kraft_version<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) -> Result<i64, Fault> {
         let raised = self.quorum.raise_kraft_version(now.mono);
-        self.carry_out(now, ops);
+        self.execute_actions(now, ops);
         raised
     }
 
     /// Begins a graceful shutdown; see [`Quorum::may_stop`].
     pub fn stop<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         self.quorum.stop(now.mono);
-        self.carry_out(now, ops);
+        self.execute_actions(now, ops);
     }
 
     /// Appends a batch of metadata records as the leader of `epoch`, and returns its first offset.
@@ -245,22 +247,25 @@ impl MetadataLog {
         if !self.quorum.may_propose(epoch) {
             return Err(AppendError::Closed);
         }
+
         self.log.append(now, batch, 0)?;
+        // Validation has rejected a negative count.
         let count = u32::try_from(batch.header.record_count).unwrap_or(0);
         let base_offset = self.quorum.propose(now.mono, epoch, count);
-        let base_offset = base_offset.expect("it was asked a moment ago");
+        let base_offset = base_offset.expect("may_propose was checked above");
+
         self.hold_own(now, base_offset, epoch, batch);
-        self.carry_out(now, ops);
+        self.execute_actions(now, ops);
         Ok(base_offset)
     }
 
     /// Writes a snapshot of the state at a committed offset, so that the log before it can be
     /// deleted.
     pub fn keep_snapshot<M>(&mut self, ops: &mut Vec<Op<M>>, id: LogEnd, bytes: Bytes) {
-        if self.making.is_none() {
+        if self.pending_snapshot.is_none() {
             let path = self.spec.directory.join(snapshot_name(id));
             ops.push(self.write_whole(SEQ_SNAPSHOT_MADE, path, bytes.clone()));
-            self.making = Some((id, bytes));
+            self.pending_snapshot = Some((id, bytes));
         }
     }
 
@@ -270,13 +275,13 @@ impl MetadataLog {
 
     /// Handles the completion of one of this log's operations. No other completions may be passed.
     pub fn on_completion<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>, completion: Completion<M>) {
-        let files = self.spec.files_owner;
+        let files_owner = self.spec.files_owner;
         if let Completion::Done { token, result } = &completion
-            && token.owner == files
+            && token.owner == files_owner
         {
             self.on_file_done(now, ops, token.seq, *result);
         } else if let Completion::Read { token, result } = &completion
-            && token.owner == files
+            && token.owner == files_owner
         {
             self.respond_to_read(token.seq, result.clone().unwrap_or_default());
         } else {
@@ -284,7 +289,8 @@ impl MetadataLog {
             self.log.on_completion(now, completion, ops, &mut events);
             self.on_log_events(now, ops, events);
         }
-        self.carry_out(now, ops);
+
+        self.execute_actions(now, ops);
     }
 
     fn on_file_done<M>(
@@ -301,25 +307,16 @@ impl MetadataLog {
                 self.events.push(Event::End(format!("{FILE_NAME} cannot be written: {error}")));
             }
             (SEQ_SNAPSHOT_MADE, result) => {
-                let Some((id, bytes)) = self.making.take().filter(|_| result.is_ok()) else {
-                    return;
-                };
-                if self.snapshot.as_ref().is_none_or(|(last, _)| *last < id) {
-                    self.quorum.on_snapshot_made(id);
-                    if let Some((last, _)) = self.snapshot.replace((id, bytes)) {
-                        self.remove_snapshot(ops, last);
-                    }
-                    // Only whole segments are deleted. The remainder is deleted after the next
-                    // snapshot.
-                    let _ = self.log.advance_log_start(now, Offset(id.offset), ops);
-                    // Earlier offsets are no longer served, so followers that fetch them need the
-                    // snapshot.
-                    self.quorum.on_log_start(id);
+                // After a failed write, the previous snapshot and the log remain valid.
+                if let Some((id, bytes)) = self.pending_snapshot.take()
+                    && result.is_ok()
+                {
+                    self.on_snapshot_written(now, ops, id, bytes);
                 }
             }
             (SEQ_SNAPSHOT_LOADED, Ok(())) => {
-                if let Some(Change::Writing(id, bytes)) = self.change.take() {
-                    self.change = Some(Change::Restarting(id, bytes));
+                if let Some(LogChange::Writing(id, bytes)) = self.change.take() {
+                    self.change = Some(LogChange::Restarting(id, bytes));
                     self.restart(ops);
                 }
             }
@@ -331,6 +328,23 @@ impl MetadataLog {
         }
     }
 
+    /// Serves this node's new snapshot and deletes what it supersedes, unless a later one was loaded.
+    fn on_snapshot_written<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>, id: LogEnd, bytes: Bytes) {
+        if self.snapshot.as_ref().is_some_and(|(last, _)| *last >= id) {
+            return;
+        }
+
+        self.quorum.on_snapshot_made(id);
+        if let Some((last, _)) = self.snapshot.replace((id, bytes)) {
+            self.remove_snapshot(ops, last);
+        }
+
+        // Only whole segments are deleted. The remainder is deleted after the next snapshot.
+        let _ = self.log.advance_log_start(now, Offset(id.offset), ops);
+        // Earlier offsets are no longer served, so followers that fetch them need the snapshot.
+        self.quorum.on_log_start(id);
+    }
+
     /// Deletes a superseded snapshot. A failure only wastes disk space.
     fn remove_snapshot<M>(&self, ops: &mut Vec<Op<M>>, id: LogEnd) {
         let token = Token { owner: self.spec.files_owner, seq: SEQ_SNAPSHOT_REMOVED };
@@ -339,7 +353,11 @@ impl MetadataLog {
 
     /// Restarts the log at the end of a snapshot. Records beyond that offset are truncated first.
     fn restart<M>(&mut self, ops: &mut Vec<Op<M>>) {
-        let Some(Change::Restarting(id, _)) = &self.change else { return };
+        let Some(LogChange::Restarting(id, _)) = &self.change else {
+            debug_assert!(false, "no snapshot is replacing the log");
+            return;
+        };
+
         let offset = Offset(id.offset);
         if self.log.log_end_offset() > offset {
             self.log.truncate_to(offset.max(self.log.log_start_offset()), ops);
@@ -356,18 +374,19 @@ impl MetadataLog {
                     self.quorum.on_synced(now.mono, self.log.committed_offset().0);
                 }
                 LogEvent::AppendFailed { error, .. } => {
-                    self.end(format!("cannot append to the metadata log: {error:?}"));
+                    self.fail(format!("cannot append to the metadata log: {error:?}"));
                 }
                 LogEvent::ReadReady { ticket, outcome } => {
+                    // The ticket is a read number from `read_written`, so it fits.
                     let number = u32::try_from(ticket).unwrap_or(0);
-                    self.on_plan(ops, number, outcome);
+                    self.on_read_outcome(ops, number, outcome);
                 }
-                LogEvent::Corrupt { segment, position, reason } => self.end(format!(
+                LogEvent::Corrupt { segment, position, reason } => self.fail(format!(
                     "the metadata log is corrupt in segment {segment} at byte {position}: \
                      {reason}"
                 )),
                 LogEvent::Fatal { reason } => {
-                    self.end(format!("the metadata log failed: {reason}"));
+                    self.fail(format!("the metadata log failed: {reason}"));
                 }
                 LogEvent::Appended { .. }
                 | LogEvent::TimestampReady { .. }
@@ -384,11 +403,13 @@ impl MetadataLog {
                 | LogEvent::Deleted => {}
             }
         }
-        self.raise_mark();
+
+        self.advance_high_watermark();
         self.read_written(now, ops);
     }
 
-    fn end(&mut self, reason: String) {
+    /// Reports a fatal error to the owner.
+    fn fail(&mut self, reason: String) {
         self.events.push(Event::End(reason));
     }
 
@@ -396,24 +417,27 @@ impl MetadataLog {
     fn on_log_changed<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         match self.change.take() {
             None => {}
-            Some(Change::Cutting) => {
+            Some(LogChange::Truncating) => {
                 self.quorum.on_done(now.mono);
                 self.quorum.on_synced(now.mono, self.log.committed_offset().0);
             }
-            Some(Change::Writing(id, bytes)) => self.change = Some(Change::Writing(id, bytes)),
-            Some(Change::Restarting(id, bytes)) => {
+            Some(LogChange::Writing(id, bytes)) => {
+                self.change = Some(LogChange::Writing(id, bytes));
+            }
+            Some(LogChange::Restarting(id, bytes)) => {
                 if self.log.log_start_offset().0 != id.offset {
-                    self.change = Some(Change::Restarting(id, bytes));
+                    self.change = Some(LogChange::Restarting(id, bytes));
                     return self.restart(ops);
                 }
-                let controls: Vec<_> =
-                    records::read(&bytes).into_iter().flat_map(|batch| batch.controls).collect();
+
+                let controls = records::controls(&bytes);
                 self.held.clear();
                 if let Some((last, _)) = self.snapshot.replace((id, bytes.clone()))
                     && last != id
                 {
                     self.remove_snapshot(ops, last);
                 }
+
                 self.events.push(Event::Loaded(id, bytes));
                 self.quorum.on_loaded(now.mono, Some(&controls));
             }
@@ -421,14 +445,14 @@ impl MetadataLog {
     }
 
     /// Executes the quorum's pending actions.
-    fn carry_out<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
+    fn execute_actions<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         while let Some(action) = self.quorum.next_action() {
-            self.act(now, ops, action);
+            self.execute(now, ops, action);
         }
         self.log.end_turn(now, ops);
     }
 
-    fn act<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>, action: Action) {
+    fn execute<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>, action: Action) {
         match action {
             Action::Store(election) => {
                 let text = election.to_json(self.quorum.voters());
@@ -437,55 +461,55 @@ impl MetadataLog {
             }
             Action::TruncateTo(end) => {
                 self.held.retain(|batch| batch.base_offset < end);
-                self.change = Some(Change::Cutting);
+                self.change = Some(LogChange::Truncating);
                 self.log.truncate_to(Offset(end), ops);
             }
             Action::LoadSnapshot(id) => {
                 let bytes = Bytes::from(std::mem::take(&mut self.receiving));
-                if is_whole(&bytes) {
+                if is_complete(&bytes) {
                     let path = self.spec.directory.join(snapshot_name(id));
                     ops.push(self.write_whole(SEQ_SNAPSHOT_LOADED, path, bytes.clone()));
-                    self.change = Some(Change::Writing(id, bytes));
+                    self.change = Some(LogChange::Writing(id, bytes));
                 } else {
                     self.quorum.on_loaded(now.mono, None);
                 }
             }
-            Action::KeepPiece { position, bytes, .. } => {
+            Action::StoreChunk { position, bytes, .. } => {
                 if position == 0 {
                     self.receiving.clear();
                 }
                 if self.receiving.len() as u64 + bytes.len() as u64 > SNAPSHOT_BYTES_MAX {
-                    return self.end("the metadata snapshot exceeds 1 GiB".to_owned());
+                    return self.fail("the metadata snapshot exceeds 1 GiB".to_owned());
                 }
                 self.receiving.extend_from_slice(&bytes);
             }
-            Action::Append(batch) => self.append_leaders(now, batch, ops),
+            Action::Append(batch) => self.append_replicated(now, batch, ops),
             Action::AppendControls { base_offset, epoch, controls } => {
                 self.log.begin_epoch(LeaderEpoch(epoch), ops);
                 let batch = records::write(now.wall, &controls);
                 if let Err(error) = self.log.append(now, &batch, 0) {
-                    return self.end(format!("cannot append to the metadata log: {error:?}"));
+                    return self.fail(format!("cannot append to the metadata log: {error:?}"));
                 }
                 self.hold_own(now, base_offset, epoch, &batch);
             }
             Action::Send { call, to, address, request } => {
                 self.events.push(Event::Send { call, to, address, request });
             }
-            Action::Reply { ticket, known, response } => {
-                self.reply(now, ops, Reading { ticket, known, response });
+            Action::Reply { ticket, status, response } => {
+                self.reply(now, ops, PendingReply { ticket, status, response });
             }
             Action::Committed(offset) => self.commit(offset),
             Action::Lead { epoch, offset } => self.events.push(Event::Lead { epoch, offset }),
             Action::Follow { epoch, leader } => self.events.push(Event::Follow { epoch, leader }),
-            Action::End(reason) => self.end(reason),
+            Action::End(reason) => self.fail(reason),
         }
     }
 
-    fn append_leaders<M>(&mut self, now: Now, batch: Batch, ops: &mut Vec<Op<M>>) {
+    fn append_replicated<M>(&mut self, now: Now, batch: Batch, ops: &mut Vec<Op<M>>) {
         let validated = ValidatedBatch::own(batch.bytes.clone(), ProducerRules::Numbered);
         match self.log.append_replica(now, &validated, 0, ops) {
             Ok(()) => self.held.push_back(batch),
-            Err(error) => self.end(format!("cannot append to the metadata log: {error:?}")),
+            Err(error) => self.fail(format!("cannot append to the metadata log: {error:?}")),
         }
     }
 
@@ -502,12 +526,12 @@ impl MetadataLog {
         while let Some(batch) = self.held.pop_front_if(|batch| batch.next_offset <= offset) {
             self.events.push(Event::Committed(batch));
         }
-        self.raise_mark();
+        self.advance_high_watermark();
     }
 
     /// Advances the log's high watermark, capped at the written offset. A majority may have
     /// committed records that this node has not written yet.
-    fn raise_mark(&mut self) {
+    fn advance_high_watermark(&mut self) {
         let mark = Offset(self.committed).min(self.log.written_offset());
         if self.log.is_running() && mark > self.log.high_watermark() {
             self.log.set_high_watermark(mark);
@@ -515,21 +539,22 @@ impl MetadataLog {
     }
 
     /// Responds to a request once the records or snapshot bytes for the response are available.
-    fn reply<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>, reading: Reading) {
+    fn reply<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>, reply: PendingReply) {
         let mut content = Content::default();
-        let Reading { ticket, mut known, response } = reading;
+        let PendingReply { ticket, mut status, response } = reply;
         match response {
             Response::Records { from, .. } if from < self.log.log_end_offset().0 => {
-                self.unwritten.push((from, Reading { ticket, known, response }));
+                self.unwritten.push((from, PendingReply { ticket, status, response }));
                 return self.read_written(now, ops);
             }
-            Response::Piece { snapshot, position, bytes_max } => {
+            Response::Chunk { snapshot, position, bytes_max } => {
                 let bytes = self.snapshot.as_ref().filter(|(id, _)| *id == snapshot);
                 let bytes = bytes.map(|(_, bytes)| bytes.clone()).unwrap_or_default();
+                // The peer chooses these values. One that does not fit is beyond the snapshot's end.
                 let from = usize::try_from(position).unwrap_or(usize::MAX);
                 let length = usize::try_from(bytes_max).unwrap_or(usize::MAX);
                 if from >= bytes.len() {
-                    known.fault = Some(Fault::PositionOutOfRange);
+                    status.fault = Some(Fault::PositionOutOfRange);
                 } else {
                     let to = from.saturating_add(length.max(1)).min(bytes.len());
                     content = Content { size: bytes.len() as u64, bytes: bytes.slice(from..to) };
@@ -541,21 +566,24 @@ impl MetadataLog {
             | Response::Snapshot(_)
             | Response::Nothing => {}
         }
-        self.events.push(Event::Reply { ticket, known, response, content });
+
+        self.events.push(Event::Reply { ticket, known: status, response, content });
     }
 
     /// Starts the reads for waiting responses whose records have been written to the file.
     fn read_written<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         let written = self.log.written_offset();
         let waiting = std::mem::take(&mut self.unwritten);
-        for (from, reading) in waiting {
+        for (from, reply) in waiting {
             if from >= written.0 && from < self.log.log_end_offset().0 {
-                self.unwritten.push((from, reading));
+                self.unwritten.push((from, reply));
                 continue;
             }
+
             self.last_read = self.last_read.wrapping_add(1).max(SEQ_READS);
             let number = self.last_read;
-            self.reading.insert(number, reading);
+            self.reading.insert(number, reply);
+
             let request = ReadRequest {
                 offset: Offset(from),
                 limit: written,
@@ -565,11 +593,11 @@ impl MetadataLog {
                 ticket: u64::from(number),
             };
             let outcome = self.log.read(now, request, ops);
-            self.on_plan(ops, number, outcome);
+            self.on_read_outcome(ops, number, outcome);
         }
     }
 
-    fn on_plan<M>(&mut self, ops: &mut Vec<Op<M>>, number: u32, outcome: ReadOutcome) {
+    fn on_read_outcome<M>(&mut self, ops: &mut Vec<Op<M>>, number: u32, outcome: ReadOutcome) {
         match outcome {
             ReadOutcome::Pending => {}
             ReadOutcome::Ready(plan) => ops.push(Op::Read {
@@ -587,15 +615,15 @@ impl MetadataLog {
     }
 
     fn respond_to_read(&mut self, number: u32, bytes: Bytes) {
-        if let Some(Reading { ticket, known, response }) = self.reading.remove(&number) {
+        if let Some(PendingReply { ticket, status, response }) = self.reading.remove(&number) {
             let content = Content { bytes, size: 0 };
-            self.events.push(Event::Reply { ticket, known, response, content });
+            self.events.push(Event::Reply { ticket, known: status, response, content });
         }
     }
 }
 
 /// Whether a snapshot is complete: it consists entirely of valid batches, and has more than one.
-fn is_whole(bytes: &Bytes) -> bool {
+fn is_complete(bytes: &Bytes) -> bool {
     let batches = records::read(bytes);
     let length: usize = batches.iter().map(|batch| batch.bytes.len()).sum();
     length == bytes.len() && batches.len() > 1

@@ -14,17 +14,25 @@ pub fn read(bytes: &Bytes) -> Vec<Batch> {
     let whole = BatchIter::new(bytes).take_while(millrace_engine::BatchView::is_crc_right);
     let batch = |view: millrace_engine::BatchView<'_>| {
         let header = view.header;
-        let is_control = header.is_control();
-        let controls = is_control.then(|| read_controls(view.records(), header.record_count));
+        let controls = if header.is_control() {
+            read_controls(view.records(), header.record_count)
+        } else {
+            Vec::new()
+        };
         Batch {
             base_offset: header.base_offset.0,
             next_offset: header.next_offset().0,
             epoch: header.leader_epoch.0,
-            controls: controls.unwrap_or_default(),
+            controls,
             bytes: bytes.slice(view.position..view.position + header.bytes_total()),
         }
     };
     whole.map(batch).collect()
+}
+
+/// Returns the KRaft version and voters records in the valid batches of `bytes`.
+pub(crate) fn controls(bytes: &Bytes) -> Vec<Control> {
+    read(bytes).into_iter().flat_map(|batch| batch.controls).collect()
 }
 
 /// Returns the KRaft version and voters records of a control batch. Other records and malformed
@@ -59,6 +67,7 @@ pub fn write(now: WallMs, controls: &[Control]) -> ValidatedBatch {
         };
         builder.append(now.0, Some(&key), Some(&value), &[]);
     }
+
     let bytes = builder.build().expect("packing without a codec cannot fail");
     ValidatedBatch::own(bytes, ProducerRules::Numbered)
 }
@@ -72,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_of_voters_is_read() {
+    fn control_records_round_trip_and_a_corrupt_batch_is_dropped() {
         let voter = |id| Voter {
             id: BrokerId(id),
             directory_id: Uuid(9),
@@ -83,16 +92,18 @@ mod tests {
         let ids = vec![BrokerId(1), BrokerId(2)];
         let change =
             Control::LeaderChange { leader: BrokerId(2), voters: ids, granting: vec![BrokerId(2)] };
-        let says = [Control::KraftVersion(1), Control::Voters(all)];
-        let written = write(WallMs(5), &[&[change][..], &says].concat());
-        let mut two = written.bytes.to_vec();
-        two.extend_from_slice(&written.bytes);
-        let batches = read(&Bytes::from(two.clone()));
+        let controls = [Control::KraftVersion(1), Control::Voters(all)];
+
+        let written = write(WallMs(5), &[&[change][..], &controls].concat());
+        let mut two_batches = written.bytes.to_vec();
+        two_batches.extend_from_slice(&written.bytes);
+        let batches = read(&Bytes::from(two_batches.clone()));
         assert_eq!(batches.len(), 2);
         assert_eq!((batches[0].base_offset, batches[0].next_offset), (0, 3));
-        assert_eq!(batches[0].controls, says);
-        let last = two.len() - 1;
-        two[last] ^= 1;
-        assert_eq!(read(&Bytes::from(two)).len(), 1);
+        assert_eq!(batches[0].controls, controls);
+
+        let last = two_batches.len() - 1;
+        two_batches[last] ^= 1;
+        assert_eq!(read(&Bytes::from(two_batches)).len(), 1);
     }
 }

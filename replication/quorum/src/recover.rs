@@ -73,33 +73,24 @@ pub struct Plan {
 }
 
 /// Why a node cannot be recovered.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum RecoverError {
     /// The survivor is among the lost brokers.
+    #[error("--lost names the survivor, node {0}")]
     SurvivorIsLost(BrokerId),
     /// The survivor needs no recovery.
+    #[error("node {0} is already the only voter")]
     OnlyVoter(BrokerId),
     /// The metadata does not know the survivor.
+    #[error("node {0} is not registered in the metadata")]
     Unregistered(BrokerId),
     /// The metadata cannot be read or written, for this reason.
+    #[error("{METADATA_DIRECTORY}: {0}")]
     Corrupt(String),
 }
 
-impl fmt::Display for RecoverError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::SurvivorIsLost(id) => write!(f, "--lost names the survivor, node {id}"),
-            Self::OnlyVoter(id) => write!(f, "node {id} is already the only voter"),
-            Self::Unregistered(id) => write!(f, "node {id} is not registered in the metadata"),
-            Self::Corrupt(why) => write!(f, "{METADATA_DIRECTORY}: {why}"),
-        }
-    }
-}
-
-impl std::error::Error for RecoverError {}
-
-fn corrupt(why: impl fmt::Display) -> RecoverError {
-    RecoverError::Corrupt(why.to_string())
+fn corrupt(reason: impl fmt::Display) -> RecoverError {
+    RecoverError::Corrupt(reason.to_string())
 }
 
 /// Plans a recovery from the files of the metadata directory, by name. If `lost` is empty, all other
@@ -129,11 +120,13 @@ pub fn plan(
             losses.push(PartitionLoss { topic, index: partition.partition_id, loss });
         }
     }
+
     // A share coordinator must know that its states may differ from those that the groups list.
-    let tracked = losses
-        .iter()
-        .filter(|it| loss::is_tracked(&it.topic) || &*it.topic == "__share_group_state");
-    records.extend(tracked.map(|it| loss::suspect(&image, &it.topic, it.index)));
+    let tracked = losses.iter().filter(|partition| {
+        loss::is_tracked(&partition.topic) || &*partition.topic == "__share_group_state"
+    });
+    records
+        .extend(tracked.map(|partition| loss::suspect(&image, &partition.topic, partition.index)));
     records.extend(loss::suspect_share_state(&image));
 
     skip_producer_ids(&image, &mut records);
@@ -184,7 +177,9 @@ fn lost_brokers(
     }
     if lost.is_empty() {
         // The first of two nodes is the controller without being in a list of voters.
-        lost.extend(image.brokers().map(|it| it.id).chain(image.controllers().map(|it| it.id)));
+        lost.extend(
+            image.brokers().map(|node| node.id).chain(image.controllers().map(|node| node.id)),
+        );
     }
     lost.remove(&me);
 
@@ -193,15 +188,20 @@ fn lost_brokers(
 
 fn voters(image: &Image) -> Vec<Voter> {
     let value = image.quorum().voters.as_ref();
-    value.and_then(|it| control::read_kraft_voters(it).ok()).unwrap_or_default()
+    value.and_then(|bytes| control::read_kraft_voters(bytes).ok()).unwrap_or_default()
 }
 
 /// Returns the survivor as a voter. The node corrects its own addresses when it is elected.
 fn own_voter(image: &Image, id: BrokerId, directory_id: Option<Uuid>) -> Option<Voter> {
-    let as_controller = image.controllers().find(|it| it.id == id).map(|it| &it.endpoints);
+    let as_controller = image
+        .controllers()
+        .find(|controller| controller.id == id)
+        .map(|controller| &controller.endpoints);
     let endpoints = as_controller.or_else(|| Some(&image.broker(id)?.endpoints))?;
-    let endpoints =
-        endpoints.iter().map(|it| (it.name.clone(), it.host.clone(), it.port)).collect();
+    let endpoints = endpoints
+        .iter()
+        .map(|endpoint| (endpoint.name.clone(), endpoint.host.clone(), endpoint.port))
+        .collect();
     Some(Voter { id, directory_id: directory_id?, endpoints, kraft_versions: (0, 1) })
 }
 
@@ -214,7 +214,8 @@ fn read_metadata(files: &BTreeMap<String, Bytes>) -> Result<(Arc<Image>, LogEnd)
     };
 
     let mut draft = ImageDraft::new(&image);
-    let is_segment = |name: &str| Path::new(name).extension().is_some_and(|it| it == "log");
+    let is_segment =
+        |name: &str| Path::new(name).extension().is_some_and(|extension| extension == "log");
     for (name, bytes) in files.iter().filter(|(name, _)| is_segment(name)) {
         for batch in BatchIter::new(bytes).take_while(BatchView::is_crc_right) {
             if batch.header.base_offset.0 > end.offset {
@@ -224,8 +225,9 @@ fn read_metadata(files: &BTreeMap<String, Bytes>) -> Result<(Arc<Image>, LogEnd)
                 )));
             }
             if batch.header.next_offset().0 > end.offset {
-                let one = bytes.slice(batch.position..batch.position + batch.header.bytes_total());
-                end.offset = replay(&mut draft, end.offset, &one).map_err(corrupt)?;
+                let batch_bytes =
+                    bytes.slice(batch.position..batch.position + batch.header.bytes_total());
+                end.offset = replay(&mut draft, end.offset, &batch_bytes).map_err(corrupt)?;
                 end.epoch = batch.header.leader_epoch.0;
             }
         }
@@ -236,7 +238,8 @@ fn read_metadata(files: &BTreeMap<String, Bytes>) -> Result<(Arc<Image>, LogEnd)
     }
 
     if let Some(text) = files.get(FILE_NAME).and_then(|bytes| str::from_utf8(bytes).ok()) {
-        end.epoch = end.epoch.max(ElectionState::from_json(text).map_or(0, |it| it.epoch));
+        end.epoch =
+            end.epoch.max(ElectionState::from_json(text).map_or(0, |election| election.epoch));
     }
     Ok((draft.finish().0, end))
 }
@@ -249,9 +252,11 @@ fn recover_partition(
 ) -> Option<Loss> {
     partition.leader_epoch += PARTITION_EPOCH_JUMP;
     partition.partition_epoch += PARTITION_EPOCH_JUMP;
+
     let surviving = |ids: &[BrokerId]| -> Vec<_> {
         ids.iter().copied().filter(|id| !lost.contains(id)).collect()
     };
+    // This node is preferred among the surviving replicas.
     let Some(best) = surviving(&partition.replicas).into_iter().min_by_key(|id| *id != me) else {
         partition.leader = BrokerId::NONE;
         return Some(Loss::All);
@@ -275,6 +280,7 @@ fn recover_partition(
     }
 }
 
+/// Builds the snapshot and the election state that make `own` the only voter.
 fn new_files(
     records: &[Record],
     own: Voter,

@@ -58,7 +58,7 @@ pub(crate) enum Cause {
 
 /// The node's voter status, which determines the roles that it can take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Standing {
+pub(crate) enum VoterStatus {
     /// The node is not a voter.
     Observer,
     Voter,
@@ -68,22 +68,27 @@ pub(crate) enum Standing {
 
 /// Returns the next role according to the table in the module documentation, or `None` for an
 /// impossible transition.
-pub(crate) const fn next(role: RoleName, cause: Cause, standing: Standing) -> Option<RoleName> {
+pub(crate) const fn next(
+    role: RoleName,
+    cause: Cause,
+    voter_status: VoterStatus,
+) -> Option<RoleName> {
     use RoleName::{Candidate, Follower, Leader, Prospective, Resigned, Unattached};
-    let bid = match standing {
-        Standing::Observer => Unattached,
-        Standing::Voter | Standing::VoterWithLeader => Prospective,
+    let after_timeout = match voter_status {
+        VoterStatus::Observer => Unattached,
+        VoterStatus::Voter | VoterStatus::VoterWithLeader => Prospective,
     };
-    let back = match standing {
-        Standing::Observer | Standing::Voter => Unattached,
-        Standing::VoterWithLeader => Follower,
+    let after_pre_vote = match voter_status {
+        VoterStatus::Observer | VoterStatus::Voter => Unattached,
+        VoterStatus::VoterWithLeader => Follower,
     };
+
     match (role, cause) {
         (_, Cause::NewEpoch) | (Resigned, Cause::TimedOut) => Some(Unattached),
         (Unattached | Prospective, Cause::Voted) => Some(Unattached),
         (Unattached | Prospective | Candidate | Follower, Cause::LeaderFound) => Some(Follower),
-        (Unattached | Candidate | Follower, Cause::TimedOut) => Some(bid),
-        (Prospective, Cause::TimedOut | Cause::Refused) => Some(back),
+        (Unattached | Candidate | Follower, Cause::TimedOut) => Some(after_timeout),
+        (Prospective, Cause::TimedOut | Cause::Refused) => Some(after_pre_vote),
         (Prospective, Cause::Won) | (Candidate, Cause::Refused) => Some(Candidate),
         (Candidate, Cause::Won) => Some(Leader),
         (Leader, Cause::TimedOut | Cause::Resigns) => Some(Resigned),
@@ -114,17 +119,17 @@ pub(crate) enum Role {
     Prospective { until: Mono, votes: Votes },
     Candidate { until: Mono, votes: Votes },
     Leader(Box<Leading>),
-    Resigned { until: Mono, farewell: Farewell },
+    Resigned { until: Mono, resignation: Resignation },
     Follower(Following),
 }
 
 /// The state of a resigning leader's EndQuorumEpoch requests.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Farewell {
+pub(crate) struct Resignation {
     /// The preferred successors, longest log first.
     pub(crate) successors: Vec<VoterKey>,
     /// The voters that have acknowledged the resignation.
-    pub(crate) reported: BTreeSet<BrokerId>,
+    pub(crate) acknowledged: BTreeSet<BrokerId>,
 }
 
 impl Role {
@@ -171,24 +176,27 @@ mod tests {
     }
 
     #[test]
-    fn the_table_is_the_one_in_the_files_head() {
+    fn transitions_match_the_documented_table() {
         let table = documented();
         assert_eq!(table.len(), ROLES.len());
+
         for (role, row) in ROLES.iter().zip(&table) {
             assert_eq!(row[0], format!("{role:?}"));
             for (cause, cell) in CAUSES.iter().zip(&row[1..]) {
-                for standing in [Standing::Observer, Standing::Voter, Standing::VoterWithLeader] {
-                    let expected = match (cell.as_str(), standing) {
+                for voter_status in
+                    [VoterStatus::Observer, VoterStatus::Voter, VoterStatus::VoterWithLeader]
+                {
+                    let expected = match (cell.as_str(), voter_status) {
                         ("-", _) => "None".to_owned(),
-                        ("Prospective*", Standing::Observer)
-                        | ("back**", Standing::Observer | Standing::Voter) => {
+                        ("Prospective*", VoterStatus::Observer)
+                        | ("back**", VoterStatus::Observer | VoterStatus::Voter) => {
                             "Some(Unattached)".to_owned()
                         }
-                        ("back**", Standing::VoterWithLeader) => "Some(Follower)".to_owned(),
+                        ("back**", VoterStatus::VoterWithLeader) => "Some(Follower)".to_owned(),
                         (name, _) => format!("Some({})", name.trim_end_matches('*')),
                     };
-                    let found = format!("{:?}", next(*role, *cause, standing));
-                    assert_eq!(found, expected, "{role:?}, {cause:?}, {standing:?}");
+                    let actual = format!("{:?}", next(*role, *cause, voter_status));
+                    assert_eq!(actual, expected, "{role:?}, {cause:?}, {voter_status:?}");
                 }
             }
         }

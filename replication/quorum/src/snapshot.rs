@@ -32,18 +32,23 @@ pub fn name(end: i64, epoch: i32) -> String {
 /// Returns the end offset if `name` is the name of a snapshot.
 pub fn parse_name(name: &str) -> Option<i64> {
     let (end, epoch) = name.strip_suffix(".checkpoint")?.split_once('-')?;
-    (end.len() == 20 && epoch.len() == 10).then(|| end.parse().ok())?
+    if end.len() != 20 || epoch.len() != 10 {
+        return None;
+    }
+    end.parse().ok()
 }
 
 /// Serializes an image. Returns `None` while a metadata transaction is open.
 pub fn write(image: &Image, now: WallMs) -> Option<Bytes> {
     let records = image.snapshot().ok()?;
     let metadata_version = image.feature_level(METADATA_VERSION);
+
     let mut bytes = Vec::new();
     let mut offset = 0;
     let mut header = vec![control::snapshot_header(now.0)];
     header.extend(image.quorum().records());
     bytes.extend_from_slice(&control_batch(&mut offset, now, &header));
+
     for group in records.chunks(SNAPSHOT_BATCH_RECORDS_MAX) {
         let mut builder =
             BatchBuilder::new(BatchSpec { base_offset: Offset(offset), ..BatchSpec::default() });
@@ -53,6 +58,7 @@ pub fn write(image: &Image, now: WallMs) -> Option<Bytes> {
         }
         bytes.extend_from_slice(&builder.build().ok()?);
     }
+
     bytes.extend_from_slice(&control_batch(&mut offset, now, &[control::snapshot_footer()]));
     Some(Bytes::from(bytes))
 }
@@ -75,6 +81,7 @@ pub fn read(end: i64, bytes: &Bytes) -> Result<Arc<Image>, String> {
         // These are bootstrap records, which take effect only when the controller appends them.
         records.clear();
     }
+
     let image = Image::restore(end - 1, &records).map_err(|error| error.to_string())?;
     let mut draft = ImageDraft::new(&image);
     for (key, value) in controls {
@@ -85,8 +92,8 @@ pub fn read(end: i64, bytes: &Bytes) -> Result<Arc<Image>, String> {
 
 /// The `metadata.version` that a record sets, if it sets one.
 pub fn metadata_version_in(record: &Record) -> Option<i16> {
-    let Record::FeatureLevel(it) = record else { return None };
-    (it.name == METADATA_VERSION).then_some(it.feature_level)
+    let Record::FeatureLevel(feature) = record else { return None };
+    (feature.name == METADATA_VERSION).then_some(feature.feature_level)
 }
 
 /// Parses the bootstrap records in a file. Returns `None` if the file has none.
@@ -95,6 +102,7 @@ pub fn read_bootstrap(bytes: &Bytes) -> Result<Option<Vec<Record>>, String> {
     if records.is_empty() {
         return Ok(None);
     }
+
     let level = records.iter().find_map(metadata_version_in);
     match level {
         Some(level) => metadata_version_check(level).map(|()| Some(records)),
@@ -115,6 +123,7 @@ pub fn replay(draft: &mut ImageDraft, from: i64, bytes: &Bytes) -> Result<i64, S
             if offset < from {
                 continue;
             }
+
             let value = record.value.unwrap_or_default();
             if batch.header.is_control() {
                 let key = record.key.unwrap_or_default();
@@ -140,6 +149,7 @@ fn parse(bytes: &Bytes) -> Result<(Vec<Record>, Controls), String> {
         if !batch.is_crc_right() {
             return Err(format!("the batch at byte {} has a wrong CRC", batch.position));
         }
+
         for record in RecordIter::new(batch.records(), batch.header.record_count) {
             let record = record.map_err(|error| error.to_string())?;
             let value = record.value.unwrap_or_default();
@@ -152,6 +162,7 @@ fn parse(bytes: &Bytes) -> Result<(Vec<Record>, Controls), String> {
             }
         }
     }
+
     if !is_complete {
         return Err("the file has no snapshot footer".to_owned());
     }
@@ -163,11 +174,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_snapshot_reads_back_and_a_cut_one_is_refused() {
+    fn snapshot_round_trips_and_a_truncated_one_is_rejected() {
         let image = Image::empty();
         let bytes = write(&image, WallMs(5)).expect("no transaction is open");
         assert_eq!(*read(0, &bytes).expect("whole"), image);
         assert!(read(0, &bytes.slice(..bytes.len() - 1)).is_err());
+
         assert_eq!(parse_name(&name(17, 3)), Some(17));
         assert_eq!(parse_name("00000000000000000017.log"), None);
     }

@@ -13,35 +13,38 @@ use crate::{Quorum, is_same_voter};
 
 impl Quorum {
     /// Handles a Vote request.
-    pub(crate) fn on_vote(&mut self, now: Mono, ticket: u64, vote: VoteRequested) {
-        let is_sound = vote.last.offset >= 0
+    pub(crate) fn on_vote(&mut self, now: Mono, ticket: u64, vote: VoteRequest) {
+        let is_valid = vote.last.offset >= 0
             && vote.last.epoch >= 0
             && match vote.kind {
                 VoteKind::Pre => vote.last.epoch <= vote.epoch,
                 VoteKind::Standard => vote.last.epoch < vote.epoch,
             };
-        let no = Response::Vote { granted: false };
-        if !is_sound {
-            return self.reply(ticket, Some(Fault::InvalidRequest), no);
+        let rejection = Response::Vote { granted: false };
+        if !is_valid {
+            return self.reply(ticket, Some(Fault::InvalidRequest), rejection);
         }
+
         if vote.epoch < self.epoch {
-            return self.reply(ticket, Some(Fault::FencedLeaderEpoch), no);
+            return self.reply(ticket, Some(Fault::FencedLeaderEpoch), rejection);
         }
         if vote.epoch > self.epoch {
             self.enter_epoch(now, vote.epoch);
         }
         if !self.is_me(vote.receiver) {
-            return self.reply(ticket, Some(Fault::InvalidVoterKey), no);
+            return self.reply(ticket, Some(Fault::InvalidVoterKey), rejection);
         }
+
         // Voter status is not checked: the candidate's newer log may list this node as a voter.
         let is_up_to_date = vote.last >= self.log.end();
         let granted = match vote.kind {
             VoteKind::Pre => is_up_to_date && self.would_vote(),
             VoteKind::Standard => is_up_to_date && self.may_vote_for(vote.candidate),
         };
+
         if granted && vote.kind == VoteKind::Standard {
             self.voted = Some(vote.candidate);
-            self.turn(now, Cause::Voted);
+            self.transition(now, Cause::Voted);
         }
         self.reply(ticket, None, Response::Vote { granted });
     }
@@ -54,7 +57,7 @@ impl Quorum {
             | Role::Candidate { .. }
             | Role::Resigned { .. } => true,
             Role::Leader(_) => false,
-            Role::Follower(following) => !following.hears_leader(),
+            Role::Follower(following) => !following.has_leader_contact(),
         }
     }
 
@@ -85,10 +88,11 @@ impl Quorum {
             | Role::Resigned { .. }
             | Role::Follower(_) => return,
         };
-        let unasked = self.others().filter(|voter| !votes.has_responded(voter.id));
-        let unasked: Vec<VoterKey> = unasked.map(crate::voters::key_of).collect();
+
+        let undecided = self.other_voters().filter(|voter| !votes.has_responded(voter.id));
+        let undecided: Vec<VoterKey> = undecided.map(crate::voters::key_of).collect();
         let last = self.log.synced();
-        for voter in unasked {
+        for voter in undecided {
             let request = Request::Vote {
                 receiver: Some(voter),
                 candidate: self.me,
@@ -103,36 +107,39 @@ impl Quorum {
     /// Counts a vote or pre-vote, and changes role if the election is decided.
     pub(crate) fn count_vote(&mut self, now: Mono, from: BrokerId, granted: bool) {
         let voters = self.voters();
-        let (majority, count) = (voters.majority(), voters.all.len());
+        let majority = voters.majority();
+        let count = voters.all.len();
         let ids: Vec<BrokerId> = voters.all.iter().map(|voter| voter.id).collect();
         let (Role::Prospective { votes, .. } | Role::Candidate { votes, .. }) = &mut self.role
         else {
             return;
         };
+
         if granted {
             votes.refused.remove(&from);
             votes.granted.insert(from);
         } else if !votes.granted.contains(&from) {
             votes.refused.insert(from);
         }
+
         if ids.iter().filter(|id| votes.granted.contains(id)).count() >= majority {
-            self.turn(now, Cause::Won);
+            self.transition(now, Cause::Won);
         } else if ids.iter().filter(|id| votes.refused.contains(id)).count() > count - majority {
-            self.turn(now, Cause::Refused);
+            self.transition(now, Cause::Refused);
         }
     }
 
     /// Starts a real election at once because a voter does not support pre-votes.
     pub(crate) fn skip_pre_vote(&mut self, now: Mono) {
         if matches!(self.role, Role::Prospective { .. }) {
-            self.turn(now, Cause::Won);
+            self.transition(now, Cause::Won);
         }
     }
 }
 
 /// The fields of a [`Request::Vote`].
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct VoteRequested {
+pub(crate) struct VoteRequest {
     pub(crate) receiver: Option<VoterKey>,
     pub(crate) candidate: VoterKey,
     pub(crate) epoch: i32,

@@ -85,9 +85,11 @@ impl History {
         self.versions.clear();
         self.first = self.configured.clone();
         self.first_offset = 0;
+
         self.read(offset, offset, controls);
         if let Some(version) = self.versions.pop() {
-            (self.first, self.first_offset) = (version.voters, offset);
+            self.first = version.voters;
+            self.first_offset = offset;
         }
     }
 
@@ -98,10 +100,17 @@ impl History {
         for control in controls {
             match control {
                 Control::LeaderChange { .. } => {}
-                Control::KraftVersion(level) => (voters.kraft_version, is_new) = (*level, true),
-                Control::Voters(all) => (voters.all, is_new) = (all.clone(), true),
+                Control::KraftVersion(level) => {
+                    voters.kraft_version = *level;
+                    is_new = true;
+                }
+                Control::Voters(all) => {
+                    voters.all.clone_from(all);
+                    is_new = true;
+                }
             }
         }
+
         if is_new {
             self.versions.push(Version { base_offset, next_offset, voters });
         }
@@ -122,7 +131,7 @@ impl History {
         self.versions.is_empty() && self.first_offset == 0
     }
 
-    pub(crate) fn truncation(&mut self, end: i64) {
+    pub(crate) fn truncate(&mut self, end: i64) {
         self.versions.retain(|version| version.base_offset < end);
     }
 
@@ -131,7 +140,8 @@ impl History {
         while let Some(version) = self.versions.first()
             && version.next_offset <= start
         {
-            (self.first, self.first_offset) = (self.versions.remove(0).voters, start);
+            self.first = self.versions.remove(0).voters;
+            self.first_offset = start;
         }
     }
 
@@ -157,15 +167,16 @@ mod tests {
     }
 
     #[test]
-    fn voters_go_with_the_records_that_named_them() {
+    fn truncation_reverts_the_voter_set() {
         let mut history = History::new(Voters { kraft_version: 0, all: vec![voter(1, 0)] });
         let grown = vec![voter(1, 7), voter(2, 8)];
         history.read(3, 5, &[Control::KraftVersion(1), Control::Voters(grown)]);
         assert_eq!((history.latest().all.len(), history.latest().majority()), (2, 2));
         assert_eq!(history.changed_at(), 5);
-        history.truncation(5);
+
+        history.truncate(5);
         assert_eq!(history.latest().kraft_version, 1);
-        history.truncation(3);
+        history.truncate(3);
         assert_eq!(history.latest().all, [voter(1, 0)]);
     }
 
@@ -174,18 +185,20 @@ mod tests {
         let own = Voters { kraft_version: 1, all: vec![voter(1, 7)] };
         let mut history = History::new(own.clone());
         history.restart(40, &[]);
-        assert!(history.is_unwritten(), "whoever leads has to write them down");
+        assert!(history.is_unwritten(), "the next leader must write the voters");
         assert_eq!(*history.latest(), own);
+
         history.restart(40, &[Control::KraftVersion(1), Control::Voters(own.all)]);
         assert!(!history.is_unwritten());
     }
 
     #[test]
-    fn who_comes_back_without_its_disk_is_no_voter_unless_voters_are_configured() {
+    fn new_directory_id_matches_only_a_static_voter() {
         let key = |directory| VoterKey { id: BrokerId(1), directory_id: Uuid(directory) };
         let dynamic = Voters { kraft_version: 1, all: vec![voter(1, 7)] };
         assert!(dynamic.find(key(7)).is_some());
         assert!(dynamic.find(key(9)).is_none());
+
         let configured = Voters { kraft_version: 0, all: vec![voter(1, 0)] };
         assert!(configured.find(key(9)).is_some());
         assert_eq!(configured.key_of(key(9)), key(0));

@@ -11,7 +11,7 @@ use millrace_replication::BrokerId;
 use millrace_replication::controller::CLUSTER_METADATA_TOPIC;
 use millrace_wire::Uuid;
 
-use crate::message::{Address, Fault, Known, VoterKey};
+use crate::message::{Fault, VoterKey};
 
 /// Name and id of the metadata log's topic; its partition is 0.
 pub const TOPIC: (&str, Uuid) = (CLUSTER_METADATA_TOPIC, Uuid(1));
@@ -59,37 +59,13 @@ pub fn fault(code: i16) -> Option<Fault> {
     if code == ErrorCode::None.code() {
         return None;
     }
-    let known = ALL.into_iter().find(|fault| error_code(Some(*fault)).code() == code);
-    Some(known.unwrap_or(Fault::BrokerNotAvailable))
-}
 
-/// Converts a node id from a message, where -1 means none.
-fn node(id: i32) -> Option<BrokerId> {
-    (id >= 0).then_some(BrokerId(id))
+    let matching = ALL.into_iter().find(|fault| error_code(Some(*fault)).code() == code);
+    Some(matching.unwrap_or(Fault::BrokerNotAvailable))
 }
 
 fn key(id: i32, directory_id: Uuid) -> VoterKey {
     VoterKey { id: BrokerId(id), directory_id }
-}
-
-/// Extracts the error and leader information from a response.
-///
-/// - `errors`: the top-level error code and the partition's error code.
-/// - `nodes`: the node endpoints in the response.
-fn known(
-    errors: (i16, i16),
-    (leader, epoch): (i32, i32),
-    nodes: impl Iterator<Item = (i32, String, u16)>,
-) -> Known {
-    let (whole, part) = errors;
-    if whole != 0 {
-        // With a top-level error, the other fields are meaningless.
-        return Known { fault: fault(whole), epoch: -1, leader: None, address: None };
-    }
-    let leader = node(leader);
-    let mut nodes = nodes.filter(|(id, ..)| leader == Some(BrokerId(*id)));
-    let address = nodes.next().map(|(_, host, port)| Address { host, port });
-    Known { fault: fault(part), epoch, leader, address }
 }
 
 #[cfg(test)]

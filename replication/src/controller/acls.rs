@@ -48,14 +48,16 @@ impl AclFilter {
     /// Whether the filter matches an entry.
     pub fn matches(&self, entry: &AccessControlEntry) -> bool {
         let is_kind = |wanted: i8, kind: i8| wanted == ANY || wanted == kind;
-        let is_text =
-            |wanted: &Option<String>, text: &str| wanted.as_ref().is_none_or(|it| it == text);
+        let is_text = |wanted: &Option<String>, text: &str| {
+            wanted.as_ref().is_none_or(|wanted| wanted == text)
+        };
+
         is_kind(self.resource_type, entry.resource_type)
             && is_kind(self.operation, entry.operation)
             && is_kind(self.permission_type, entry.permission_type)
             && is_text(&self.principal, &entry.principal)
             && is_text(&self.host, &entry.host)
-            && self.is_about(entry)
+            && self.matches_resource(entry)
     }
 
     /// Returns the entries of an image that the filter matches, in id order.
@@ -70,14 +72,18 @@ impl AclFilter {
         candidates.into_iter().filter(|entry| self.matches(entry))
     }
 
-    fn is_about(&self, entry: &AccessControlEntry) -> bool {
-        let own = entry.resource_name.as_str();
+    fn matches_resource(&self, entry: &AccessControlEntry) -> bool {
+        let pattern_name = entry.resource_name.as_str();
         match (self.resource_name.as_deref(), self.pattern_type) {
             (None, ANY | MATCH) => true,
-            (Some(name), ANY) => name == own,
-            (Some(name), MATCH) if entry.pattern_type == LITERAL => name == own || own == WILDCARD,
-            (Some(name), MATCH) => name.starts_with(own),
-            (name, pattern) => pattern == entry.pattern_type && name.is_none_or(|name| name == own),
+            (Some(name), ANY) => name == pattern_name,
+            (Some(name), MATCH) if entry.pattern_type == LITERAL => {
+                name == pattern_name || pattern_name == WILDCARD
+            }
+            (Some(name), MATCH) => name.starts_with(pattern_name),
+            (name, pattern) => {
+                pattern == entry.pattern_type && name.is_none_or(|name| name == pattern_name)
+            }
         }
     }
 }
@@ -92,14 +98,16 @@ pub fn create_acls(
     let mut added = BTreeSet::new();
     let responses = entries.into_iter().map(|entry| {
         check(&entry)?;
-        let own = key(&entry);
-        let is_known =
-            image.acls_named(&entry.resource_name, Some(&entry.principal)).any(|it| key(it) == own);
-        if !is_known && added.insert(own) {
+        let new_key = key(&entry);
+        let exists = image
+            .acls_named(&entry.resource_name, Some(&entry.principal))
+            .any(|stored| key(stored) == new_key);
+        if !exists && added.insert(new_key) {
             records.push(Record::AccessControlEntry(entry));
         }
         Ok(())
     });
+
     let responses = responses.collect();
     (records, responses)
 }
@@ -113,7 +121,7 @@ fn key(entry: &AccessControlEntry) -> EntryKey {
 }
 
 fn check(entry: &AccessControlEntry) -> Result<(), Refusal> {
-    let refuse = |why: String| Err(Refusal::new(RefusalKind::InvalidRequest, why));
+    let refuse = |message: String| Err(Refusal::new(RefusalKind::InvalidRequest, message));
     let name = entry.resource_name.as_str();
     if entry.resource_type == CLUSTER && name != CLUSTER_NAME {
         return refuse(format!("The only valid name for the CLUSTER resource is {CLUSTER_NAME}"));
@@ -121,16 +129,18 @@ fn check(entry: &AccessControlEntry) -> Result<(), Refusal> {
     if name.is_empty() {
         return refuse("Invalid empty resource name".to_owned());
     }
-    for (what, number, known) in [
+
+    for (field, number, valid) in [
         ("resourceType", entry.resource_type, 2..=7),
         ("patternType", entry.pattern_type, LITERAL..=PREFIXED),
         ("operation", entry.operation, 2..=15),
         ("permissionType", entry.permission_type, 2..=3),
     ] {
-        if !known.contains(&number) {
-            return refuse(format!("Invalid {what} {number}"));
+        if !valid.contains(&number) {
+            return refuse(format!("Invalid {field} {number}"));
         }
     }
+
     if Principal::parse(&entry.principal).is_none() {
         let principal = &entry.principal;
         return refuse(format!(
@@ -149,27 +159,28 @@ pub fn delete_acls(
 ) -> Result<(Vec<Record>, Vec<Vec<AccessControlEntry>>), Refusal> {
     /// The limit on the copies of ACLs that an earlier filter of the request has matched too.
     const REPEATED_BYTES_MAX: usize = 16 << 20;
-    let mut gone = BTreeSet::new();
+    let mut removed = BTreeSet::new();
     let mut responses = Vec::new();
     let mut repeated_bytes = 0;
 
     for filter in filters {
         let matching: Vec<_> = filter.select(image).cloned().collect();
         for entry in &matching {
-            if !gone.insert(entry.id) {
-                let text = entry.resource_name.len() + entry.principal.len() + entry.host.len();
-                repeated_bytes += size_of_val(entry) + text;
+            if !removed.insert(entry.id) {
+                let text_bytes =
+                    entry.resource_name.len() + entry.principal.len() + entry.host.len();
+                repeated_bytes += size_of_val(entry) + text_bytes;
             }
         }
         if repeated_bytes > REPEATED_BYTES_MAX {
-            let why = "too many filters match the same ACLs";
-            return Err(Refusal::new(RefusalKind::InvalidRequest, why));
+            let message = "too many filters match the same ACLs";
+            return Err(Refusal::new(RefusalKind::InvalidRequest, message));
         }
         responses.push(matching);
     }
 
     let remove = |id| Record::RemoveAccessControlEntry(RemoveAccessControlEntryRecord { id });
-    Ok((gone.into_iter().map(remove).collect(), responses))
+    Ok((removed.into_iter().map(remove).collect(), responses))
 }
 
 #[cfg(test)]
@@ -221,44 +232,46 @@ mod tests {
     }
 
     #[test]
-    fn entries_that_could_never_count_are_refused() {
-        let right = entry(1, "User:a", 3, "t");
-        let wrong = [
-            AccessControlEntry { resource_name: String::new(), ..right.clone() },
-            AccessControlEntry { resource_type: 4, ..right.clone() },
-            AccessControlEntry { resource_type: 1, ..right.clone() },
-            AccessControlEntry { pattern_type: 2, ..right.clone() },
-            AccessControlEntry { operation: 1, ..right.clone() },
-            AccessControlEntry { permission_type: 1, ..right.clone() },
-            AccessControlEntry { principal: "a".to_owned(), ..right },
+    fn invalid_entries_are_rejected() {
+        let valid = entry(1, "User:a", 3, "t");
+        let invalid = [
+            AccessControlEntry { resource_name: String::new(), ..valid.clone() },
+            AccessControlEntry { resource_type: 4, ..valid.clone() },
+            AccessControlEntry { resource_type: 1, ..valid.clone() },
+            AccessControlEntry { pattern_type: 2, ..valid.clone() },
+            AccessControlEntry { operation: 1, ..valid.clone() },
+            AccessControlEntry { permission_type: 1, ..valid.clone() },
+            AccessControlEntry { principal: "a".to_owned(), ..valid },
         ];
-        let (records, responses) = create_acls(&Image::empty(), wrong.to_vec());
+
+        let (records, responses) = create_acls(&Image::empty(), invalid.to_vec());
         assert!(records.is_empty() && responses.iter().all(Result::is_err), "{responses:?}");
     }
 
     #[test]
-    fn filters_find_what_says_something_about_a_name() {
+    fn filters_match_by_pattern_type_name_and_principal() {
         let entries = vec![
             entry(1, "User:a", 3, "abc"),
             entry(2, "User:b", 4, "ab"),
             entry(3, "User:a", 3, "*"),
         ];
         let image = image(&create_acls(&Image::empty(), entries).0);
-        let found = |filter| {
+        let matching_ids = |filter| {
             let (records, responses) = delete_acls(&image, &[filter]).unwrap();
             assert_eq!(records.len(), responses[0].len());
             responses[0].iter().map(|entry| entry.id.0).collect::<Vec<_>>()
         };
-        assert_eq!(found(filter(2, Some("abc"), None)), [1, 2, 3], "match");
-        assert_eq!(found(filter(2, Some("b"), None)), [3]);
-        assert_eq!(found(filter(1, Some("ab"), None)), [2], "any");
-        assert_eq!(found(filter(3, Some("ab"), None)), [0_u128; 0], "literal");
-        assert_eq!(found(filter(4, None, None)), [2], "prefixed");
-        assert_eq!(found(filter(1, None, Some("User:a"))), [1, 3]);
+
+        assert_eq!(matching_ids(filter(2, Some("abc"), None)), [1, 2, 3], "match");
+        assert_eq!(matching_ids(filter(2, Some("b"), None)), [3]);
+        assert_eq!(matching_ids(filter(1, Some("ab"), None)), [2], "any");
+        assert_eq!(matching_ids(filter(3, Some("ab"), None)), [0_u128; 0], "literal");
+        assert_eq!(matching_ids(filter(4, None, None)), [2], "prefixed");
+        assert_eq!(matching_ids(filter(1, None, Some("User:a"))), [1, 3]);
     }
 
     #[test]
-    fn what_two_filters_mean_goes_once_and_is_told_to_both() {
+    fn entry_that_matches_two_filters_is_removed_once_and_returned_for_both() {
         let image = image(&create_acls(&Image::empty(), vec![entry(1, "User:a", 3, "t")]).0);
         let (records, responses) =
             delete_acls(&image, &[filter(1, None, None), filter(3, Some("t"), None)]).unwrap();

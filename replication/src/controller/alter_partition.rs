@@ -10,7 +10,7 @@ use millrace_wire::Uuid;
 
 use super::cluster_state::ClusterState;
 use super::heartbeats::check_epoch;
-use super::partition_plan::{PartitionPlan, Passing, RECOVERING, deposes};
+use super::partition_plan::{BrokerTransition, PartitionPlan, RECOVERING, deposes};
 use super::{Decision, Refusal, RefusalKind};
 use crate::image::{Image, Partition};
 use crate::record::Record;
@@ -44,8 +44,8 @@ pub fn alter_partitions(
     changes: &[IsrChange],
 ) -> Result<Decision<Partition>, Refusal> {
     check_epoch(state.image(), broker, broker_epoch)?;
-    let mut decision =
-        Decision { records: Vec::new(), responses: Vec::with_capacity(changes.len()) };
+
+    let mut decision = Decision::with_capacity(changes.len());
     let mut changed = BTreeSet::new();
     for change in changes {
         let response = if changed.insert((change.topic, change.partition)) {
@@ -72,18 +72,20 @@ fn alter_partition(
     };
     check_state(partition, broker, change)?;
     check_isr(state.image(), partition, change)?;
-    let rules = state.topic_rules(&topic.name);
-    let mut plan = PartitionPlan::new(state, rules, (topic, partition), Passing::Nobody);
+
+    let mut plan = PartitionPlan::new(state, topic, partition, BrokerTransition::None);
     plan.isr = change.isr.iter().map(|(id, _)| *id).collect();
     plan.leader_recovery_state = change.leader_recovery_state;
+
     let mut next = partition.clone();
     if let Some(record) = plan.record() {
         next.apply(&record);
         let is_deposed = deposes(&record, broker);
         records.push(Record::PartitionChange(record));
         if is_deposed {
-            let why = "the change completed a reassignment, and another replica was elected leader";
-            return refuse(RefusalKind::NewLeaderElected, why);
+            let message =
+                "the change completed a reassignment, and another replica was elected leader";
+            return refuse(RefusalKind::NewLeaderElected, message);
         }
     }
     Ok(next)
@@ -114,7 +116,7 @@ fn check_state(partition: &Partition, broker: BrokerId, change: &IsrChange) -> R
 
 /// Checks that the requested ISR is valid and that all its members are eligible.
 fn check_isr(image: &Image, partition: &Partition, change: &IsrChange) -> Result<(), Refusal> {
-    let invalid = |why: &str| refuse(RefusalKind::InvalidRequest, why);
+    let invalid = |message: &str| refuse(RefusalKind::InvalidRequest, message);
     let members: BTreeSet<BrokerId> = change.isr.iter().map(|(id, _)| *id).collect();
     if members.len() < change.isr.len() || !members.iter().all(|id| partition.replicas.contains(id))
     {
@@ -123,6 +125,7 @@ fn check_isr(image: &Image, partition: &Partition, change: &IsrChange) -> Result
     if !members.contains(&partition.leader) {
         return invalid("the ISR does not contain the leader");
     }
+
     let is_recovering = change.leader_recovery_state == RECOVERING;
     if is_recovering && members.len() > 1 {
         return invalid(
@@ -132,19 +135,21 @@ fn check_isr(image: &Image, partition: &Partition, change: &IsrChange) -> Result
     if is_recovering && partition.leader_recovery_state != RECOVERING {
         return invalid("the leader recovery state cannot change from recovered to recovering");
     }
+
     for (id, epoch) in &change.isr {
         let is_eligible = image.broker(*id).is_some_and(|broker| {
-            let is_meant = *epoch == -1 || *epoch == broker.epoch;
-            !broker.fenced && !broker.in_controlled_shutdown && is_meant
+            let has_epoch = *epoch == -1 || *epoch == broker.epoch;
+            broker.is_live() && has_epoch
         });
         if !is_eligible {
-            let why = format!("broker {id} is fenced, is shutting down, or has a new broker epoch");
-            return Err(Refusal::new(RefusalKind::IneligibleReplica, why));
+            let message =
+                format!("broker {id} is fenced, is shutting down, or has a new broker epoch");
+            return Err(Refusal::new(RefusalKind::IneligibleReplica, message));
         }
     }
     Ok(())
 }
 
-fn refuse<T>(kind: RefusalKind, why: &str) -> Result<T, Refusal> {
-    Err(Refusal::new(kind, why))
+fn refuse<T>(kind: RefusalKind, message: &str) -> Result<T, Refusal> {
+    Err(Refusal::new(kind, message))
 }

@@ -61,6 +61,7 @@ pub fn register_broker(
             cordoned_log_dirs: None,
         }),
     ];
+
     records.extend(elect_missing_leaders(image, request.id));
     records
 }
@@ -76,6 +77,7 @@ pub fn elect_missing_leaders(image: &Image, broker: BrokerId) -> Vec<Record> {
             if partition.leader != BrokerId::NONE || !may_lead(partition, broker) {
                 continue;
             }
+
             let mut change = PartitionChangeRecord::none(topic.id, partition.index);
             change.leader = broker;
             if !partition.isr.contains(&broker) {
@@ -131,10 +133,12 @@ pub fn allocate_producer_ids(
             ),
         ));
     }
+
     let first = image.next_producer_id();
     let next_producer_id = first.checked_add(PRODUCER_ID_BLOCK_LEN).ok_or_else(|| {
         Refusal::new(RefusalKind::PolicyViolation, "all producer ids have been allocated")
     })?;
+
     let block = ProducerIdBlock { first, len: PRODUCER_ID_BLOCK_LEN };
     let record = Record::ProducerIds(ProducerIdsRecord {
         broker_id: broker,

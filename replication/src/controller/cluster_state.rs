@@ -13,7 +13,9 @@ use super::features::{ELR_VERSION, MIN_ISR};
 use super::health::HealthReports;
 use super::recovery::Reports;
 use super::replica_index::{PartitionKey, ReplicaIndex};
-use crate::image::{Image, ImageDelta, ImageDraft, Partition, ReplayError, Topic};
+use crate::image::{
+    BrokerRegistration, Image, ImageDelta, ImageDraft, Partition, ReplayError, Topic,
+};
 use crate::record::Record;
 use crate::types::BrokerId;
 
@@ -61,6 +63,7 @@ impl ClusterState {
         for (record, offset) in records.iter().zip(next_offset..) {
             draft.replay(offset, record)?;
         }
+
         let (image, delta) = draft.finish();
         self.replicas.follow(&self.image, &delta);
         self.image = image;
@@ -79,36 +82,56 @@ impl ClusterState {
     /// # Panics
     ///
     /// Panics if an invariant is violated.
-    pub fn verify(&self) {
+    pub fn check_invariants(&self) {
         assert_eq!(self.replicas, ReplicaIndex::of(&self.image), "the index follows the image");
         for topic in self.image.topics() {
             let rules = self.topic_rules(&topic.name);
             for partition in topic.partitions() {
-                self.verify_partition(rules, partition, self.is_suspect(topic, partition));
+                self.check_partition_invariants(
+                    rules,
+                    partition,
+                    self.is_suspect(topic, partition),
+                );
             }
         }
     }
 
-    fn verify_partition(&self, rules: TopicRules, partition: &Partition, is_suspect: bool) {
+    fn check_partition_invariants(
+        &self,
+        rules: TopicRules,
+        partition: &Partition,
+        is_suspect: bool,
+    ) {
         let Partition { replicas, isr, eligible_leader_replicas: elr, leader, .. } = partition;
-        let is_part = |ids: &[BrokerId]| ids.iter().all(|id| replicas.contains(id));
-        let is_set = |ids: &[BrokerId]| ids.iter().collect::<BTreeSet<_>>().len() == ids.len();
-        assert!(!replicas.is_empty() && is_set(replicas), "replicas: {partition:?}");
-        assert!(is_set(isr) && is_part(isr), "the ISR is made of replicas: {partition:?}");
-        assert!(is_set(elr) && is_part(elr), "the ELR is made of replicas: {partition:?}");
-        assert!(!elr.iter().any(|id| isr.contains(id)), "nobody is in both: {partition:?}");
-        assert!(rules.has_elr || !isr.is_empty(), "the ISR is never empty: {partition:?}");
-        let (adding, removing) = (&partition.adding_replicas, &partition.removing_replicas);
+        let are_replicas = |ids: &[BrokerId]| ids.iter().all(|id| replicas.contains(id));
+        let are_distinct =
+            |ids: &[BrokerId]| ids.iter().collect::<BTreeSet<_>>().len() == ids.len();
+
+        assert!(!replicas.is_empty() && are_distinct(replicas), "replicas: {partition:?}");
         assert!(
-            is_part(adding) && is_part(removing),
+            are_distinct(isr) && are_replicas(isr),
+            "the ISR is made of replicas: {partition:?}"
+        );
+        assert!(
+            are_distinct(elr) && are_replicas(elr),
+            "the ELR is made of replicas: {partition:?}"
+        );
+        assert!(!elr.iter().any(|id| isr.contains(id)), "ISR and ELR are disjoint: {partition:?}");
+        assert!(rules.has_elr || !isr.is_empty(), "the ISR is never empty: {partition:?}");
+
+        let adding = &partition.adding_replicas;
+        let removing = &partition.removing_replicas;
+        assert!(
+            are_replicas(adding) && are_replicas(removing),
             "a reassignment is of replicas: {partition:?}"
         );
+
         let can_lead = |id: &BrokerId| self.can_lead(partition, *id);
         if *leader == BrokerId::NONE {
             let candidates = if isr.is_empty() { elr } else { isr };
             assert!(
                 is_suspect || !candidates.iter().any(can_lead),
-                "who can lead does: {partition:?}"
+                "a partition with an electable replica has a leader: {partition:?}"
             );
         } else {
             assert!(isr.contains(leader) && can_lead(leader), "the leader serves: {partition:?}");
@@ -118,35 +141,50 @@ impl ClusterState {
     /// Returns the effective ISR and election settings of a topic.
     pub(super) fn topic_rules(&self, topic: &str) -> TopicRules {
         let setting = |name: &str| {
-            let own = self.image.topic_config(topic).and_then(|it| it.get(name));
-            own.or_else(|| self.image.cluster_config().and_then(|it| it.get(name)))
+            let of_topic = self.image.topic_config(topic).and_then(|overrides| overrides.get(name));
+            of_topic
+                .or_else(|| self.image.cluster_config().and_then(|overrides| overrides.get(name)))
         };
-        let min_isr = setting(MIN_ISR).and_then(|it| it.parse().ok());
+
+        let min_isr = setting(MIN_ISR).and_then(|value| value.parse().ok());
         let unclean = setting("unclean.leader.election.enable");
         TopicRules {
+            // Validation rejects a negative value, so only a foreign log could have one.
             min_isr: usize::try_from(min_isr.unwrap_or(self.rules.min_isr)).unwrap_or(1),
             unclean_election: unclean
-                .map_or(self.rules.unclean_election, |it| it.eq_ignore_ascii_case("true")),
+                .map_or(self.rules.unclean_election, |value| value.eq_ignore_ascii_case("true")),
             has_elr: self.image.feature_level(ELR_VERSION) > 0,
             metadata_version: self.image.feature_level(METADATA_VERSION),
         }
     }
 
-    pub(super) fn partition(&self, (topic, index): PartitionKey) -> Option<(&Topic, &Partition)> {
-        let topic = self.image.topic_by_id(topic)?;
+    pub(super) fn partition(&self, key: PartitionKey) -> Option<(&Topic, &Partition)> {
+        let (topic_id, index) = key;
+        let topic = self.image.topic_by_id(topic_id)?;
         Some((topic, topic.partition(index)?))
+    }
+
+    /// Returns the partitions of which `broker` has a replica and that `is_selected` accepts.
+    pub(super) fn partitions_of(
+        &self,
+        broker: BrokerId,
+        is_selected: impl Fn(&Partition) -> bool,
+    ) -> impl Iterator<Item = PartitionKey> {
+        self.replicas.replicas_of(broker).filter(move |key| {
+            self.partition(*key).is_some_and(|(_, partition)| is_selected(partition))
+        })
     }
 
     /// Whether a broker is live and has a replica of the partition in a log directory that is online.
     pub(super) fn can_lead(&self, partition: &Partition, id: BrokerId) -> bool {
         let is_online =
-            self.image.broker(id).is_some_and(|it| it.is_online(partition.directory(id)));
+            self.image.broker(id).is_some_and(|broker| broker.is_online(partition.directory(id)));
         is_online && self.is_live(id) && partition.replicas.contains(&id)
     }
 
     /// Whether a broker is active, that is, neither fenced nor in controlled shutdown.
     pub(super) fn is_live(&self, broker: BrokerId) -> bool {
-        self.image.broker(broker).is_some_and(|it| !it.fenced && !it.in_controlled_shutdown)
+        self.image.broker(broker).is_some_and(BrokerRegistration::is_live)
     }
 }
 

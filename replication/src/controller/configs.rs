@@ -1,15 +1,13 @@
 //! IncrementalAlterConfigs and AlterConfigs: validates configuration changes and builds their
 //! records.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use millrace_wire::Uuid;
+use std::collections::BTreeSet;
 
 use super::features::{ELR_VERSION, MIN_ISR};
 use super::names::topic_name_check;
-use super::{Context, Decision, Mode, Refusal, RefusalKind, mirror, tier};
+use super::{Context, Decision, Mode, Refusal, RefusalKind, count_occurrences, mirror, tier};
 use crate::config_key::{ConfigKey, ConfigKind, ConfigTables, UpdateMode, find_key, split_list};
-use crate::image::{Image, Overrides, Partition};
+use crate::image::{Image, Overrides};
 use crate::record::{ConfigRecord, PartitionChangeRecord, Record};
 use crate::types::{BrokerId, ConfigResource, ResourceType};
 
@@ -92,6 +90,7 @@ pub fn alter_configs(
     alter_each(context, requests, mode, |request| {
         let current = context.image.config(&request.resource).unwrap_or(&empty);
         let mut changes = request.changes.clone();
+
         let is_managed = |name: &str| {
             name.starts_with(tier::MANAGED)
                 || name.starts_with(crate::loss::SETTING)
@@ -102,22 +101,20 @@ pub fn alter_configs(
                 changes.push(AlterConfig { name: name.clone(), op: AlterOp::Delete, value: None });
             }
         }
+
         plan_overrides(context, &request.resource, current, &changes).map(|(_, records)| records)
     })
 }
 
+/// Validates each resource of a request, and collects the records that `plan` returns for it.
 fn alter_each(
     context: &Context<'_>,
     requests: &[AlterResource],
     mode: Mode,
     plan: impl Fn(&AlterResource) -> Result<Vec<Record>, Refusal>,
 ) -> Decision<()> {
-    let mut counts: BTreeMap<&ConfigResource, usize> = BTreeMap::new();
-    for request in requests {
-        *counts.entry(&request.resource).or_default() += 1;
-    }
-    let mut decision =
-        Decision { records: Vec::new(), responses: Vec::with_capacity(requests.len()) };
+    let counts = count_occurrences(requests.iter().map(|request| &request.resource));
+    let mut decision = Decision::with_capacity(requests.len());
     for request in requests {
         let response = if counts[&request.resource] > 1 {
             Err(invalid_request("Each resource must appear at most once."))
@@ -128,15 +125,17 @@ fn alter_each(
         };
         decision.responses.push(response.map(|records| decision.records.extend(records)));
     }
-    let forgotten = forget_eligible_leaders(context.image, &decision.records);
-    decision.records.extend(forgotten);
+
+    let cleared = clear_eligible_leaders(context.image, &decision.records);
+    decision.records.extend(cleared);
     decision.in_mode(mode)
 }
 
 /// Eligible leader replicas are safe only if all brokers use the same `min.insync.replicas`. Source: KAFKA-16540.
 fn check_min_isr(image: &Image, request: &AlterResource) -> Result<(), Refusal> {
     let ConfigResource { kind, name } = &request.resource;
-    let is_set = request.changes.iter().any(|it| it.name == MIN_ISR && it.op != AlterOp::Delete);
+    let is_set =
+        request.changes.iter().any(|change| change.name == MIN_ISR && change.op != AlterOp::Delete);
     let is_of_one_broker = *kind == ResourceType::Broker && !name.is_empty();
     if is_set
         && is_of_one_broker
@@ -156,12 +155,12 @@ fn check_min_isr(image: &Image, request: &AlterResource) -> Result<(), Refusal> 
 /// ELR members have all committed records only because nothing is committed while the ISR is below
 /// the minimum. With a different minimum, records may be committed without them. Source: KIP-966,
 /// whose ClearElr record also clears leaderless partitions that are waiting for an ELR member.
-fn forget_eligible_leaders(image: &Image, records: &[Record]) -> Vec<Record> {
-    let is_minimum = |record: &&ConfigRecord| record.name == MIN_ISR;
+fn clear_eligible_leaders(image: &Image, records: &[Record]) -> Vec<Record> {
+    let is_min_isr = |record: &&ConfigRecord| record.name == MIN_ISR;
     let changed = records
         .iter()
-        .filter_map(|record| if let Record::Config(it) = record { Some(it) } else { None });
-    let changed: Vec<&ConfigRecord> = changed.filter(is_minimum).collect();
+        .filter_map(|record| if let Record::Config(config) = record { Some(config) } else { None });
+    let changed: Vec<&ConfigRecord> = changed.filter(is_min_isr).collect();
     if changed.is_empty() || image.feature_level(ELR_VERSION) == 0 {
         return Vec::new();
     }
@@ -174,24 +173,25 @@ fn forget_eligible_leaders(image: &Image, records: &[Record]) -> Vec<Record> {
         names.into_iter().filter_map(|name| image.topic(name)).collect()
     };
 
-    let partitions =
-        topics.into_iter().flat_map(|topic| topic.partitions().map(|it| (topic.id, it)));
-    let forget = |(topic, partition): (Uuid, &Partition)| {
-        let has_any = !partition.eligible_leader_replicas.is_empty();
-        (has_any && partition.leader != BrokerId::NONE).then(|| {
-            let change = PartitionChangeRecord::none(topic, partition.index);
-            let eligible_leader_replicas = Some(Vec::new());
-            PartitionChangeRecord { eligible_leader_replicas, ..change }.into()
-        })
-    };
-    partitions.filter_map(forget).collect()
+    let mut changes = Vec::new();
+    for topic in topics {
+        for partition in topic.partitions() {
+            if !partition.eligible_leader_replicas.is_empty() && partition.leader != BrokerId::NONE
+            {
+                let mut change = PartitionChangeRecord::none(topic.id, partition.index);
+                change.eligible_leader_replicas = Some(Vec::new());
+                changes.push(change.into());
+            }
+        }
+    }
+    changes
 }
 
 fn invalid_request(message: impl Into<String>) -> Refusal {
     Refusal::new(RefusalKind::InvalidRequest, message)
 }
 
-fn invalid_config(message: impl Into<String>) -> Refusal {
+pub(super) fn invalid_config(message: impl Into<String>) -> Refusal {
     Refusal::new(RefusalKind::InvalidConfig, message)
 }
 
@@ -202,7 +202,8 @@ fn check_resource(context: &Context<'_>, resource: &ConfigResource) -> Result<()
                 return Err(invalid_request("a topic configuration requires a topic name"));
             }
             topic_name_check(&resource.name)
-                .map_err(|why| Refusal::new(RefusalKind::InvalidTopic, why))?;
+                .map_err(|message| Refusal::new(RefusalKind::InvalidTopic, message))?;
+
             if context.image.topic(&resource.name).is_none() {
                 return Err(Refusal::new(
                     RefusalKind::UnknownTopicOrPartition,
@@ -216,7 +217,8 @@ fn check_resource(context: &Context<'_>, resource: &ConfigResource) -> Result<()
             let id = resource.name.parse::<i32>().map_err(|_| {
                 invalid_request(format!("Node id must be an integer, but it is: {}", resource.name))
             })?;
-            let is_controller = context.image.controllers().any(|it| it.id.0 == id);
+
+            let is_controller = context.image.controllers().any(|controller| controller.id.0 == id);
             if context.image.broker(BrokerId(id)).is_none() && !is_controller {
                 return Err(Refusal::new(
                     RefusalKind::BrokerIdNotRegistered,
@@ -253,6 +255,7 @@ pub(super) fn plan_overrides(
     let mut after = current.clone();
     let mut records = Vec::new();
     let mut names = BTreeSet::new();
+
     for change in changes {
         if !names.insert(&change.name) {
             return Err(invalid_request(format!(
@@ -260,18 +263,22 @@ pub(super) fn plan_overrides(
                 change.name
             )));
         }
+
         let key = find_key(table(tables, resource.kind), &change.name);
         let value = new_value(resource, current, change, key)?;
-        let unchanged = current.get(&change.name) == value.as_ref();
-        // Accepting the current value of a stored secret would confirm a guess.
-        if !unchanged || resource.kind == ResourceType::Broker {
-            mirror::check_change(current, &change.name).map_err(invalid_config)?;
+        // A broker setting is checked even if it is unchanged, because accepting the current value
+        // of a stored secret would confirm a guess.
+        let needs_record =
+            current.get(&change.name) != value.as_ref() || resource.kind == ResourceType::Broker;
+        if needs_record {
+            mirror::check_change(current, &change.name)?;
         }
+
         match &value {
             Some(value) => after.insert(change.name.clone(), value.clone()),
             None => after.remove(&change.name),
         };
-        if !unchanged || resource.kind == ResourceType::Broker {
+        if needs_record {
             records.push(Record::Config(ConfigRecord {
                 resource_type: resource.kind.id(),
                 resource_name: resource.name.clone(),
@@ -280,9 +287,10 @@ pub(super) fn plan_overrides(
             }));
         }
     }
-    check_together(tables, resource, &after)?;
+
+    check_combination(tables, resource, &after)?;
     if resource.kind == ResourceType::Topic {
-        tier::check_topic(context, current, &after).map_err(invalid_config)?;
+        tier::check_topic(context, current, &after)?;
     }
     Ok((after, records))
 }
@@ -311,19 +319,19 @@ fn new_value(
         }
         (AlterOp::Set, Some(value)) => value.clone(),
         (op @ (AlterOp::Append | AlterOp::Subtract), Some(value)) => {
-            let key = key
-                // Kafka does not know which client metrics configurations are lists.
-                .filter(|_| resource.kind != ResourceType::ClientMetrics)
-                .filter(|key| key.kind == ConfigKind::List)
-                .ok_or_else(|| {
-                    let op = if op == AlterOp::Append { "APPEND" } else { "SUBTRACT" };
-                    let why = format!("Can't {op} to key {name} because its type is not LIST.");
-                    invalid_config(why)
-                })?;
+            // Kafka does not know which client metrics configurations are lists.
+            let has_lists = resource.kind != ResourceType::ClientMetrics;
+            let Some(key) = key.filter(|key| has_lists && key.kind == ConfigKind::List) else {
+                let op = if op == AlterOp::Append { "APPEND" } else { "SUBTRACT" };
+                let message = format!("Can't {op} to key {name} because its type is not LIST.");
+                return Err(invalid_config(message));
+            };
+
             let before = current.get(name).map_or(key.default.unwrap_or(""), String::as_str);
             edit_list(op, before, value)
         }
     };
+
     if value.len() > VALUE_BYTES_MAX {
         return Err(invalid_config(format!(
             "the value of '{name}' has {} bytes, the limit is {VALUE_BYTES_MAX}",
@@ -367,6 +375,7 @@ fn check_value(
             }
         };
     };
+
     if resource.kind == ResourceType::Broker {
         match key.update {
             UpdateMode::ReadOnly => {
@@ -386,25 +395,19 @@ fn check_value(
             UpdateMode::PerBroker | UpdateMode::ClusterWide => {}
         }
     }
+
+    let Err(expected) = key.check(value) else { return Ok(()) };
     // For client metrics, a value out of range is INVALID_REQUEST and a non-number is
     // INVALID_CONFIG.
-    let is_no_number = key.kind == ConfigKind::Int && value.trim().parse::<i32>().is_err();
-    let refuse = |message: String| match resource.kind {
-        ResourceType::ClientMetrics if is_no_number => invalid_config(message),
-        ResourceType::Topic
-        | ResourceType::Broker
-        | ResourceType::BrokerLogger
-        | ResourceType::Group
-        | ResourceType::ClientMetrics => refuse(message),
-    };
-    key.check(value).map_err(|right| {
-        let is_interval = resource.kind == ResourceType::ClientMetrics && name == "interval.ms";
-        refuse(match value.trim().parse::<i32>() {
-            Ok(ms) if is_interval => format!(
-                "Invalid value {ms} for interval.ms, interval must be between 100 and 3600000 (1 hour)"
-            ),
-            Ok(_) | Err(_) => key.complaint(value, &right),
-        })
+    let is_metrics = resource.kind == ResourceType::ClientMetrics;
+    Err(match value.trim().parse::<i32>() {
+        Ok(ms) if is_metrics && name == "interval.ms" => refuse(format!(
+            "Invalid value {ms} for interval.ms, interval must be between 100 and 3600000 (1 hour)"
+        )),
+        Err(_) if is_metrics && key.kind == ConfigKind::Int => {
+            invalid_config(key.complaint(value, &expected))
+        }
+        Ok(_) | Err(_) => refuse(key.complaint(value, &expected)),
     })
 }
 
@@ -420,7 +423,7 @@ const fn refusal_kind(kind: ResourceType) -> RefusalKind {
 }
 
 /// Checks the constraints that involve several configurations of a topic.
-fn check_together(
+fn check_combination(
     tables: &ConfigTables,
     resource: &ConfigResource,
     after: &Overrides,
@@ -428,11 +431,13 @@ fn check_together(
     if resource.kind != ResourceType::Topic {
         return Ok(());
     }
+
     let number = |name: &str| -> Option<i64> {
         let default = find_key(tables.topic, name)?.default;
         after.get(name).map(String::as_str).or(default)?.trim().parse().ok()
     };
-    let (min, max) = (number("min.compaction.lag.ms"), number("max.compaction.lag.ms"));
+    let min = number("min.compaction.lag.ms");
+    let max = number("max.compaction.lag.ms");
     if let (Some(min), Some(max)) = (min, max)
         && min > max
     {

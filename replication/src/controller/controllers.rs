@@ -30,24 +30,26 @@ pub fn unregister_controller(
     id: BrokerId,
 ) -> Result<Vec<Record>, Refusal> {
     if id.0 == active {
-        let why = "Controller cannot unregister itself while it is active.";
-        return Err(Refusal::new(RefusalKind::InvalidRequest, why));
+        let message = "Controller cannot unregister itself while it is active.";
+        return Err(Refusal::new(RefusalKind::InvalidRequest, message));
     }
-    if image.controllers().all(|it| it.id != id) {
-        let why = format!("Controller ID {id} is not currently registered.");
-        return Err(Refusal::new(RefusalKind::ControllerIdNotRegistered, why));
+    if image.controllers().all(|controller| controller.id != id) {
+        let message = format!("Controller ID {id} is not currently registered.");
+        return Err(Refusal::new(RefusalKind::ControllerIdNotRegistered, message));
     }
+
     check_level(image, UNREGISTERING_SINCE, "unregistration")?;
     Ok(vec![Record::UnregisterController(UnregisterControllerRecord { controller_id: id })])
 }
 
 /// Requires a `metadata.version` level, because older nodes stop at a record type they do not know.
-fn check_level(image: &Image, since: i16, what: &str) -> Result<(), Refusal> {
+fn check_level(image: &Image, since: i16, operation: &str) -> Result<(), Refusal> {
     if image.feature_level(METADATA_VERSION) >= since {
         return Ok(());
     }
-    let why = format!("The current MetadataVersion is too old to support controller {what}.");
-    Err(Refusal::new(RefusalKind::UnsupportedVersion, why))
+    let message =
+        format!("The current MetadataVersion is too old to support controller {operation}.");
+    Err(Refusal::new(RefusalKind::UnsupportedVersion, message))
 }
 
 /// The first `metadata.version` level in which controllers can be unregistered (4.4-IV2).

@@ -11,36 +11,40 @@ use millrace_wire::Uuid;
 use super::cluster_state::ClusterState;
 use super::heartbeats::check_epoch;
 use super::leaderships::{plan_partitions, unchanged};
-use super::partition_plan::{PartitionPlan, Passing};
+use super::partition_plan::{BrokerTransition, PartitionPlan};
 use super::{Decision, METADATA_VERSION, Refusal, RefusalKind};
 use crate::image::{BrokerRegistration, Image, Partition, Topic};
 use crate::record::{BrokerRegistrationChangeRecord, PartitionChangeRecord, Record};
 use crate::types::{BrokerId, directory};
 
+/// The first `metadata.version` level in which brokers register their log directories, and replicas
+/// are assigned to them.
+pub(super) const DIRECTORIES_SINCE: i16 = 17;
 /// The first `metadata.version` level in which directories can be cordoned (closed to new
 /// replicas).
 pub(super) const CORDONED_SINCE: i16 = 30;
 
 /// Returns the records that assign a broker's replicas to the directories where it found them.
 ///
-/// `found` yields topic id, partition and directory id. Partitions that are not in the image are
+/// `replicas` yields topic id, partition and directory id. Partitions that are not in the image are
 /// skipped.
 pub fn assign_directories(
     image: &Image,
     broker: BrokerId,
-    found: impl IntoIterator<Item = ((Uuid, i32), Uuid)>,
+    replicas: impl IntoIterator<Item = ((Uuid, i32), Uuid)>,
 ) -> Vec<Record> {
     let record = |((topic, index), directory): ((Uuid, i32), Uuid)| {
         let partition = image.topic_by_id(topic)?.partition(index)?;
-        let place = partition.replicas.iter().position(|id| *id == broker)?;
+        let position = partition.replicas.iter().position(|id| *id == broker)?;
         let mut directories = partition.directories.clone();
         directories.resize(partition.replicas.len(), directory::UNASSIGNED);
-        directories[place] = directory;
+        directories[position] = directory;
+
         let mut change = PartitionChangeRecord::none(topic, index);
         change.directories = Some(directories);
         Some(Record::PartitionChange(change))
     };
-    found.into_iter().filter_map(record).collect()
+    replicas.into_iter().filter_map(record).collect()
 }
 
 /// A replica that a broker has found in one of its log directories.
@@ -59,24 +63,26 @@ pub fn assign_replicas(
     state: &ClusterState,
     broker: BrokerId,
     broker_epoch: i64,
-    found: &[FoundReplica],
+    replicas: &[FoundReplica],
 ) -> Result<Decision<()>, Refusal> {
     let registration = check_epoch(state.image(), broker, broker_epoch)?;
-    let mut decision = Decision { records: Vec::new(), responses: Vec::with_capacity(found.len()) };
+
+    let mut decision = Decision::with_capacity(replicas.len());
     let mut assigned = BTreeSet::new();
-    for FoundReplica { directory, topic, partition } in found {
-        let response = find_replica(state.image(), broker, (*topic, *partition));
-        decision.responses.push(response.map(|(topic, partition)| {
-            if !assigned.insert((topic.id, partition.index)) {
-                return;
-            }
+    for FoundReplica { directory, topic, partition } in replicas {
+        let replica = find_replica(state.image(), broker, *topic, *partition);
+        // If the request lists a replica twice, only its first entry takes effect.
+        if let Ok((topic, partition)) = replica
+            && assigned.insert((topic.id, partition.index))
+        {
             let is_online = registration.is_online(*directory);
-            let passing = if is_online { Passing::Nobody } else { Passing::Gone(broker) };
-            let rules = state.topic_rules(&topic.name);
-            let mut plan = PartitionPlan::new(state, rules, (topic, partition), passing);
-            plan.found = Some((broker, *directory));
+            let transition =
+                if is_online { BrokerTransition::None } else { BrokerTransition::Stopped(broker) };
+            let mut plan = PartitionPlan::new(state, topic, partition, transition);
+            plan.new_directory = Some((broker, *directory));
             decision.records.extend(plan.record().map(Record::PartitionChange));
-        }));
+        }
+        decision.responses.push(replica.map(|_| ()));
     }
     Ok(decision)
 }
@@ -84,20 +90,22 @@ pub fn assign_replicas(
 fn find_replica(
     image: &Image,
     broker: BrokerId,
-    (id, index): (Uuid, i32),
+    id: Uuid,
+    index: i32,
 ) -> Result<(&Topic, &Partition), Refusal> {
     let topic = image.topic_by_id(id).ok_or_else(|| {
         Refusal::new(RefusalKind::UnknownTopicId, format!("no topic has the id {id}"))
     })?;
     let partition = topic.partition(index).ok_or_else(|| {
-        let why = format!("topic {} has no partition {index}", topic.name);
-        Refusal::new(RefusalKind::UnknownTopicOrPartition, why)
+        let message = format!("topic {} has no partition {index}", topic.name);
+        Refusal::new(RefusalKind::UnknownTopicOrPartition, message)
     })?;
+
     if partition.replicas.contains(&broker) {
         return Ok((topic, partition));
     }
-    let why = format!("broker {broker} has no replica of {}-{index}", topic.name);
-    Err(Refusal::new(RefusalKind::NotLeaderOrFollower, why))
+    let message = format!("broker {broker} has no replica of {}-{index}", topic.name);
+    Err(Refusal::new(RefusalKind::NotLeaderOrFollower, message))
 }
 
 /// Returns the records for failed log directories. Their replicas leave the ISR and lose
@@ -111,12 +119,14 @@ pub(super) fn plan_lost_directories(
 ) -> Vec<Record> {
     let lost: Vec<Uuid> =
         broker.log_dirs.iter().copied().filter(|id| !remaining.contains(id)).collect();
-    let lies_there = |(_, it): (&Topic, &Partition)| lost.contains(&it.directory(broker.id));
-    let own = state.replicas.replicas_of(broker.id);
-    let there = own.filter(|key| state.partition(*key).is_some_and(lies_there));
+    let offline =
+        state.partitions_of(broker.id, |partition| lost.contains(&partition.directory(broker.id)));
+
     let change = unchanged(broker.id, broker.epoch);
     let change = BrokerRegistrationChangeRecord { log_dirs: remaining, ..change };
-    plan_partitions(state, Passing::Gone(broker.id), None, there).chain([change.into()]).collect()
+    plan_partitions(state, BrokerTransition::Stopped(broker.id), None, offline)
+        .chain([change.into()])
+        .collect()
 }
 
 /// Whether the cluster's `metadata.version` supports cordoned directories.
@@ -130,11 +140,17 @@ pub fn cordon(
     broker: &BrokerRegistration,
     cordoned: Option<&Vec<Uuid>>,
 ) -> Option<Record> {
-    let known = broker.cordoned_log_dirs.as_deref().unwrap_or_default();
+    let current = broker.cordoned_log_dirs.as_deref().unwrap_or_default();
+    let cordoned = cordoned?;
+    if !can_cordon(image) || cordoned == current {
+        return None;
+    }
 
-    let cordoned = cordoned.filter(|it| can_cordon(image) && it.as_slice() != known)?.clone();
     let change = unchanged(broker.id, broker.epoch);
-    Some(BrokerRegistrationChangeRecord { cordoned_log_dirs: Some(cordoned), ..change }.into())
+    Some(
+        BrokerRegistrationChangeRecord { cordoned_log_dirs: Some(cordoned.clone()), ..change }
+            .into(),
+    )
 }
 
 /// Assigns each new replica to the broker's directory with the fewest replicas. A replica stays
@@ -143,10 +159,10 @@ pub(super) fn choose_directories(image: &Image, records: &mut [Record]) {
     let mut counts: Option<DirectoryCounts> = None;
     for record in records {
         let Record::Partition(partition) = record else { continue };
-        let counts = counts.get_or_insert_with(|| count(image));
+        let counts = counts.get_or_insert_with(|| count_replicas(image));
         for (broker, directory) in partition.replicas.iter().zip(&mut partition.directories) {
-            let own = counts.get_mut(broker).into_iter().flatten();
-            if let Some((id, count)) = own.min_by_key(|(id, count)| (**count, **id)) {
+            let candidates = counts.get_mut(broker).into_iter().flatten();
+            if let Some((id, count)) = candidates.min_by_key(|(id, count)| (**count, **id)) {
                 *count += 1;
                 *directory = *id;
             }
@@ -158,7 +174,7 @@ pub(super) fn choose_directories(image: &Image, records: &mut [Record]) {
 type DirectoryCounts = BTreeMap<BrokerId, BTreeMap<Uuid, usize>>;
 
 /// Counts replicas per directory.
-fn count(image: &Image) -> DirectoryCounts {
+fn count_replicas(image: &Image) -> DirectoryCounts {
     let open = |broker: &BrokerRegistration| {
         let cordoned = broker.cordoned_log_dirs.clone().unwrap_or_default();
         let ids = broker.log_dirs.iter().filter(|id| !cordoned.contains(id));
@@ -217,6 +233,7 @@ mod tests {
             partition(1, &[Uuid(99), Uuid(11)]),
             partition(2, &[]),
         ];
+
         let mut draft = ImageDraft::new(&Image::empty());
         for (offset, record) in (0..).zip(&records) {
             draft.replay(offset, record).expect("they follow");
@@ -225,13 +242,14 @@ mod tests {
     }
 
     #[test]
-    fn new_replicas_go_where_the_fewest_are_and_count_from_then_on() {
+    fn new_replicas_go_to_the_directory_with_the_fewest() {
         let unassigned = [directory::UNASSIGNED; 2];
         let mut records: Vec<Record> = (3..8).map(|index| partition(index, &unassigned)).collect();
         choose_directories(&image(), &mut records);
+
         let chosen = records.iter().map(|record| {
-            if let Record::Partition(it) = record {
-                (it.directories[0], it.directories[1].0)
+            if let Record::Partition(partition) = record {
+                (partition.directories[0], partition.directories[1].0)
             } else {
                 panic!("a partition")
             }
@@ -242,12 +260,13 @@ mod tests {
     }
 
     #[test]
-    fn what_a_broker_has_found_changes_its_own_replicas_only() {
-        let found = [((TOPIC, 1), Uuid(12)), ((TOPIC, 2), Uuid(11)), ((Uuid(7), 0), Uuid(11))];
-        let records = assign_directories(&image(), NODE, found);
+    fn assignment_changes_only_the_reporting_brokers_replicas() {
+        let replicas = [((TOPIC, 1), Uuid(12)), ((TOPIC, 2), Uuid(11)), ((Uuid(7), 0), Uuid(11))];
+        let records = assign_directories(&image(), NODE, replicas);
+
         let changes = records.iter().map(|record| {
-            if let Record::PartitionChange(it) = record {
-                (it.partition_id, it.directories.clone())
+            if let Record::PartitionChange(change) = record {
+                (change.partition_id, change.directories.clone())
             } else {
                 panic!("a change")
             }

@@ -1,7 +1,7 @@
 //! ElectLeaders: leader elections that an administrator requests. Source: KIP-183, KIP-460.
 
 use super::cluster_state::ClusterState;
-use super::partition_plan::{Election, PartitionPlan, Passing};
+use super::partition_plan::{BrokerTransition, Election, PartitionPlan};
 use super::{RECORDS_PER_REQUEST_MAX, Refusal, RefusalKind};
 use crate::image::{Partition, Topic};
 use crate::record::Record;
@@ -49,9 +49,11 @@ pub fn elect_leaders(
     if let Some(partitions) = partitions {
         for (name, index) in partitions {
             let topic = state.image().topic(name);
-            let found = topic.and_then(|topic| Some((&**topic, topic.partition(*index)?)));
-            let response = match found {
-                Some(found) => elect(state, kind, found, &mut decision.records),
+            let partition = topic.and_then(|topic| topic.partition(*index));
+            let response = match topic.zip(partition) {
+                Some((topic, partition)) => {
+                    elect(state, kind, topic, partition, &mut decision.records)
+                }
                 None => Err(Refusal::new(
                     RefusalKind::UnknownTopicOrPartition,
                     format!("No such partition as {name}-{index}"),
@@ -61,10 +63,14 @@ pub fn elect_leaders(
         }
         return decision;
     }
+
     for topic in state.image().topics() {
         for partition in topic.partitions() {
-            let response = elect(state, kind, (topic, partition), &mut decision.records);
-            if response.as_ref().is_err_and(|it| it.kind == RefusalKind::ElectionNotNeeded) {
+            let response = elect(state, kind, topic, partition, &mut decision.records);
+            if response
+                .as_ref()
+                .is_err_and(|refusal| refusal.kind == RefusalKind::ElectionNotNeeded)
+            {
                 continue;
             }
             decision.responses.push(((topic.name.to_string(), partition.index), response));
@@ -76,35 +82,39 @@ pub fn elect_leaders(
 fn elect(
     state: &ClusterState,
     kind: ElectionType,
-    (topic, partition): (&Topic, &Partition),
+    topic: &Topic,
+    partition: &Partition,
     records: &mut Vec<Record>,
 ) -> Result<(), Refusal> {
-    let (is_needed, election, refusal, why) = match kind {
-        ElectionType::Preferred => (
-            partition.replicas.first() != Some(&partition.leader),
-            Election::Preferred,
+    let is_needed = match kind {
+        ElectionType::Preferred => partition.replicas.first() != Some(&partition.leader),
+        ElectionType::Unclean => partition.leader == BrokerId::NONE,
+    };
+
+    if !is_needed {
+        let message = "Leader election not needed for topic partition.";
+        return Err(Refusal::new(RefusalKind::ElectionNotNeeded, message));
+    }
+    if records.len() >= RECORDS_PER_REQUEST_MAX {
+        let message = "Excessively large number of elections per request.";
+        return Err(Refusal::new(RefusalKind::PolicyViolation, message));
+    }
+
+    let mut plan = PartitionPlan::new(state, topic, partition, BrokerTransition::None);
+    plan.election = match kind {
+        ElectionType::Preferred => Election::Preferred,
+        ElectionType::Unclean => Election::Unclean,
+    };
+    let record = plan.record().ok_or_else(|| match kind {
+        ElectionType::Preferred => Refusal::new(
             RefusalKind::PreferredLeaderNotAvailable,
             "The preferred leader was not available.",
         ),
-        ElectionType::Unclean => (
-            partition.leader == BrokerId::NONE,
-            Election::Unclean,
+        ElectionType::Unclean => Refusal::new(
             RefusalKind::EligibleLeadersNotAvailable,
             "Eligible topic partition leaders are not available.",
         ),
-    };
-    if !is_needed {
-        let why = "Leader election not needed for topic partition.";
-        return Err(Refusal::new(RefusalKind::ElectionNotNeeded, why));
-    }
-    if records.len() >= RECORDS_PER_REQUEST_MAX {
-        let why = "Excessively large number of elections per request.";
-        return Err(Refusal::new(RefusalKind::PolicyViolation, why));
-    }
-    let rules = state.topic_rules(&topic.name);
-    let mut plan = PartitionPlan::new(state, rules, (topic, partition), Passing::Nobody);
-    plan.election = election;
-    let record = plan.record().ok_or_else(|| Refusal::new(refusal, why))?;
+    })?;
     records.push(Record::PartitionChange(record));
     Ok(())
 }

@@ -88,6 +88,7 @@ pub fn bootstrap(image: &Image, formatted: Option<Vec<Record>>, min_isr: &str) -
     if image.feature_level(METADATA_VERSION) > 0 {
         return Vec::new();
     }
+
     let Some(mut records) = formatted else {
         let (version, others): (Vec<_>, Vec<_>) = FEATURES
             .iter()
@@ -96,8 +97,9 @@ pub fn bootstrap(image: &Image, formatted: Option<Vec<Record>>, min_isr: &str) -
         let level = |feature: &Feature| level_record(feature.name, feature.initial);
         return version.into_iter().chain(others).map(level).collect();
     };
+
     let has_elr = records.iter().any(|record| {
-        matches!(record, Record::FeatureLevel(it) if it.name == ELR_VERSION && it.feature_level > 0)
+        matches!(record, Record::FeatureLevel(feature) if feature.name == ELR_VERSION && feature.feature_level > 0)
     });
     if has_elr {
         records.extend(elr_records(image, min_isr));
@@ -114,8 +116,9 @@ pub(super) fn disabled_by_first_broker(
     image: &Image,
     features: &[FeatureRange],
 ) -> Vec<&'static str> {
-    let is_supported =
-        |name: &str| features.iter().any(|it| it.name == name && it.max_supported_version > 0);
+    let is_supported = |name: &str| {
+        features.iter().any(|feature| feature.name == name && feature.max_supported_version > 0)
+    };
     let is_first = image.brokers().next().is_none() && image.topics().next().is_none();
     let is_disabled =
         |name: &&str| is_first && image.feature_level(name) > 0 && !is_supported(name);
@@ -124,7 +127,10 @@ pub(super) fn disabled_by_first_broker(
 
 /// Checks that this broker supports a metadata version. The error explains why it does not.
 pub fn metadata_version_check(level: i16) -> Result<(), String> {
-    let max = FEATURES.iter().find(|it| it.name == METADATA_VERSION).map_or(0, |it| it.max);
+    let max = FEATURES
+        .iter()
+        .find(|feature| feature.name == METADATA_VERSION)
+        .map_or(0, |feature| feature.max);
     if level <= max {
         return Ok(());
     }
@@ -192,20 +198,17 @@ pub fn update_features(
     updates: &[FeatureUpdate],
     mode: Mode,
 ) -> Result<FeatureDecision, Refusal> {
-    let last: BTreeMap<&str, &FeatureUpdate> =
+    let by_name: BTreeMap<&str, &FeatureUpdate> =
         updates.iter().map(|update| (update.name.as_str(), update)).collect();
-    let metadata_version = last
+    let metadata_version = by_name
         .get(METADATA_VERSION)
         .map_or_else(|| image.feature_level(METADATA_VERSION), |update| update.level);
+
     let mut decision = FeatureDecision::default();
-    for update in last.values() {
+    for update in by_name.values() {
         let FeatureUpdate { name, level, .. } = update;
-        check(image, node, metadata_version, update).map_err(|why| {
-            let why = format!(
-                "The update failed for all features since the following feature had an error: {why}"
-            );
-            Refusal::new(RefusalKind::InvalidUpdateVersion, why)
-        })?;
+        check(image, node, metadata_version, update)?;
+
         if *level == feature_level(image, name) {
             continue;
         }
@@ -218,6 +221,7 @@ pub fn update_features(
             decision.records.extend(elr_records(image, min_isr));
         }
     }
+
     Ok(if mode == Mode::Validate { FeatureDecision::default() } else { decision })
 }
 
@@ -237,17 +241,26 @@ fn elr_records(image: &Image, min_isr: &str) -> Vec<Record> {
         })
     };
     let is_set = |overrides: &crate::image::Overrides| overrides.contains_key(MIN_ISR);
+
     let mut records = Vec::new();
     if !image.cluster_config().is_some_and(is_set) {
         records.push(record("", Some(min_isr)));
     }
     for (resource, overrides) in image.configs() {
-        let is_one = resource.kind == ResourceType::Broker && !resource.name.is_empty();
-        if is_one && is_set(overrides) {
+        let is_per_broker = resource.kind == ResourceType::Broker && !resource.name.is_empty();
+        if is_per_broker && is_set(overrides) {
             records.push(record(&resource.name, None));
         }
     }
     records
+}
+
+/// Returns the refusal of a whole UpdateFeatures request because of one update.
+fn invalid_update(reason: &str) -> Refusal {
+    let message = format!(
+        "The update failed for all features since the following feature had an error: {reason}"
+    );
+    Refusal::new(RefusalKind::InvalidUpdateVersion, message)
 }
 
 /// Validates a feature update, with Kafka's checks, in Kafka's order and with Kafka's messages.
@@ -256,16 +269,20 @@ fn check(
     node: i32,
     metadata_version: i16,
     update: &FeatureUpdate,
-) -> Result<(), String> {
+) -> Result<(), Refusal> {
     let FeatureUpdate { name, level, upgrade_type } = update;
-    let refuse =
-        |why: &str| Err(format!("Invalid update version {level} for feature {name}. {why}"));
+    let refuse = |message: &str| {
+        Err(invalid_update(&format!(
+            "Invalid update version {level} for feature {name}. {message}"
+        )))
+    };
     if *upgrade_type == UpgradeType::Unknown {
         return refuse("The controller does not support the given upgrade type.");
     }
     if *level < 0 {
         return refuse("A feature version cannot be less than 0.");
     }
+
     let Some(feature) = FEATURES.iter().find(|feature| feature.name == *name) else {
         return refuse(&format!("Local controller {node} does not support this feature."));
     };
@@ -273,9 +290,10 @@ fn check(
     if !(min..=max).contains(level) {
         return refuse(&format!("Local controller {node} only supports versions {min}-{max}"));
     }
-    if let Some(why) = node_in_the_way(image, node, name, *level) {
-        return refuse(&why);
+    if let Some(message) = find_unsupporting_node(image, node, name, *level) {
+        return refuse(&message);
     }
+
     let current = feature_level(image, name);
     let is_upgrade = *upgrade_type == UpgradeType::Upgrade;
     if *level > current && !is_upgrade {
@@ -290,17 +308,19 @@ fn check(
              either safe or unsafe downgrade.",
         );
     }
+
     let is_lossy = CHANGED_RECORDS.iter().any(|changed| (level + 1..=current).contains(changed));
     if name == METADATA_VERSION && is_lossy {
-        let why = if *upgrade_type == UpgradeType::UnsafeDowngrade {
+        let message = if *upgrade_type == UpgradeType::UnsafeDowngrade {
             "Unsafe metadata downgrade is not supported in this version."
         } else {
             "Refusing to perform the requested downgrade because it might delete metadata information."
         };
-        return Err(format!(
-            "Unsupported metadata.version downgrade from {current} to {level}. {why}"
-        ));
+        return Err(invalid_update(&format!(
+            "Unsupported metadata.version downgrade from {current} to {level}. {message}"
+        )));
     }
+
     if *level > 0 && metadata_version < needs {
         return refuse(&format!(
             "{name} could not be set to {level} because it depends on metadata.version level {needs}"
@@ -311,16 +331,18 @@ fn check(
 
 /// Returns an error message for the first other node that does not support the level. Fenced
 /// brokers are included because they may return.
-fn node_in_the_way(image: &Image, node: i32, name: &str, level: i16) -> Option<String> {
-    let brokers = image.brokers().map(|it| ("Broker", it.id, &it.features));
-    let controllers = image.controllers().filter(|it| it.id.0 != node);
-    let controllers = controllers.map(|it| ("Controller", it.id, &it.features));
+fn find_unsupporting_node(image: &Image, node: i32, name: &str, level: i16) -> Option<String> {
     // Every node supports level 0, even if it does not know the feature.
-    let mut nodes = brokers.chain(controllers).filter(|_| level > 0);
-    nodes.find_map(|(kind, id, features)| {
-        let range = features.iter().find(|feature| feature.name == name);
-        let (min, max) =
-            range.map_or((0, 0), |it| (it.min_supported_version, it.max_supported_version));
+    if level <= 0 {
+        return None;
+    }
+
+    let brokers = image.brokers().map(|broker| ("Broker", broker.id, &broker.features));
+    let controllers = image.controllers().filter(|controller| controller.id.0 != node);
+    let controllers =
+        controllers.map(|controller| ("Controller", controller.id, &controller.features));
+    brokers.chain(controllers).find_map(|(kind, id, features)| {
+        let (min, max) = supported_levels(features, name);
         if (min..=max).contains(&level) {
             None
         } else if max == 0 {
@@ -329,4 +351,10 @@ fn node_in_the_way(image: &Image, node: i32, name: &str, level: i16) -> Option<S
             Some(format!("{kind} {id} only supports versions {min}-{max}"))
         }
     })
+}
+
+/// Returns the lowest and highest level of a feature that a node with these `features` supports.
+pub(super) fn supported_levels(features: &[FeatureRange], name: &str) -> (i16, i16) {
+    let range = features.iter().find(|feature| feature.name == name);
+    range.map_or((0, 0), |range| (range.min_supported_version, range.max_supported_version))
 }

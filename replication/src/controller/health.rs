@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 
 use super::cluster_state::ClusterState;
-use super::leaderships::plan_own;
-use super::partition_plan::Passing;
+use super::leaderships::plan_broker_partitions;
+use super::partition_plan::BrokerTransition;
 use crate::image::{Image, Partition};
 use crate::record::Record;
 use crate::types::BrokerId;
@@ -72,7 +72,8 @@ impl ClusterState {
     pub fn is_unreachable(&self, broker: BrokerId) -> bool {
         let mut reports = witnesses(self.image(), broker).map(|id| self.health_of(id)).peekable();
         reports.peek().is_some()
-            && reports.all(|report| report.is_some_and(|it| it.unreachable.contains(&broker)))
+            && reports
+                .all(|report| report.is_some_and(|report| report.unreachable.contains(&broker)))
     }
 
     fn has_no_substitute(&self, partition: &Partition, broker: BrokerId) -> bool {
@@ -92,7 +93,7 @@ pub fn plan_handover(state: &ClusterState, broker: BrokerId) -> Vec<Record> {
     if !state.is_sick(broker) {
         return Vec::new();
     }
-    plan_own(state, broker, Passing::Gone(broker), |partition| {
+    plan_broker_partitions(state, broker, BrokerTransition::Stopped(broker), |partition| {
         partition.isr.contains(&broker) && !state.has_no_substitute(partition, broker)
     })
 }

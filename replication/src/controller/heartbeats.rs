@@ -32,24 +32,24 @@ use crate::types::BrokerId;
 const RECONNECT_MS_MAX: u64 = 500;
 /// How long brokers may take to contact a new controller after a failover, in ms. After that, a
 /// registration with the id of a silent broker is accepted as that broker's next process.
-const UNHEARD_MS_MAX: u64 = 2_000;
+const FAILOVER_GRACE_MS: u64 = 2_000;
 
 /// The session state of a registered broker.
 #[derive(Clone, Copy, Debug)]
-struct Contact {
+struct Session {
     /// The broker epoch.
     epoch: i64,
     is_fenced: bool,
-    is_leaving: bool,
+    in_controlled_shutdown: bool,
     /// When the session expires unless another heartbeat arrives, in ms.
     expires_ms: u64,
     /// The last metadata offset that the broker has applied, or -1 if it has not reported one.
     applied_offset: i64,
     /// The offset of the record that moved the broker's last leadership away.
-    left_offset: i64,
+    handover_offset: i64,
     /// Set while the broker has not contacted this controller: the time in ms until which it is
     /// presumed alive.
-    unheard_until: Option<u64>,
+    presumed_alive_until: Option<u64>,
 }
 
 /// The heartbeat sessions of all registered brokers.
@@ -57,7 +57,7 @@ struct Contact {
 pub struct Heartbeats {
     session_ms: u64,
     reconnect_ms: u64,
-    contacts: BTreeMap<BrokerId, Contact>,
+    sessions: BTreeMap<BrokerId, Session>,
 }
 
 /// The contents of a BrokerHeartbeat request.
@@ -95,7 +95,7 @@ pub struct HeartbeatOutcome {
 
 /// A broker's lifecycle state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Standing {
+enum BrokerState {
     Fenced,
     Unfenced,
     ControlledShutdown,
@@ -104,20 +104,21 @@ enum Standing {
 
 /// The inputs that determine a broker's next state.
 #[derive(Clone, Copy, Debug)]
-struct Wants {
+struct TransitionInputs {
     fence: bool,
     shut_down: bool,
     is_caught_up: bool,
     /// Whether the broker leads any partition.
     leads: bool,
     /// Whether all other active brokers have applied the records that moved its leaderships away.
-    is_let_go: bool,
+    is_handover_applied: bool,
 }
 
-impl Standing {
+impl BrokerState {
     /// Returns the next state. The module documentation lists the transitions.
-    const fn next(self, actions: Wants) -> Self {
-        let Wants { fence, shut_down, is_caught_up, leads, is_let_go } = actions;
+    const fn next(self, inputs: TransitionInputs) -> Self {
+        let TransitionInputs { fence, shut_down, is_caught_up, leads, is_handover_applied } =
+            inputs;
         match self {
             Self::Fenced if shut_down => Self::Stopped,
             Self::Fenced if !fence && is_caught_up => Self::Unfenced,
@@ -126,7 +127,7 @@ impl Standing {
             Self::Unfenced if shut_down => Self::ControlledShutdown,
             Self::Unfenced if fence => Self::Fenced,
             Self::Unfenced => Self::Unfenced,
-            Self::ControlledShutdown if !leads && is_let_go => Self::Stopped,
+            Self::ControlledShutdown if !leads && is_handover_applied => Self::Stopped,
             Self::ControlledShutdown => Self::ControlledShutdown,
             Self::Stopped => Self::Stopped,
         }
@@ -136,7 +137,7 @@ impl Standing {
 impl Heartbeats {
     /// Creates an empty session table. `session_ms` is `broker.session.timeout.ms`.
     pub const fn new(session_ms: u64) -> Self {
-        Self { session_ms, reconnect_ms: RECONNECT_MS_MAX, contacts: BTreeMap::new() }
+        Self { session_ms, reconnect_ms: RECONNECT_MS_MAX, sessions: BTreeMap::new() }
     }
 
     /// Sets how long a broker may take to reconnect after its connection closed.
@@ -149,93 +150,102 @@ impl Heartbeats {
     /// Updates the sessions from the image and starts one for each new registration. Call it when
     /// registrations change or this node becomes the active controller.
     pub fn follow(&mut self, image: &Image, now_ms: u64) {
-        self.contacts.retain(|id, _| image.broker(*id).is_some());
+        self.sessions.retain(|id, _| image.broker(*id).is_some());
         for broker in image.brokers() {
-            let known =
-                self.contacts.get(&broker.id).filter(|it| it.epoch == broker.epoch).copied();
-            let contact = known.unwrap_or(Contact {
+            let existing = self
+                .sessions
+                .get(&broker.id)
+                .filter(|session| session.epoch == broker.epoch)
+                .copied();
+            let session = existing.unwrap_or(Session {
                 epoch: broker.epoch,
                 is_fenced: true,
-                is_leaving: false,
+                in_controlled_shutdown: false,
                 expires_ms: now_ms.saturating_add(self.session_ms),
                 applied_offset: -1,
                 // If a shutdown began under an earlier controller, the other brokers must apply
                 // everything up to the current offset.
-                left_offset: image.offset(),
-                unheard_until: None,
+                handover_offset: image.offset(),
+                presumed_alive_until: None,
             });
-            let contact = Contact {
+
+            let session = Session {
                 is_fenced: broker.fenced,
-                is_leaving: broker.in_controlled_shutdown,
-                ..contact
+                in_controlled_shutdown: broker.in_controlled_shutdown,
+                ..session
             };
-            self.contacts.insert(broker.id, contact);
+            self.sessions.insert(broker.id, session);
         }
     }
 
     /// Renews a broker's session. The broker in the controller's own process uses this instead of
     /// heartbeats.
     pub fn touch(&mut self, broker: BrokerId, applied_offset: i64, now_ms: u64) {
-        if let Some(contact) = self.contacts.get_mut(&broker) {
-            contact.expires_ms = now_ms.saturating_add(self.session_ms);
-            contact.applied_offset = applied_offset;
-            contact.unheard_until = None;
+        if let Some(session) = self.sessions.get_mut(&broker) {
+            session.expires_ms = now_ms.saturating_add(self.session_ms);
+            session.applied_offset = applied_offset;
+            session.presumed_alive_until = None;
         }
     }
 
     /// Records that this node has replaced another active controller, which received the heartbeats
     /// until now.
     pub fn take_over(&mut self, now_ms: u64) {
-        for contact in self.contacts.values_mut() {
-            contact.unheard_until = Some(now_ms.saturating_add(UNHEARD_MS_MAX));
+        for session in self.sessions.values_mut() {
+            session.presumed_alive_until = Some(now_ms.saturating_add(FAILOVER_GRACE_MS));
         }
     }
 
     /// Shortens a broker's session after its heartbeat connection closed, because its process has
     /// probably exited.
     pub fn on_disconnect(&mut self, broker: BrokerId, now_ms: u64) {
-        if let Some(contact) = self.contacts.get_mut(&broker) {
-            contact.expires_ms = contact.expires_ms.min(now_ms.saturating_add(self.reconnect_ms));
+        if let Some(session) = self.sessions.get_mut(&broker) {
+            session.expires_ms = session.expires_ms.min(now_ms.saturating_add(self.reconnect_ms));
         }
     }
 
     /// Expires the session of a process that is known to have exited: the previous incarnation of
     /// the controller's own node.
     pub fn forget(&mut self, broker: BrokerId) {
-        if let Some(contact) = self.contacts.get_mut(&broker) {
-            contact.expires_ms = 0;
+        if let Some(session) = self.sessions.get_mut(&broker) {
+            session.expires_ms = 0;
         }
     }
 
     /// Returns when the next session can expire, in ms, or `None` if no broker is unfenced.
     pub fn next_deadline(&self) -> Option<u64> {
-        self.unfenced().map(|(_, contact)| contact.expires_ms.saturating_add(1)).min()
+        self.unfenced().map(|(_, session)| session.expires_ms.saturating_add(1)).min()
     }
 
     /// Returns the next broker to fence. The following one is returned only after the image shows
     /// that this one is fenced.
     pub fn stale(&self, now_ms: u64) -> Option<BrokerId> {
-        let over = self.unfenced().filter(|(_, contact)| contact.expires_ms < now_ms);
-        over.min_by_key(|(_, contact)| contact.expires_ms).map(|(id, _)| id)
+        let expired = self.unfenced().filter(|(_, session)| session.expires_ms < now_ms);
+        expired.min_by_key(|(_, session)| session.expires_ms).map(|(id, _)| id)
     }
 
     /// Whether the registered process must be presumed alive.
     pub(super) fn has_session(&self, broker: &BrokerRegistration, now_ms: u64) -> bool {
-        let contact = self.contacts.get(&broker.id);
-        contact.is_some_and(|it| {
-            let may_live = it.unheard_until.is_none_or(|until| until >= now_ms);
-            it.epoch == broker.epoch && it.expires_ms >= now_ms && may_live
+        let session = self.sessions.get(&broker.id);
+        session.is_some_and(|session| {
+            let may_be_alive = session.presumed_alive_until.is_none_or(|until| until >= now_ms);
+            session.epoch == broker.epoch && session.expires_ms >= now_ms && may_be_alive
         })
     }
 
-    fn unfenced(&self) -> impl Iterator<Item = (BrokerId, &Contact)> {
-        self.contacts.iter().filter(|(_, it)| !it.is_fenced).map(|(id, it)| (*id, it))
+    fn unfenced(&self) -> impl Iterator<Item = (BrokerId, &Session)> {
+        self.sessions
+            .iter()
+            .filter(|(_, session)| !session.is_fenced)
+            .map(|(id, session)| (*id, session))
     }
 
     /// Returns the last metadata offset that all active brokers other than `broker` have applied.
-    fn offset_known_beside(&self, broker: BrokerId) -> i64 {
-        let others = self.unfenced().filter(|(id, it)| *id != broker && !it.is_leaving);
-        others.map(|(_, contact)| contact.applied_offset).min().unwrap_or(i64::MAX)
+    fn offset_applied_by_others(&self, broker: BrokerId) -> i64 {
+        let others = self
+            .unfenced()
+            .filter(|(id, session)| *id != broker && !session.in_controlled_shutdown);
+        others.map(|(_, session)| session.applied_offset).min().unwrap_or(i64::MAX)
     }
 }
 
@@ -245,10 +255,11 @@ pub(super) fn check_epoch(
     broker: BrokerId,
     epoch: i64,
 ) -> Result<&BrokerRegistration, Refusal> {
-    let refuse = |why: String| Refusal::new(RefusalKind::StaleBrokerEpoch, why);
+    let refuse = |message: String| Refusal::new(RefusalKind::StaleBrokerEpoch, message);
     let registration = image
         .broker(broker)
         .ok_or_else(|| refuse(format!("No broker registration found for broker id {broker}")))?;
+
     if registration.epoch == epoch {
         return Ok(registration);
     }
@@ -272,64 +283,73 @@ pub fn heartbeat(
     // A sick broker may apply no metadata, and the shutdown of another must not wait for that.
     let applied_offset = if is_sick { i64::MAX } else { request.applied_offset };
     heartbeats.touch(broker.id, applied_offset, now_ms);
+
     let is_caught_up = request.applied_offset >= broker.epoch;
-    let before = standing(broker);
-    let response = |after: Standing| HeartbeatOutcome {
+    let before = broker_state(broker);
+    let response = |after: BrokerState| HeartbeatOutcome {
         is_caught_up,
-        is_fenced: matches!(after, Standing::Fenced | Standing::Stopped),
-        should_shut_down: after == Standing::Stopped,
+        is_fenced: matches!(after, BrokerState::Fenced | BrokerState::Stopped),
+        should_shut_down: after == BrokerState::Stopped,
         is_unreachable: state.is_unreachable(broker.id),
     };
+
     // Failed directories are handled first. The next heartbeat repeats any requested state change.
     let remaining = online(broker, &request.offline_log_dirs);
     if !remaining.is_empty() && remaining.len() < broker.log_dirs.len() {
         return Ok((response(before), plan_lost_directories(state, broker, remaining)));
     }
+
     // A broker cannot serve if all its log directories have failed or it has only reserved its id.
     let has_failed = remaining.is_empty() && !broker.log_dirs.is_empty();
     let can_serve = !has_failed && !broker.endpoints.is_empty();
-    let left_offset = heartbeats.contacts.get(&broker.id).map_or(-1, |it| it.left_offset);
+    let handover_offset =
+        heartbeats.sessions.get(&broker.id).map_or(-1, |session| session.handover_offset);
     // The request of a sick broker may be based on outdated metadata.
     let want_fence = if is_sick { !state.is_indispensable(broker.id) } else { request.want_fence };
-    let after = before.next(Wants {
+    let after = before.next(TransitionInputs {
         fence: want_fence || !can_serve,
         shut_down: request.want_shut_down,
         is_caught_up,
         leads: state.replicas.leads(broker.id),
-        is_let_go: left_offset <= heartbeats.offset_known_beside(broker.id),
+        is_handover_applied: handover_offset <= heartbeats.offset_applied_by_others(broker.id),
     });
+
     let mut records = match (before, after) {
-        (Standing::Fenced, Standing::Unfenced) => unfence_broker(state, broker.id, broker.epoch),
-        (Standing::Unfenced, Standing::ControlledShutdown) => {
+        (BrokerState::Fenced, BrokerState::Unfenced) => {
+            unfence_broker(state, broker.id, broker.epoch)
+        }
+        (BrokerState::Unfenced, BrokerState::ControlledShutdown) => {
             let change = unchanged(broker.id, broker.epoch);
             let change = BrokerRegistrationChangeRecord { in_controlled_shutdown: 1, ..change };
             let moved = plan_leave(state, broker.id);
             std::iter::once(change.into()).chain(moved).collect()
         }
-        (_, Standing::Fenced | Standing::Stopped) => fence_broker(state, broker.id),
-        (_, Standing::Unfenced) => plan_handover(state, broker.id),
-        (_, Standing::ControlledShutdown) => Vec::new(),
+        (_, BrokerState::Fenced | BrokerState::Stopped) => fence_broker(state, broker.id),
+        (_, BrokerState::Unfenced) => plan_handover(state, broker.id),
+        (_, BrokerState::ControlledShutdown) => Vec::new(),
     };
-    if let Some(contact) = heartbeats.contacts.get_mut(&broker.id) {
-        if before != after && after == Standing::ControlledShutdown {
-            contact.left_offset = next_offset + records.len() as i64 - 1;
+
+    if let Some(session) = heartbeats.sessions.get_mut(&broker.id) {
+        if before != after && after == BrokerState::ControlledShutdown {
+            session.handover_offset = next_offset + records.len() as i64 - 1;
         }
-        if after == Standing::Stopped {
+        if after == BrokerState::Stopped {
             // Expire the session so that the broker's next process can register at once.
-            contact.expires_ms = now_ms.saturating_sub(1);
+            session.expires_ms = now_ms.saturating_sub(1);
         }
     }
+
     if records.is_empty() {
         records.extend(cordon(state.image(), broker, request.cordoned_log_dirs.as_ref()));
     }
     Ok((response(after), records))
 }
 
-const fn standing(broker: &BrokerRegistration) -> Standing {
+const fn broker_state(broker: &BrokerRegistration) -> BrokerState {
     match (broker.fenced, broker.in_controlled_shutdown) {
-        (true, _) => Standing::Fenced,
-        (false, true) => Standing::ControlledShutdown,
-        (false, false) => Standing::Unfenced,
+        (true, _) => BrokerState::Fenced,
+        (false, true) => BrokerState::ControlledShutdown,
+        (false, false) => BrokerState::Unfenced,
     }
 }
 

@@ -67,10 +67,12 @@ impl fmt::Display for History {
 /// Adds the new history to a decision that a restore would bring back, if the cluster has a store.
 /// `controller` is a random number that no other controller has had.
 pub fn annotate(image: &Image, records: &mut Vec<Record>, controller: u64) {
-    let sets = |record: &Record, name| matches!(record, Record::Config(it) if it.name == name);
+    let sets =
+        |record: &Record, name| matches!(record, Record::Config(config) if config.name == name);
     records.retain(|record| !sets(record, HISTORY));
 
-    let has_store = store_id(image).is_some() || records.iter().any(|it| sets(it, STORE_ID));
+    let has_store =
+        store_id(image).is_some() || records.iter().any(|record| sets(record, STORE_ID));
     if !has_store || !records.iter().any(is_counted) {
         return;
     }

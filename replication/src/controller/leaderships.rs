@@ -1,7 +1,7 @@
 //! Leader and ISR changes when a broker is fenced or unfenced, and periodic leader elections.
 
 use super::cluster_state::{ClusterState, TopicRules};
-use super::partition_plan::{Election, PartitionPlan, Passing};
+use super::partition_plan::{BrokerTransition, Election, PartitionPlan};
 use super::replica_index::PartitionKey;
 use crate::image::Partition;
 use crate::record::{BrokerRegistrationChangeRecord, Record};
@@ -15,19 +15,20 @@ pub const ELECTIONS_PER_BALANCE_MAX: usize = 1000;
 /// `partitions` should be grouped by topic, so that each topic's settings are looked up once.
 pub(super) fn plan_partitions(
     state: &ClusterState,
-    passing: Passing,
+    transition: BrokerTransition,
     election: Option<Election>,
     partitions: impl Iterator<Item = PartitionKey>,
 ) -> impl Iterator<Item = Record> {
-    let mut known: Option<(millrace_wire::Uuid, TopicRules)> = None;
+    let mut cached: Option<(millrace_wire::Uuid, TopicRules)> = None;
     partitions.filter_map(move |key| {
         let (topic, partition) = state.partition(key)?;
-        let rules = match known {
+        let rules = match cached {
             Some((id, rules)) if id == topic.id => rules,
             Some(_) | None => state.topic_rules(&topic.name),
         };
-        known = Some((topic.id, rules));
-        let mut plan = PartitionPlan::new(state, rules, (topic, partition), passing);
+        cached = Some((topic.id, rules));
+
+        let mut plan = PartitionPlan::with_rules(state, rules, topic, partition, transition);
         plan.election = election.unwrap_or(plan.election);
         plan.record().map(Record::PartitionChange)
     })
@@ -36,34 +37,36 @@ pub(super) fn plan_partitions(
 /// Returns the records for a broker that stops serving. It leaves every ISR that has other members,
 /// and those take over its leaderships.
 pub(super) fn plan_leave(state: &ClusterState, broker: BrokerId) -> Vec<Record> {
-    let has_a_say = |partition: &Partition| partition.isr.contains(&broker);
-    plan_own(state, broker, Passing::Gone(broker), has_a_say)
+    let is_in_isr = |partition: &Partition| partition.isr.contains(&broker);
+    plan_broker_partitions(state, broker, BrokerTransition::Stopped(broker), is_in_isr)
 }
 
 /// Like `plan_leave`, but for a broker that may have lost data. It also leaves the ELR.
 pub(super) fn plan_loss(state: &ClusterState, broker: BrokerId) -> Vec<Record> {
-    plan_own(state, broker, Passing::Lost(broker), |partition| {
+    plan_broker_partitions(state, broker, BrokerTransition::LostData(broker), |partition| {
         partition.isr.contains(&broker) || partition.eligible_leader_replicas.contains(&broker)
     })
 }
 
-pub(super) fn plan_own(
+/// Returns the change records for those of a broker's partitions that `is_selected` accepts.
+pub(super) fn plan_broker_partitions(
     state: &ClusterState,
     broker: BrokerId,
-    passing: Passing,
-    is_meant: impl Fn(&Partition) -> bool,
+    transition: BrokerTransition,
+    is_selected: impl Fn(&Partition) -> bool,
 ) -> Vec<Record> {
-    let own = state.replicas.replicas_of(broker);
-    let meant = own.filter(|key| state.partition(*key).is_some_and(|(_, it)| is_meant(it)));
-    plan_partitions(state, passing, None, meant).collect()
+    plan_partitions(state, transition, None, state.partitions_of(broker, is_selected)).collect()
 }
 
 /// Returns the records that fence a broker whose session has expired. Other replicas take over its
 /// leaderships, and it is no longer advertised to clients.
 pub fn fence_broker(state: &ClusterState, broker: BrokerId) -> Vec<Record> {
-    let Some(registration) = state.image().broker(broker).filter(|it| !it.fenced) else {
+    let Some(registration) =
+        state.image().broker(broker).filter(|registration| !registration.fenced)
+    else {
         return Vec::new();
     };
+
     let mut records = plan_leave(state, broker);
     let epoch = registration.epoch;
     records.push(BrokerRegistrationChangeRecord { fenced: 1, ..unchanged(broker, epoch) }.into());
@@ -77,7 +80,7 @@ pub(super) fn unfence_broker(state: &ClusterState, broker: BrokerId, epoch: i64)
     let own = waiting.filter(|key| {
         state.partition(*key).is_some_and(|(_, partition)| partition.replicas.contains(&broker))
     });
-    let elected = plan_partitions(state, Passing::Back(broker), None, own);
+    let elected = plan_partitions(state, BrokerTransition::Unfenced(broker), None, own);
     std::iter::once(change.into()).chain(elected).collect()
 }
 
@@ -100,12 +103,14 @@ pub(super) const fn unchanged(broker: BrokerId, epoch: i64) -> BrokerRegistratio
 pub fn plan_leader_balance(state: &ClusterState) -> Vec<Record> {
     let topics = state.image().topics();
     let displaced = topics.flat_map(|topic| {
-        let is_displaced = |it: &&Partition| {
-            it.leader != BrokerId::NONE && it.replicas.first() != Some(&it.leader)
+        let is_displaced = |partition: &&Partition| {
+            partition.leader != BrokerId::NONE
+                && partition.replicas.first() != Some(&partition.leader)
         };
-        topic.partitions().filter(is_displaced).map(|it| (topic.id, it.index))
+        topic.partitions().filter(is_displaced).map(|partition| (topic.id, partition.index))
     });
-    let elected = plan_partitions(state, Passing::Nobody, Some(Election::Preferred), displaced);
+    let elected =
+        plan_partitions(state, BrokerTransition::None, Some(Election::Preferred), displaced);
     elected.take(ELECTIONS_PER_BALANCE_MAX).collect()
 }
 
@@ -114,5 +119,7 @@ pub fn plan_leader_balance(state: &ClusterState) -> Vec<Record> {
 /// leader was lost.
 pub fn plan_unclean_elections(state: &ClusterState) -> Vec<Record> {
     let waiting = state.replicas.leaderless();
-    plan_partitions(state, Passing::Nobody, None, waiting).take(ELECTIONS_PER_BALANCE_MAX).collect()
+    plan_partitions(state, BrokerTransition::None, None, waiting)
+        .take(ELECTIONS_PER_BALANCE_MAX)
+        .collect()
 }

@@ -2,6 +2,7 @@
 //!
 //! The decisions of mirroring itself are in `millrace-mirror`.
 
+use super::configs::invalid_config;
 use super::directories::choose_directories;
 use super::{NewPartitions, Refusal, RefusalKind};
 use crate::image::{FeatureRange, Image, Overrides};
@@ -75,23 +76,26 @@ pub fn add_partitions(
 /// Rejects a broker that would let clients write to the cluster's mirrored topics.
 pub(super) fn check_broker(image: &Image, features: &[FeatureRange]) -> Result<(), Refusal> {
     if !features.contains(&feature())
-        && let Some(topic) = image.topics().find(|it| mirror_of(image, &it.name).is_some())
+        && let Some(topic) = image.topics().find(|topic| mirror_of(image, &topic.name).is_some())
     {
-        let why = format!("topic {} is mirrored, so every broker must support mirrors", topic.name);
-        return Err(Refusal::new(RefusalKind::UnsupportedVersion, why));
+        let message =
+            format!("topic {} is mirrored, so every broker must support mirrors", topic.name);
+        return Err(Refusal::new(RefusalKind::UnsupportedVersion, message));
     }
     Ok(())
 }
 
 /// Rejects a client's change of a setting that a mirror manages.
-pub(super) fn check_change(current: &Overrides, name: &str) -> Result<(), String> {
+pub(super) fn check_change(current: &Overrides, name: &str) -> Result<(), Refusal> {
     if name.starts_with(MANAGED) {
-        return Err(format!("{name} is managed by `millrace mirror`"));
+        return Err(invalid_config(format!("{name} is managed by `millrace mirror`")));
     }
-    match current.get(NAME).filter(|_| followed_settings().any(|it| it == name)) {
-        Some(mirror) => Err(format!(
+    if let Some(mirror) = current.get(NAME)
+        && followed_settings().any(|followed| followed == name)
+    {
+        return Err(invalid_config(format!(
             "{name} follows the source of mirror {mirror}; change it there, or promote the mirror"
-        )),
-        None => Ok(()),
+        )));
     }
+    Ok(())
 }

@@ -9,7 +9,7 @@ pub const CLUSTER_METADATA_TOPIC: &str = "__cluster_metadata";
 
 /// Checks that a topic name is well formed. The error is Kafka's message.
 pub fn topic_name_check(name: &str) -> Result<(), String> {
-    let legal = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-');
+    let is_legal = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-');
     if name.is_empty() {
         Err("Topic name is invalid: the empty string is not allowed".to_owned())
     } else if name == "." || name == ".." {
@@ -19,7 +19,7 @@ pub fn topic_name_check(name: &str) -> Result<(), String> {
             "Topic name is invalid: the length of '{name}' is longer than the max allowed length \
              {TOPIC_NAME_CHARS_MAX}"
         ))
-    } else if !name.bytes().all(legal) {
+    } else if !name.bytes().all(is_legal) {
         Err(format!(
             "Topic name is invalid: '{name}' contains one or more characters other than ASCII \
              alphanumerics, '.', '_' and '-'"

@@ -20,13 +20,12 @@
 use millrace_wire::Uuid;
 
 use super::cluster_state::{ClusterState, TopicRules};
+use super::directories::DIRECTORIES_SINCE;
 use crate::image::{Partition, Topic};
 use crate::record::{NO_LEADER_CHANGE, PartitionChangeRecord};
 use crate::report::Condition;
 use crate::types::{BrokerId, directory};
 
-/// The first `metadata.version` level in which replicas are assigned to log directories.
-const DIRECTORIES_SINCE: i16 = 17;
 /// The first `metadata.version` level in which shrinking the ISR does not bump the leader epoch.
 const SAME_EPOCH_SINCE: i16 = 12;
 /// The `leader_recovery_state` from an unclean election until the leader reports that it has
@@ -35,15 +34,15 @@ pub(super) const RECOVERING: i8 = 1;
 
 /// A broker state change that is being decided and is not yet in the image.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Passing {
+pub(super) enum BrokerTransition {
     /// No broker changes state.
-    Nobody,
+    None,
     /// The broker is being unfenced.
-    Back(BrokerId),
+    Unfenced(BrokerId),
     /// The broker stops serving, and its data is intact on disk.
-    Gone(BrokerId),
+    Stopped(BrokerId),
     /// The broker shut down uncleanly and may have lost data.
-    Lost(BrokerId),
+    LostData(BrokerId),
 }
 
 /// Which replicas may be elected, and in which order.
@@ -64,7 +63,7 @@ pub(super) struct PartitionPlan<'a> {
     rules: TopicRules,
     topic: &'a Topic,
     old: &'a Partition,
-    passing: Passing,
+    transition: BrokerTransition,
     pub(super) election: Election,
     pub(super) isr: Vec<BrokerId>,
     pub(super) replicas: Vec<BrokerId>,
@@ -72,41 +71,55 @@ pub(super) struct PartitionPlan<'a> {
     pub(super) removing: Vec<BrokerId>,
     pub(super) leader_recovery_state: i8,
     /// A replica that has been found in another log directory.
-    pub(super) found: Option<(BrokerId, Uuid)>,
+    pub(super) new_directory: Option<(BrokerId, Uuid)>,
     /// The replica that must lead because of its log, whatever the ISR says.
     pub(super) successor: Option<BrokerId>,
 }
 
 /// The outcome of an election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Chosen {
+enum ElectionResult {
     Clean(BrokerId),
     Unclean(BrokerId),
-    Nobody,
+    NoLeader,
 }
 
 impl<'a> PartitionPlan<'a> {
-    /// Starts a plan from the partition's current state. `rules` are the settings of its topic.
+    /// Starts a plan from the partition's current state.
     pub(super) fn new(
         state: &'a ClusterState,
-        rules: TopicRules,
-        (topic, old): (&'a Topic, &'a Partition),
-        passing: Passing,
+        topic: &'a Topic,
+        old: &'a Partition,
+        transition: BrokerTransition,
     ) -> Self {
-        let leaves = |id: &BrokerId| passing == Passing::Gone(*id) || passing == Passing::Lost(*id);
+        Self::with_rules(state, state.topic_rules(&topic.name), topic, old, transition)
+    }
+
+    /// Like [`Self::new`], for a caller that has already looked up the topic's settings.
+    pub(super) fn with_rules(
+        state: &'a ClusterState,
+        rules: TopicRules,
+        topic: &'a Topic,
+        old: &'a Partition,
+        transition: BrokerTransition,
+    ) -> Self {
+        let leaves = |id: &BrokerId| {
+            transition == BrokerTransition::Stopped(*id)
+                || transition == BrokerTransition::LostData(*id)
+        };
         Self {
             state,
             rules,
             topic,
             old,
-            passing,
+            transition,
             election: if rules.unclean_election { Election::Unclean } else { Election::Clean },
             isr: old.isr.iter().copied().filter(|id| !leaves(id)).collect(),
             replicas: old.replicas.clone(),
             adding: old.adding_replicas.clone(),
             removing: old.removing_replicas.clone(),
             leader_recovery_state: old.leader_recovery_state,
-            found: None,
+            new_directory: None,
             successor: None,
         }
     }
@@ -114,36 +127,45 @@ impl<'a> PartitionPlan<'a> {
     /// Returns the change record, or `None` if the partition does not change.
     pub(super) fn record(mut self) -> Option<PartitionChangeRecord> {
         self.maybe_complete_reassignment();
+
         let mut elr = self.eligible_leaders();
         let leader = match self.elect(&elr) {
-            Chosen::Clean(leader) => {
+            ElectionResult::Clean(leader) => {
                 if !self.isr.contains(&leader) {
                     self.isr = vec![leader];
                     elr.retain(|id| *id != leader);
                 }
                 leader
             }
-            Chosen::Unclean(leader) => {
+            ElectionResult::Unclean(leader) => {
                 self.isr = vec![leader];
                 elr.clear();
                 self.leader_recovery_state = RECOVERING;
                 leader
             }
-            Chosen::Nobody => BrokerId::NONE,
+            ElectionResult::NoLeader => BrokerId::NONE,
         };
         if self.isr.is_empty() && !self.rules.has_elr {
             self.isr.clone_from(&self.old.isr);
         }
+
+        debug_assert!(leader == BrokerId::NONE || self.isr.contains(&leader));
+        self.into_change(leader, elr)
+    }
+
+    /// Returns the record with the fields in which the finished plan differs from the current state.
+    fn into_change(self, leader: BrokerId, elr: Vec<BrokerId>) -> Option<PartitionChangeRecord> {
         let mut change = PartitionChangeRecord::none(self.topic.id, self.old.index);
         let old = self.old;
         change.last_known_elr = self.last_known_leader(leader);
         change.directories = self.directories();
-        if leader != old.leader || self.needs_epoch() {
+        if leader != old.leader || self.needs_epoch_bump() {
             change.leader = leader;
         }
         if !has_same_members(&elr, &old.eligible_leader_replicas) {
             change.eligible_leader_replicas = Some(elr);
         }
+
         let changed = |new: Vec<BrokerId>, old: &[BrokerId]| (new != old).then_some(new);
         change.isr = changed(self.isr, &old.isr);
         change.replicas = changed(self.replicas, &old.replicas);
@@ -152,6 +174,7 @@ impl<'a> PartitionPlan<'a> {
         if self.leader_recovery_state != old.leader_recovery_state {
             change.leader_recovery_state = self.leader_recovery_state;
         }
+
         (change != PartitionChangeRecord::none(self.topic.id, old.index)).then_some(change)
     }
 
@@ -160,6 +183,7 @@ impl<'a> PartitionPlan<'a> {
         if self.adding.is_empty() && self.removing.is_empty() {
             return;
         }
+
         let stays = |id: &BrokerId| !self.removing.contains(id);
         let isr: Vec<BrokerId> = self.isr.iter().copied().filter(stays).collect();
         let replicas: Vec<BrokerId> = self.replicas.iter().copied().filter(stays).collect();
@@ -170,7 +194,9 @@ impl<'a> PartitionPlan<'a> {
         if isr.is_empty() || !awaited.iter().all(|id| isr.contains(id)) {
             return;
         }
-        (self.isr, self.replicas) = (isr, replicas);
+
+        self.isr = isr;
+        self.replicas = replicas;
         self.adding.clear();
         self.removing.clear();
     }
@@ -184,59 +210,72 @@ impl<'a> PartitionPlan<'a> {
         if !self.rules.has_elr || self.isr.len() >= min_isr || is_suspect {
             return Vec::new();
         }
-        let has_all = |id: &BrokerId| {
+
+        let has_committed_records = |id: &BrokerId| {
             self.old.isr.contains(id) || self.old.eligible_leader_replicas.contains(id)
         };
-        let is_out = |id: &BrokerId| !self.isr.contains(id) && self.passing != Passing::Lost(*id);
-        self.replicas.iter().copied().filter(|id| has_all(id) && is_out(id)).collect()
+        let is_out = |id: &BrokerId| {
+            !self.isr.contains(id) && self.transition != BrokerTransition::LostData(*id)
+        };
+        self.replicas.iter().copied().filter(|id| has_committed_records(id) && is_out(id)).collect()
     }
 
-    fn elect(&self, elr: &[BrokerId]) -> Chosen {
+    /// Chooses the next leader. `elr` are the eligible leader replicas after the change.
+    fn elect(&self, elr: &[BrokerId]) -> ElectionResult {
         if let Some(successor) = self.successor {
             let is_last_member = self.old.leader == BrokerId::NONE && self.isr == [successor];
             return if is_last_member {
-                Chosen::Clean(successor)
+                ElectionResult::Clean(successor)
             } else {
-                Chosen::Unclean(successor)
+                ElectionResult::Unclean(successor)
             };
         }
         if self.election != Election::Unclean && self.state.is_suspect(self.topic, self.old) {
-            return Chosen::Nobody;
+            return ElectionResult::NoLeader;
         }
-        let has_all = |id: &BrokerId| {
+
+        let has_committed_records = |id: &BrokerId| {
             let members = if self.isr.is_empty() { elr } else { &self.isr };
             members.contains(id) && self.can_lead(*id)
         };
-        let preferred = self.replicas.first().filter(|_| self.election == Election::Preferred);
-        let in_order = preferred.into_iter().chain([&self.old.leader]).chain(&self.replicas);
-        if let Some(leader) = in_order.into_iter().find(|id| has_all(id)) {
-            return Chosen::Clean(*leader);
+        let preferred =
+            if self.election == Election::Preferred { self.replicas.first() } else { None };
+        let mut in_order = preferred.into_iter().chain([&self.old.leader]).chain(&self.replicas);
+        if let Some(leader) = in_order.find(|id| has_committed_records(id)) {
+            return ElectionResult::Clean(*leader);
         }
         if let [only] = self.replicas[..]
             && self.old.last_known_elr == [only]
             && self.can_lead(only)
         {
             // There is no other log to wait for.
-            return Chosen::Clean(only);
+            return ElectionResult::Clean(only);
         }
+
         if self.election != Election::Unclean {
-            return Chosen::Nobody;
+            return ElectionResult::NoLeader;
         }
-        let best = self.state.best_reported((self.topic, self.old), Condition::Candidate);
+        let best = self.state.best_reported(self.topic, self.old, Condition::Candidate);
         let mut in_order = best.iter().chain(&self.old.last_known_elr).chain(&self.replicas);
         let leader = in_order.find(|id| self.replicas.contains(id) && self.can_lead(**id));
-        leader.map_or(Chosen::Nobody, |id| Chosen::Unclean(*id))
+        leader.map_or(ElectionResult::NoLeader, |id| ElectionResult::Unclean(*id))
     }
 
     /// Whether a replica's broker is active and its log directory is online.
     fn can_lead(&self, id: BrokerId) -> bool {
-        let is_live = match self.passing {
-            Passing::Back(broker) if broker == id => true,
-            Passing::Gone(broker) | Passing::Lost(broker) if broker == id => false,
-            Passing::Nobody | Passing::Back(_) | Passing::Gone(_) | Passing::Lost(_) => {
-                self.state.is_live(id)
+        let is_live = match self.transition {
+            BrokerTransition::Unfenced(broker) if broker == id => true,
+            BrokerTransition::Stopped(broker) | BrokerTransition::LostData(broker)
+                if broker == id =>
+            {
+                false
             }
+            BrokerTransition::None
+            | BrokerTransition::Unfenced(_)
+            | BrokerTransition::Stopped(_)
+            | BrokerTransition::LostData(_) => self.state.is_live(id),
         };
+
         let broker = self.state.image().broker(id);
         is_live
             && self.old.replicas.contains(&id)
@@ -244,7 +283,7 @@ impl<'a> PartitionPlan<'a> {
     }
 
     /// Whether the leader epoch must be bumped even if the leader is unchanged.
-    fn needs_epoch(&self) -> bool {
+    fn needs_epoch_bump(&self) -> bool {
         let is_smaller =
             |old: &[BrokerId], new: &[BrokerId]| old.iter().any(|id| !new.contains(id));
         is_smaller(&self.old.replicas, &self.replicas)
@@ -255,34 +294,47 @@ impl<'a> PartitionPlan<'a> {
     /// Returns the change to `last_known_elr`, which holds the last leader while the partition has
     /// none. If all other replicas are lost, that one has the most records.
     fn last_known_leader(&self, leader: BrokerId) -> Option<Vec<BrokerId>> {
-        let known = &self.old.last_known_elr;
+        let is_recorded = !self.old.last_known_elr.is_empty();
         if leader != BrokerId::NONE {
-            return (!known.is_empty()).then(Vec::new);
+            return if is_recorded { Some(Vec::new()) } else { None };
         }
-        // If the partition was leaderless when ELR was enabled, its last leader is still in the
-        // ISR.
-        let last =
-            Some(&self.old.leader).filter(|id| **id != BrokerId::NONE).or(self.old.isr.first());
-        last.filter(|_| self.rules.has_elr && known.is_empty()).map(|id| vec![*id])
+        if is_recorded || !self.rules.has_elr {
+            return None;
+        }
+
+        if self.old.leader == BrokerId::NONE {
+            // The partition was leaderless when ELR was enabled, so its last leader is still in the ISR.
+            self.old.isr.first().map(|id| vec![*id])
+        } else {
+            Some(vec![self.old.leader])
+        }
     }
 
+    /// Returns the directories of the target replicas, or `None` if they do not change.
     fn directories(&self) -> Option<Vec<Uuid>> {
         if self.rules.metadata_version < DIRECTORIES_SINCE {
             return None;
         }
+
         let before = self.old.replicas.iter().map(|id| self.old.directory(*id));
         let after: Vec<Uuid> = self.replicas.iter().map(|id| self.directory(*id)).collect();
         (!before.eq(after.iter().copied())).then_some(after)
     }
 
+    /// Returns a target replica's directory. A new replica has one only if its broker has no other.
     fn directory(&self, id: BrokerId) -> Uuid {
-        match self.found {
-            Some((broker, directory)) if broker == id => directory,
-            Some(_) | None if self.old.replicas.contains(&id) => self.old.directory(id),
-            Some(_) | None => match self.state.image().broker(id).map(|it| &it.log_dirs[..]) {
-                Some([only]) => *only,
-                Some(_) | None => directory::UNASSIGNED,
-            },
+        if let Some((broker, directory)) = self.new_directory
+            && broker == id
+        {
+            return directory;
+        }
+        if self.old.replicas.contains(&id) {
+            return self.old.directory(id);
+        }
+
+        match self.state.image().broker(id).map(|broker| &broker.log_dirs[..]) {
+            Some([only]) => *only,
+            Some(_) | None => directory::UNASSIGNED,
         }
     }
 }

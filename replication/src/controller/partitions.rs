@@ -1,13 +1,12 @@
 //! CreatePartitions, and the records for new partitions.
 
-use std::collections::BTreeMap;
-
 use millrace_wire::Uuid;
 
 use super::directories::choose_directories;
 use super::placement::{Placement, place};
 use super::{
-    Context, Decision, Meter, Mode, RECORDS_PER_REQUEST_MAX, Refusal, RefusalKind, measure,
+    Context, Decision, Meter, Mode, RECORDS_PER_REQUEST_MAX, Refusal, RefusalKind,
+    check_mutation_quota, count_occurrences,
 };
 use crate::image::{BrokerRegistration, Image, Partition};
 use crate::record::{PartitionRecord, Record};
@@ -31,19 +30,15 @@ pub fn create_partitions(
     mode: Mode,
     meter: Meter<'_>,
 ) -> Decision<i32> {
-    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-    for request in requests {
-        *counts.entry(request.topic.as_str()).or_default() += 1;
-    }
-    let mut decision =
-        Decision { records: Vec::new(), responses: Vec::with_capacity(requests.len()) };
+    let counts = count_occurrences(requests.iter().map(|request| request.topic.as_str()));
+    let mut decision = Decision::with_capacity(requests.len());
     for request in requests {
         let response = if counts[request.topic.as_str()] > 1 {
             Err(Refusal::new(RefusalKind::InvalidRequest, "Duplicate topic name."))
         } else if let Some(mirror) = super::mirror::mirror_of(context.image, &request.topic) {
-            let why =
+            let message =
                 format!("the partitions follow the source of mirror {mirror}; add them there");
-            Err(Refusal::new(RefusalKind::PolicyViolation, why))
+            Err(Refusal::new(RefusalKind::PolicyViolation, message))
         } else {
             grow(context.image, request, decision.records.len(), &mut *meter)
         };
@@ -52,10 +47,13 @@ pub fn create_partitions(
             request.total
         }));
     }
+
     choose_directories(context.image, &mut decision.records);
     decision.in_mode(mode)
 }
 
+/// Returns the records that add one topic's partitions. `records_before` is the number of records
+/// that the request has produced so far.
 pub(super) fn grow(
     image: &Image,
     request: &NewPartitions,
@@ -68,36 +66,35 @@ pub(super) fn grow(
             format!("topic '{}' does not exist", request.topic),
         )
     })?;
+
     let count = topic.partition_count();
-    let added = usize::try_from(request.total)
-        .unwrap_or(0)
-        .checked_sub(count)
-        .filter(|added| *added > 0)
-        .ok_or_else(|| {
-            Refusal::new(
-                RefusalKind::InvalidPartitions,
-                if i32::try_from(count) == Ok(request.total) {
-                    format!("Topic already has {count} partition(s).")
-                } else {
-                    format!(
-                        "The topic {} currently has {count} partition(s); {} would not be an \
-                         increase.",
-                        request.topic, request.total
-                    )
-                },
-            )
-        })?;
+    let added = match usize::try_from(request.total) {
+        Ok(total) if total > count => total - count,
+        Ok(total) if total == count => {
+            let message = format!("Topic already has {count} partition(s).");
+            return Err(Refusal::new(RefusalKind::InvalidPartitions, message));
+        }
+        Ok(_) | Err(_) => {
+            let message = format!(
+                "The topic {} currently has {count} partition(s); {} would not be an increase.",
+                request.topic, request.total
+            );
+            return Err(Refusal::new(RefusalKind::InvalidPartitions, message));
+        }
+    };
     if records_before + added > RECORDS_PER_REQUEST_MAX {
         return Err(Refusal::new(
             RefusalKind::PolicyViolation,
             "Excessively large number of additional partitions per request.",
         ));
     }
+
     let factor = topic.partition(0).map_or(1, Partition::replication_factor);
     let placement = match &request.assignments {
         None => {
+            // No cluster has enough brokers to overflow the factor.
             let factor = i16::try_from(factor).unwrap_or(i16::MAX);
-            place(image, (topic.id, count), added, factor)?
+            place(image, topic.id, count, added, factor)?
         }
         Some(given) if given.len() == added => {
             check_manual(image, given, factor)?;
@@ -114,7 +111,9 @@ pub(super) fn grow(
             ));
         }
     };
-    measure(meter, added)?;
+
+    check_mutation_quota(meter, added)?;
+    // `added` is at most `request.total`, so it fits.
     let first = request.total - i32::try_from(added).unwrap_or(0);
     Ok(partition_records(image, topic.id, first, placement))
 }
@@ -138,10 +137,10 @@ pub(super) fn check_manual(
                 replicas.len()
             ));
         }
-        if in_sync(image, replicas).is_empty() {
-            let why = "All brokers specified in the manual partition assignment are fenced or in \
+        if live_replicas(image, replicas).is_empty() {
+            let message = "All brokers specified in the manual partition assignment are fenced or in \
                        controlled shutdown.";
-            return refuse(why.to_owned());
+            return refuse(message.to_owned());
         }
     }
     Ok(())
@@ -161,6 +160,7 @@ pub(super) fn check_replicas(
             "The manual partition assignment includes an empty replica list.".to_owned(),
         );
     }
+
     for (position, replica) in replicas.iter().enumerate() {
         if replicas[..position].contains(replica) {
             return refuse(format!(
@@ -185,13 +185,11 @@ pub(super) fn check_replicas(
     Ok(())
 }
 
-fn in_sync(image: &Image, replicas: &[BrokerId]) -> Vec<BrokerId> {
+fn live_replicas(image: &Image, replicas: &[BrokerId]) -> Vec<BrokerId> {
     replicas
         .iter()
         .copied()
-        .filter(|id| {
-            image.broker(*id).is_some_and(|broker| !broker.fenced && !broker.in_controlled_shutdown)
-        })
+        .filter(|id| image.broker(*id).is_some_and(BrokerRegistration::is_live))
         .collect()
 }
 
@@ -203,7 +201,7 @@ pub(super) fn partition_records(
     placement: Placement,
 ) -> Vec<Record> {
     let record = |(index, replicas): (i32, Vec<BrokerId>)| {
-        let isr = in_sync(image, &replicas);
+        let isr = live_replicas(image, &replicas);
         Record::Partition(PartitionRecord {
             partition_id: index,
             topic_id,

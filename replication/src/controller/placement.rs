@@ -31,18 +31,22 @@ pub(super) type Placement = Vec<Vec<BrokerId>>;
 /// random choices.
 pub(super) fn place(
     image: &Image,
-    (topic, first): (Uuid, usize),
+    topic: Uuid,
+    first: usize,
     count: usize,
     replication_factor: i16,
 ) -> Result<Placement, Refusal> {
     let refuse = |message: String| Refusal::new(RefusalKind::InvalidReplicationFactor, message);
-    let seed = u64::try_from(topic.0 & u128::from(u64::MAX)).unwrap_or(0) ^ first as u64;
+    #[expect(clippy::cast_possible_truncation, reason = "half of the id is enough for a seed")]
+    let seed = topic.0 as u64 ^ first as u64;
     let mut racks = Racks::of(image, Random::new(seed));
+    // Callers have replaced -1 by the default, and rejected other negative factors.
     let factor = usize::try_from(replication_factor).unwrap_or(0);
+
     if racks.live == 0 {
-        let is_any = image.brokers().any(BrokerRegistration::is_cordoned);
-        let or = if is_any { ", or have all their log directories cordoned" } else { "" };
-        return Err(refuse(format!("All brokers are currently fenced{or}.")));
+        let has_cordoned = image.brokers().any(BrokerRegistration::is_cordoned);
+        let detail = if has_cordoned { ", or have all their log directories cordoned" } else { "" };
+        return Err(refuse(format!("All brokers are currently fenced{detail}.")));
     }
     if factor > racks.usable {
         return Err(refuse(format!(
@@ -58,6 +62,7 @@ pub(super) fn place(
             "Excessively large number of partitions per request.",
         ));
     }
+
     Ok((0..count).map(|_| racks.place(factor)).collect())
 }
 
@@ -72,8 +77,9 @@ struct Rack {
 struct Racks {
     /// The racks, in the order in which they provide first replicas.
     order: Vec<Rack>,
-    /// The number of brokers that can get replicas. `live` counts those that can also lead.
+    /// The number of brokers that can get replicas.
     usable: usize,
+    /// The number of those that can also lead.
     live: usize,
     /// The number of partitions placed since the last shuffle.
     placed: usize,
@@ -88,6 +94,7 @@ impl Racks {
             let list = if broker.fenced { &mut rack.fenced } else { &mut rack.live };
             list.push(broker.id);
         }
+
         let order: Vec<Rack> = by_name.into_values().collect();
         let live = order.iter().map(|rack| rack.live.len()).sum();
         let usable = live + order.iter().map(|rack| rack.fenced.len()).sum::<usize>();
@@ -107,16 +114,19 @@ impl Racks {
 
     /// Places one partition. `factor` must not exceed the number of usable brokers.
     fn place(&mut self, factor: usize) -> Vec<BrokerId> {
+        debug_assert!(factor <= self.usable);
         if self.placed == self.live {
             self.shuffle();
         }
+
         // The leader's rack is the first with a broker that can lead.
         let count = self.order.len();
-        let turn = (0..count).map(|step| (self.placed + step) % count);
-        let first = turn.clone().find(|rack| !self.order[*rack].live.is_empty());
-        let others = turn.filter(|rack| Some(*rack) != first);
-        let in_turn = |rack: usize| self.order[rack].in_turn(self.placed / count);
-        let mut queues: Vec<_> = first.into_iter().chain(others).map(in_turn).collect();
+        let rotation = (0..count).map(|step| (self.placed + step) % count);
+        let first = rotation.clone().find(|rack| !self.order[*rack].live.is_empty());
+        let others = rotation.filter(|rack| Some(*rack) != first);
+        let rotated_brokers = |rack: usize| self.order[rack].rotated_brokers(self.placed / count);
+        let mut queues: Vec<_> = first.into_iter().chain(others).map(rotated_brokers).collect();
+
         let mut replicas = Vec::with_capacity(factor);
         while replicas.len() < factor {
             for queue in &mut queues {
@@ -124,20 +134,21 @@ impl Racks {
             }
         }
         replicas.truncate(factor);
+
         self.placed += 1;
         replicas
     }
 }
 
 impl Rack {
-    /// Returns the rack's brokers, rotated by `turn`, with fenced brokers last.
-    fn in_turn(&self, turn: usize) -> impl Iterator<Item = BrokerId> {
-        rotated(&self.live, turn).chain(rotated(&self.fenced, turn))
+    /// Returns the rack's brokers, rotated by `rotation`, with fenced brokers last.
+    fn rotated_brokers(&self, rotation: usize) -> impl Iterator<Item = BrokerId> {
+        rotated(&self.live, rotation).chain(rotated(&self.fenced, rotation))
     }
 }
 
-fn rotated(list: &[BrokerId], turn: usize) -> impl Iterator<Item = BrokerId> {
-    let (end, start) = list.split_at(turn % list.len().max(1));
+fn rotated(list: &[BrokerId], rotation: usize) -> impl Iterator<Item = BrokerId> {
+    let (end, start) = list.split_at(rotation % list.len().max(1));
     start.iter().chain(end).copied()
 }
 
@@ -148,7 +159,8 @@ fn takes_replicas(broker: &BrokerRegistration) -> bool {
 /// Shuffles a list with the Fisher-Yates algorithm.
 fn shuffle<T>(list: &mut [T], random: &mut Random) {
     for last in (1..list.len()).rev() {
-        let other = random.u64() % (last as u64 + 1);
-        list.swap(last, usize::try_from(other).unwrap_or(0));
+        #[expect(clippy::cast_possible_truncation, reason = "the remainder is an index")]
+        let other = (random.u64() % (last as u64 + 1)) as usize;
+        list.swap(last, other);
     }
 }

@@ -3,11 +3,9 @@
 //! Source: KIP-546, KIP-612 (IP quotas).
 
 use std::collections::BTreeSet;
-
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use super::{Decision, Mode, Refusal, RefusalKind};
+use super::{Decision, Mode, Refusal, RefusalKind, count_occurrences};
 use crate::image::{Image, QuotaEntity};
 use crate::record::{ClientQuotaRecord, EntityField, Record};
 
@@ -53,14 +51,12 @@ pub struct AlterQuota {
 
 /// Handles AlterClientQuotas. Each entity succeeds or fails independently.
 pub fn alter_client_quotas(image: &Image, requests: &[AlterQuota], mode: Mode) -> Decision<()> {
-    let mut counts: BTreeMap<QuotaEntity, usize> = BTreeMap::new();
+    let entity_of = |request: &AlterQuota| request.entity.iter().cloned().collect::<QuotaEntity>();
+    let counts = count_occurrences(requests.iter().map(entity_of));
+
+    let mut decision = Decision::with_capacity(requests.len());
     for request in requests {
-        *counts.entry(request.entity.iter().cloned().collect()).or_default() += 1;
-    }
-    let mut decision =
-        Decision { records: Vec::new(), responses: Vec::with_capacity(requests.len()) };
-    for request in requests {
-        let entity: QuotaEntity = request.entity.iter().cloned().collect();
+        let entity = entity_of(request);
         let response = if counts[&entity] > 1 {
             Err(refuse("each entity may appear only once"))
         } else {
@@ -79,6 +75,7 @@ fn plan(image: &Image, entity: &QuotaEntity, request: &AlterQuota) -> Result<Vec
     if entity.len() != request.entity.len() {
         return Err(refuse("each entity type may appear only once"));
     }
+
     let keys = check_entity(entity)?;
     let current = image.quota(entity);
     let mut records = Vec::new();
@@ -93,6 +90,7 @@ fn plan(image: &Image, entity: &QuotaEntity, request: &AlterQuota) -> Result<Vec
             None if !is_set => continue,
             None => {}
         }
+
         let fields = entity.iter().map(|(kind, name)| EntityField {
             entity_type: kind.clone(),
             entity_name: name.clone(),
@@ -120,12 +118,13 @@ fn check_entity(entity: &QuotaEntity) -> Result<&'static [(&'static str, ValueKi
             return Err(refuse(format!("the name of a {kind} may not be empty")));
         }
     }
+
     let Some(address) = entity.get(IP) else { return Ok(&CLIENT_KEYS) };
     if entity.len() > 1 {
         return Err(refuse("an ip entity cannot be combined with a user or a client id"));
     }
     match address {
-        Some(address) if !is_host(address) => {
+        Some(address) if !is_ip_address(address) => {
             Err(refuse(format!("'{address}' is not an IP address")))
         }
         Some(_) | None => Ok(&IP_KEYS),
@@ -134,7 +133,7 @@ fn check_entity(entity: &QuotaEntity) -> Result<&'static [(&'static str, ValueKi
 
 /// Whether the text is an IP address. Kafka also accepts resolvable host names, but this crate does
 /// no I/O and cannot resolve them.
-fn is_host(text: &str) -> bool {
+fn is_ip_address(text: &str) -> bool {
     text.parse::<IpAddr>().is_ok()
 }
 
@@ -145,14 +144,15 @@ fn check_value(keys: &[(&str, ValueKind)], key: &str, value: f64) -> Result<(), 
     if value.is_nan() || value <= 0.0 {
         return Err(refuse(format!("quota '{key}' is {value}, must be above 0")));
     }
+
     let (max, size) = match kind {
         ValueKind::Double => return Ok(()),
         ValueKind::Long => (9.223_372_036_854_776e18, 64),
         ValueKind::Int => (2_147_483_647.0, 32),
     };
     if value > max || ((value + EPSILON).floor() - value).abs() > EPSILON {
-        let why = format!("quota '{key}' is {value}, must be a {size}-bit integer");
-        return Err(refuse(why));
+        let message = format!("quota '{key}' is {value}, must be a {size}-bit integer");
+        return Err(refuse(message));
     }
     Ok(())
 }

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::cluster_state::ClusterState;
-use super::partition_plan::{Election, PartitionPlan, Passing};
+use super::partition_plan::{BrokerTransition, Election, PartitionPlan};
 use super::partitions::check_replicas;
 use super::{Decision, RECORDS_PER_REQUEST_MAX, Refusal, RefusalKind};
 use crate::image::{Image, Partition, Topic};
@@ -45,8 +45,7 @@ pub fn alter_reassignments(
     requests: &[Reassignment],
     factor_change: FactorChange,
 ) -> Decision<()> {
-    let mut decision =
-        Decision { records: Vec::new(), responses: Vec::with_capacity(requests.len()) };
+    let mut decision = Decision::with_capacity(requests.len());
     let mut named = BTreeSet::new();
     for request in requests {
         let response = if !named.insert((&request.topic, request.partition)) {
@@ -55,8 +54,8 @@ pub fn alter_reassignments(
                 "the request lists the partition more than once",
             ))
         } else if decision.records.len() >= RECORDS_PER_REQUEST_MAX {
-            let why = "Excessively large number of reassignments per request.";
-            Err(Refusal::new(RefusalKind::PolicyViolation, why))
+            let message = "Excessively large number of reassignments per request.";
+            Err(Refusal::new(RefusalKind::PolicyViolation, message))
         } else {
             alter(state, request, factor_change)
         };
@@ -73,47 +72,48 @@ fn alter(
     factor_change: FactorChange,
 ) -> Result<Option<PartitionChangeRecord>, Refusal> {
     let Reassignment { topic: name, partition: index, replicas } = request;
-    let unknown = |why: String| Refusal::new(RefusalKind::UnknownTopicOrPartition, why);
+    let unknown = |message: String| Refusal::new(RefusalKind::UnknownTopicOrPartition, message);
     let topic = state.image().topic(name);
     let topic = topic.ok_or_else(|| unknown(format!("Unable to find a topic named {name}.")))?;
     let partition = topic.partition(*index);
     let partition =
         partition.ok_or_else(|| unknown(format!("Unable to find partition {name}:{index}.")))?;
+
     match replicas {
         None => cancel(state, topic, partition),
-        Some(wanted) => {
-            check_replicas(state.image(), wanted, &partition.replicas)?;
+        Some(target) => {
+            check_replicas(state.image(), target, &partition.replicas)?;
             if factor_change == FactorChange::Refused {
-                check_factor(partition, wanted.len())?;
+                check_factor(partition, target.len())?;
             }
-            Ok(begin(state, topic, partition, wanted))
+            Ok(begin(state, topic, partition, target))
         }
     }
 }
 
-fn check_factor(partition: &Partition, wanted: usize) -> Result<(), Refusal> {
+fn check_factor(partition: &Partition, target: usize) -> Result<(), Refusal> {
     let factor = partition.replication_factor();
-    if factor == wanted {
+    if factor == target {
         return Ok(());
     }
-    let why = format!("The replication factor is changed from {factor} to {wanted}");
-    Err(Refusal::new(RefusalKind::InvalidReplicationFactor, why))
+    let message = format!("The replication factor is changed from {factor} to {target}");
+    Err(Refusal::new(RefusalKind::InvalidReplicationFactor, message))
 }
 
 fn begin(
     state: &ClusterState,
     topic: &Topic,
     partition: &Partition,
-    wanted: &[BrokerId],
+    target: &[BrokerId],
 ) -> Option<PartitionChangeRecord> {
-    let rules = state.topic_rules(&topic.name);
-    let mut plan = PartitionPlan::new(state, rules, (topic, partition), Passing::Nobody);
+    let mut plan = PartitionPlan::new(state, topic, partition, BrokerTransition::None);
+
     // A replica that an earlier reassignment is still adding remains an adding replica.
     let is_settled =
         |id: &BrokerId| partition.replicas.contains(id) && !partition.adding_replicas.contains(id);
-    plan.adding = wanted.iter().copied().filter(|id| !is_settled(id)).collect();
-    plan.removing = partition.replicas.iter().copied().filter(|id| !wanted.contains(id)).collect();
-    plan.replicas = wanted.iter().chain(&plan.removing).copied().collect();
+    plan.adding = target.iter().copied().filter(|id| !is_settled(id)).collect();
+    plan.removing = partition.replicas.iter().copied().filter(|id| !target.contains(id)).collect();
+    plan.replicas = target.iter().chain(&plan.removing).copied().collect();
     plan.election = Election::Clean;
     plan.record()
 }
@@ -124,27 +124,28 @@ fn cancel(
     partition: &Partition,
 ) -> Result<Option<PartitionChangeRecord>, Refusal> {
     if !partition.is_reassigning() {
-        let why = "No partition reassignment is in progress.";
-        return Err(Refusal::new(RefusalKind::NoReassignmentInProgress, why));
+        let message = "No partition reassignment is in progress.";
+        return Err(Refusal::new(RefusalKind::NoReassignmentInProgress, message));
     }
-    let rules = state.topic_rules(&topic.name);
-    let mut plan = PartitionPlan::new(state, rules, (topic, partition), Passing::Nobody);
+
+    let mut plan = PartitionPlan::new(state, topic, partition, BrokerTransition::None);
     let stays = |id: &BrokerId| !partition.adding_replicas.contains(id);
     plan.isr.retain(stays);
     plan.replicas.retain(stays);
     plan.adding.clear();
     plan.removing.clear();
-    let has_only_newcomers = plan.isr.is_empty() && !partition.isr.is_empty();
+
+    let has_only_added_in_sync = plan.isr.is_empty() && !partition.isr.is_empty();
     let record = plan.record();
-    let is_led = record.as_ref().is_some_and(|record| record.leader != BrokerId::NONE);
+    let has_leader = record.as_ref().is_some_and(|record| record.leader != BrokerId::NONE);
     // Reverting would leave only out-of-sync replicas, and the topic forbids unclean elections.
-    if has_only_newcomers && !is_led {
-        let why = format!(
+    if has_only_added_in_sync && !has_leader {
+        let message = format!(
             "Unable to revert partition assignment for {}:{} because it would require an unclean leader \
              election.",
             topic.name, partition.index
         );
-        return Err(Refusal::new(RefusalKind::InvalidReplicaAssignment, why));
+        return Err(Refusal::new(RefusalKind::InvalidReplicaAssignment, message));
     }
     Ok(record)
 }
@@ -180,10 +181,14 @@ pub fn list_reassignments(
             removing: partition.removing_replicas.clone(),
         })
     };
+
     let Some(partitions) = partitions else {
-        let all = image.topics().flat_map(|topic| topic.partitions().map(move |it| (topic, it)));
+        let all = image
+            .topics()
+            .flat_map(|topic| topic.partitions().map(move |partition| (topic, partition)));
         return all.filter_map(|(topic, partition)| ongoing(topic, partition)).collect();
     };
+
     let named = partitions.iter().filter_map(|(name, indexes)| Some((image.topic(name)?, indexes)));
     named
         .flat_map(|(topic, indexes)| indexes.iter().map(move |index| (topic, *index)))

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::cluster_state::ClusterState;
 use super::leaderships::ELECTIONS_PER_BALANCE_MAX;
-use super::partition_plan::{PartitionPlan, Passing};
+use super::partition_plan::{BrokerTransition, PartitionPlan};
 use super::replica_index::PartitionKey;
 use crate::image::{Partition, Topic};
 use crate::record::{PartitionChangeRecord, Record};
@@ -40,16 +40,21 @@ pub(super) struct Reports {
 impl ClusterState {
     /// Replaces the reports of a broker. Those of a process that is not the registered one are ignored.
     pub fn set_reports(&mut self, broker: BrokerId, epoch: i64, reports: Vec<ReplicaReport>) {
-        if self.image().broker(broker).is_none_or(|it| it.epoch != epoch) {
+        if self.image().broker(broker).is_none_or(|registration| registration.epoch != epoch) {
             return;
         }
+
         self.reports.by_partition.retain(|_, replicas| {
             replicas.remove(&broker);
             !replicas.is_empty()
         });
+
         for report in reports {
             let key = (report.topic, report.partition);
-            if self.partition(key).is_some_and(|(_, it)| it.replicas.contains(&broker)) {
+            if self
+                .partition(key)
+                .is_some_and(|(_, partition)| partition.replicas.contains(&broker))
+            {
                 self.reports.by_partition.entry(key).or_default().insert(broker, (epoch, report));
                 self.reports.next_check_ms = 0;
             }
@@ -58,10 +63,9 @@ impl ClusterState {
 
     /// Defers the election of `broker`, which may have lost records, wherever it is the last ISR member.
     pub(super) fn suspect_logs_of(&mut self, broker: BrokerId) {
-        let is_last = |it: &Partition| it.isr == [broker] && it.replicas.len() > 1;
-        let own = self.replicas.replicas_of(broker);
-        let keys: Vec<_> =
-            own.filter(|key| self.partition(*key).is_some_and(|(_, it)| is_last(it))).collect();
+        let is_last =
+            |partition: &Partition| partition.isr == [broker] && partition.replicas.len() > 1;
+        let keys: Vec<_> = self.partitions_of(broker, is_last).collect();
         self.reports.suspect.extend(keys);
     }
 
@@ -75,14 +79,15 @@ impl ClusterState {
     /// The replicas that are in `condition` in the partition's current leader epoch.
     fn reported(
         &self,
-        (topic, partition): (&Topic, &Partition),
+        topic: &Topic,
+        partition: &Partition,
         condition: Condition,
     ) -> Vec<(BrokerId, &LogSummary)> {
         let all = self.reports.by_partition.get(&(topic.id, partition.index)).into_iter().flatten();
         let current = all.filter(|(id, (epoch, report))| {
             report.condition == condition
                 && report.leader_epoch == partition.leader_epoch
-                && self.image().broker(**id).is_some_and(|it| it.epoch == *epoch)
+                && self.image().broker(**id).is_some_and(|broker| broker.epoch == *epoch)
                 && self.can_lead(partition, **id)
         });
         current.map(|(id, (_, report))| (*id, &report.log)).collect()
@@ -91,13 +96,15 @@ impl ClusterState {
     /// The replica with the best log among those in `condition`. The last leader is kept unless it is superseded.
     pub(super) fn best_reported(
         &self,
-        (topic, partition): (&Topic, &Partition),
+        topic: &Topic,
+        partition: &Partition,
         condition: Condition,
     ) -> Option<BrokerId> {
-        let mut logs = self.reported((topic, partition), condition);
+        let mut logs = self.reported(topic, partition, condition);
         logs.sort_by_key(|(id, log)| (last_leader(partition) != Some(*id), log.position()));
-        let best =
-            logs.into_iter().reduce(|best, it| if it.1.supersedes(best.1) { it } else { best });
+        let best = logs
+            .into_iter()
+            .reduce(|best, next| if next.1.supersedes(best.1) { next } else { best });
         best.map(|(id, _)| id)
     }
 }
@@ -109,29 +116,39 @@ pub fn plan_recovery(state: &mut ClusterState, now_ms: u64, timeout_ms: u64) -> 
     if now_ms < state.reports.next_check_ms {
         return Vec::new();
     }
+
+    // A partition that has a leader again is no longer suspect.
     if !state.reports.suspect.is_empty() {
         let is_suspect = |key: &PartitionKey| state.reports.suspect.contains(key);
         state.reports.suspect = state.replicas.leaderless().filter(is_suspect).collect();
     }
+
+    // An election's timeout runs only while the partition's last leader is back.
     let since = |key| (key, state.reports.waiting_since.get(&key).copied().unwrap_or(now_ms));
     let is_waiting = |key: &PartitionKey| {
-        state.partition(*key).is_some_and(|(_, it)| returned_leader(state, it).is_some())
+        state
+            .partition(*key)
+            .is_some_and(|(_, partition)| returned_leader(state, partition).is_some())
     };
     state.reports.waiting_since =
         state.replicas.leaderless().filter(is_waiting).map(since).collect();
+
     let Reports { by_partition, waiting_since, .. } = &state.reports;
     let unreported = waiting_since.keys().filter(|key| !by_partition.contains_key(key));
     let changes = by_partition.keys().chain(unreported).filter_map(|key| {
         let is_overdue =
             waiting_since.get(key).is_some_and(|since| now_ms.saturating_sub(*since) >= timeout_ms);
-        plan_partition(state, state.partition(*key)?, is_overdue)
+        let (topic, partition) = state.partition(*key)?;
+        plan_partition(state, topic, partition, is_overdue)
     });
     let changes: Vec<PartitionChangeRecord> = changes.take(ELECTIONS_PER_BALANCE_MAX).collect();
+
     for change in &changes {
         let key = (change.topic_id, change.partition_id);
         state.reports.by_partition.remove(&key);
         state.reports.waiting_since.remove(&key);
     }
+
     let has_more = changes.len() == ELECTIONS_PER_BALANCE_MAX;
     state.reports.next_check_ms = if has_more { now_ms } else { now_ms + CHECK_MS };
     changes.into_iter().map(Record::PartitionChange).collect()
@@ -161,31 +178,36 @@ fn returned_leader(state: &ClusterState, partition: &Partition) -> Option<Broker
     (is_orphaned(state, partition) && state.can_lead(partition, last)).then_some(last)
 }
 
+/// Returns the most urgent change that a partition's reports call for: a new leader, or the removal
+/// of an incomplete or unwritable replica from the ISR.
 fn plan_partition(
     state: &ClusterState,
-    found: (&Topic, &Partition),
+    topic: &Topic,
+    partition: &Partition,
     is_overdue: bool,
 ) -> Option<PartitionChangeRecord> {
-    let (topic, partition) = found;
-    let plan = |passing| PartitionPlan::new(state, state.topic_rules(&topic.name), found, passing);
+    let plan = |transition| PartitionPlan::new(state, topic, partition, transition);
+
     let successor = if is_orphaned(state, partition) {
-        elect_by_logs(state, found, is_overdue)
+        elect_by_logs(state, topic, partition, is_overdue)
     } else {
-        state.best_reported(found, Condition::AheadOfLeader)
+        state.best_reported(topic, partition, Condition::AheadOfLeader)
     };
     if successor.is_some() {
-        let mut plan = plan(Passing::Nobody);
+        let mut plan = plan(BrokerTransition::None);
         plan.successor = successor;
         return plan.record();
     }
+
     if let Some(incomplete) = replaceable_replica(state, topic, partition) {
-        return plan(Passing::Lost(incomplete)).record();
+        return plan(BrokerTransition::LostData(incomplete)).record();
     }
-    let unwritable = state.reported(found, Condition::Unwritable);
+
+    let unwritable = state.reported(topic, partition, Condition::Unwritable);
     let (leaving, _) = unwritable.into_iter().find(|(id, _)| partition.isr.contains(id))?;
     let has_others =
         partition.isr.iter().any(|id| *id != leaving && state.can_lead(partition, *id));
-    has_others.then(|| plan(Passing::Gone(leaving)).record())?
+    if has_others { plan(BrokerTransition::Stopped(leaving)).record() } else { None }
 }
 
 /// Returns a replica that counts as complete and reports that it is not, if another is intact.
@@ -195,11 +217,12 @@ fn replaceable_replica(
     partition: &Partition,
 ) -> Option<BrokerId> {
     let reports = |id: BrokerId, condition| {
-        state.reported((topic, partition), condition).iter().any(|(broker, _)| *broker == id)
+        state.reported(topic, partition, condition).iter().any(|(broker, _)| *broker == id)
     };
     let is_intact = |id: &BrokerId| {
-        let troubles = [Condition::Incomplete, Condition::Damaged, Condition::Unwritable];
-        state.can_lead(partition, *id) && !troubles.into_iter().any(|it| reports(*id, it))
+        let faults = [Condition::Incomplete, Condition::Damaged, Condition::Unwritable];
+        state.can_lead(partition, *id)
+            && !faults.into_iter().any(|condition| reports(*id, condition))
     };
 
     // Followers leave first, so that none of them succeeds the leader.
@@ -209,19 +232,25 @@ fn replaceable_replica(
     partition.isr.iter().any(is_intact).then_some(leaving)
 }
 
+/// Returns the replica with the best log, once all have reported or the wait for them is overdue.
 fn elect_by_logs(
     state: &ClusterState,
-    found: (&Topic, &Partition),
+    topic: &Topic,
+    partition: &Partition,
     is_overdue: bool,
 ) -> Option<BrokerId> {
-    let candidates = state.reported(found, Condition::Candidate);
-    let wiped = state.reported(found, Condition::Wiped);
-    if candidates.len() + wiped.len() < found.1.replicas.len() {
-        let last = returned_leader(state, found.1).filter(|_| is_overdue)?;
+    let candidates = state.reported(topic, partition, Condition::Candidate);
+    let wiped = state.reported(topic, partition, Condition::Wiped);
+    if candidates.len() + wiped.len() < partition.replicas.len() {
+        if !is_overdue {
+            return None;
+        }
+        let last = returned_leader(state, partition)?;
         if candidates.iter().chain(&wiped).all(|(id, _)| *id != last) {
             // Apache Kafka and earlier versions do not report, so there is nothing to compare.
             return Some(last);
         }
     }
-    state.best_reported(found, Condition::Candidate)
+
+    state.best_reported(topic, partition, Condition::Candidate)
 }

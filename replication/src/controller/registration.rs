@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::cluster_state::ClusterState;
-use super::directories::CORDONED_SINCE;
+use super::directories::{CORDONED_SINCE, DIRECTORIES_SINCE};
 use super::features::{
     ELR_VERSION, KRAFT_VERSION, METADATA_VERSION, disabled_by_first_broker, feature_level,
-    level_record,
+    level_record, supported_levels,
 };
 use super::heartbeats::Heartbeats;
 use super::leaderships::{plan_leave, plan_loss};
@@ -18,9 +18,6 @@ use super::{BrokerRegistrationRequest, Refusal, RefusalKind};
 use crate::image::{BrokerRegistration, FeatureRange, Image};
 use crate::record::{Record, RegisterBrokerRecord, UnregisterBrokerRecord};
 use crate::types::{BrokerId, directory};
-
-/// The first `metadata.version` level in which brokers register their log directories.
-const DIRECTORIES_SINCE: i16 = 17;
 
 /// The contents of a BrokerRegistration request.
 #[derive(Clone, Debug, PartialEq)]
@@ -51,19 +48,21 @@ pub fn register(
     let image = &Arc::clone(state.image());
     let RegistrationRequest { broker, features, cordoned_log_dirs, previous_epoch } = request;
     let existing = image.broker(broker.id);
-    let is_same = |it: &&BrokerRegistration| it.incarnation_id == broker.incarnation_id;
-    let same = existing.filter(is_same);
-    if same.is_none()
+    let is_same =
+        |registration: &&BrokerRegistration| registration.incarnation_id == broker.incarnation_id;
+    let same_process = existing.filter(is_same);
+    if same_process.is_none()
         && let Some(existing) = existing
         && heartbeats.has_session(existing, now_ms)
         && !existing.in_controlled_shutdown
         && *previous_epoch != existing.epoch
     {
-        let why = "Another broker is registered with that broker id. If the broker was recently \
+        let message = "Another broker is registered with that broker id. If the broker was recently \
                    restarted this should self-resolve once the heartbeat manager expires the broker's \
                    session.";
-        return Err(Refusal::new(RefusalKind::DuplicateBrokerRegistration, why));
+        return Err(Refusal::new(RefusalKind::DuplicateBrokerRegistration, message));
     }
+
     check_directories(image, broker)?;
     if !broker.endpoints.is_empty() {
         super::tier::check_broker(image, features)?;
@@ -71,8 +70,10 @@ pub fn register(
     }
     let disabled = disabled_by_first_broker(image, features);
     check_features(image, features, &disabled)?;
+
+    // The previous process loses its leaderships, and after a crash it may also have lost records.
     let mut records = match existing {
-        Some(existing) if same.is_none() => {
+        Some(existing) if same_process.is_none() => {
             let is_clean = existing.epoch == *previous_epoch;
             if is_clean {
                 plan_leave(state, broker.id)
@@ -86,7 +87,9 @@ pub fn register(
         Some(_) | None => Vec::new(),
     };
     records.extend(disabled.iter().map(|name| level_record(name, 0)));
-    let broker_epoch = same.map_or(next_offset + records.len() as i64, |it| it.epoch);
+
+    let broker_epoch =
+        same_process.map_or(next_offset + records.len() as i64, |registration| registration.epoch);
     let level = image.feature_level(METADATA_VERSION);
     records.push(Record::RegisterBroker(RegisterBrokerRecord {
         broker_id: broker.id,
@@ -96,10 +99,11 @@ pub fn register(
         end_points: broker.endpoints.clone(),
         features: features.clone(),
         rack: broker.rack.clone(),
-        fenced: same.is_none_or(|it| it.fenced),
-        in_controlled_shutdown: same.is_some_and(|it| it.in_controlled_shutdown),
+        fenced: same_process.is_none_or(|registration| registration.fenced),
+        in_controlled_shutdown: same_process
+            .is_some_and(|registration| registration.in_controlled_shutdown),
         log_dirs: if level < DIRECTORIES_SINCE { Vec::new() } else { broker.log_dirs.clone() },
-        cordoned_log_dirs: cordoned_log_dirs.clone().filter(|_| level >= CORDONED_SINCE),
+        cordoned_log_dirs: if level < CORDONED_SINCE { None } else { cordoned_log_dirs.clone() },
     }));
     Ok((broker_epoch, records))
 }
@@ -108,7 +112,8 @@ fn check_directories(image: &Image, broker: &BrokerRegistrationRequest) -> Resul
     if image.feature_level(METADATA_VERSION) < DIRECTORIES_SINCE {
         return Ok(());
     }
-    let refuse = |why: String| Err(Refusal::new(RefusalKind::InvalidRegistration, why));
+
+    let refuse = |message: String| Err(Refusal::new(RefusalKind::InvalidRegistration, message));
     let ids: BTreeSet<_> = broker.log_dirs.iter().copied().collect();
     if ids.is_empty() && broker.endpoints.is_empty() {
         return Ok(());
@@ -123,6 +128,7 @@ fn check_directories(image: &Image, broker: &BrokerRegistrationRequest) -> Resul
     if ids.len() < broker.log_dirs.len() {
         return refuse("Duplicate directory ID in request".to_owned());
     }
+
     for other in image.brokers().filter(|other| other.id != broker.id) {
         if let Some(id) = other.log_dirs.iter().find(|id| ids.contains(id)) {
             let other = other.id;
@@ -138,22 +144,21 @@ fn check_features(
     features: &[FeatureRange],
     disabled: &[&str],
 ) -> Result<(), Refusal> {
-    if !features.iter().any(|it| it.name == METADATA_VERSION) {
-        let why = "Request features do not contain 'metadata.version'";
-        return Err(Refusal::new(RefusalKind::InvalidRegistration, why));
+    if !features.iter().any(|feature| feature.name == METADATA_VERSION) {
+        let message = "Request features do not contain 'metadata.version'";
+        return Err(Refusal::new(RefusalKind::InvalidRegistration, message));
     }
+
     let kraft = (KRAFT_VERSION, feature_level(image, KRAFT_VERSION));
     let is_enabled = |(name, level): &(&str, i16)| *level > 0 && !disabled.contains(name);
     for (name, level) in image.features().chain([kraft]).filter(is_enabled) {
-        let range = features.iter().find(|it| it.name == name);
-        let (min, max) =
-            range.map_or((0, 0), |it| (it.min_supported_version, it.max_supported_version));
+        let (min, max) = supported_levels(features, name);
         if !(min..=max).contains(&level) {
-            let why = format!(
+            let message = format!(
                 "Unable to register because the broker does not support finalized version {level} of \
                  {name}. The broker wants a version between {min} and {max}, inclusive."
             );
-            return Err(Refusal::new(RefusalKind::UnsupportedVersion, why));
+            return Err(Refusal::new(RefusalKind::UnsupportedVersion, message));
         }
     }
     Ok(())
@@ -162,9 +167,10 @@ fn check_features(
 /// Handles UnregisterBroker. The broker's replicas stay assigned but leave the ISR and the ELR.
 pub fn unregister_broker(state: &ClusterState, broker: BrokerId) -> Result<Vec<Record>, Refusal> {
     let registration = state.image().broker(broker).ok_or_else(|| {
-        let why = format!("Broker ID {broker} is not currently registered");
-        Refusal::new(RefusalKind::BrokerIdNotRegistered, why)
+        let message = format!("Broker ID {broker} is not currently registered");
+        Refusal::new(RefusalKind::BrokerIdNotRegistered, message)
     })?;
+
     let mut records = plan_loss(state, broker);
     let record = UnregisterBrokerRecord { broker_id: broker, broker_epoch: registration.epoch };
     records.push(Record::UnregisterBroker(record));

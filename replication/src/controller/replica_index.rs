@@ -42,6 +42,7 @@ impl ReplicaIndex {
         for topic in &delta.created_topics {
             self.add_topic(topic);
         }
+
         for (topic, index) in delta.created_partitions.iter().chain(&delta.changed_partitions) {
             let key = (topic.id, *index);
             let old = before.topic_by_id(topic.id).and_then(|topic| topic.partition(*index));
@@ -95,6 +96,7 @@ impl ReplicaIndex {
                 }
             }
         }
+
         self.leaderless.remove(&key);
         if let Some(count) = self.leaderships.get_mut(&partition.leader) {
             *count -= 1;

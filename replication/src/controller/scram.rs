@@ -20,18 +20,18 @@ pub type UserResponses = Vec<(String, Result<(), Refusal>)>;
 /// Handles AlterUserScramCredentials. Returns the records and one result per user. If one change is
 /// rejected, no change for that user is applied.
 ///
-/// `gone` lists the user and mechanism of each credential to delete.
+/// `deletions` lists the user and mechanism of each credential to delete.
 pub fn alter_scram_credentials(
     image: &Image,
-    gone: &[(String, i8)],
-    set: Vec<UserScramCredentialRecord>,
+    deletions: &[(String, i8)],
+    upserts: Vec<UserScramCredentialRecord>,
 ) -> (Vec<Record>, UserResponses) {
     let mut seen = BTreeSet::new();
     let mut responses: BTreeMap<String, Result<(), Refusal>> = BTreeMap::new();
-    let changes = gone
-        .iter()
-        .map(|(name, mechanism)| (name, *mechanism, None))
-        .chain(set.iter().map(|it| (&it.name, it.mechanism, Some(it.iterations))));
+    let changes = deletions.iter().map(|(name, mechanism)| (name, *mechanism, None)).chain(
+        upserts.iter().map(|upsert| (&upsert.name, upsert.mechanism, Some(upsert.iterations))),
+    );
+
     for (name, mechanism, iterations) in changes {
         let is_first = seen.insert((name, mechanism));
         let response = responses.entry(name.clone()).or_insert(Ok(()));
@@ -41,24 +41,31 @@ pub fn alter_scram_credentials(
         *response = if is_first {
             check(image, name, mechanism, iterations)
         } else {
-            let why = "A user credential cannot be altered twice in the same request";
-            Err(Refusal::new(RefusalKind::DuplicateResource, why))
+            let message = "A user credential cannot be altered twice in the same request";
+            Err(Refusal::new(RefusalKind::DuplicateResource, message))
         };
     }
-    let is_granted = |name: &str| responses.get(name).is_some_and(Result::is_ok);
-    let gone = gone.iter().filter(|(name, _)| is_granted(name)).map(|(name, mechanism)| {
-        let (name, mechanism) = (name.clone(), *mechanism);
-        Record::RemoveUserScramCredential(RemoveUserScramCredentialRecord { name, mechanism })
-    });
-    let mut records: Vec<Record> = gone.collect();
-    records
-        .extend(set.into_iter().filter(|it| is_granted(&it.name)).map(Record::UserScramCredential));
+
+    let is_accepted = |name: &str| responses.get(name).is_some_and(Result::is_ok);
+    let deletions =
+        deletions.iter().filter(|(name, _)| is_accepted(name)).map(|(name, mechanism)| {
+            let name = name.clone();
+            let mechanism = *mechanism;
+            Record::RemoveUserScramCredential(RemoveUserScramCredentialRecord { name, mechanism })
+        });
+    let mut records: Vec<Record> = deletions.collect();
+    records.extend(
+        upserts
+            .into_iter()
+            .filter(|upsert| is_accepted(&upsert.name))
+            .map(Record::UserScramCredential),
+    );
     (records, responses.into_iter().collect())
 }
 
 /// Validates one change. `iterations` is `Some` for an upsert and `None` for a deletion.
 fn check(image: &Image, name: &str, mechanism: i8, iterations: Option<i32>) -> Result<(), Refusal> {
-    let refuse = |kind, why: &str| Err(Refusal::new(kind, why));
+    let refuse = |kind, message: &str| Err(Refusal::new(kind, message));
     if name.is_empty() {
         return refuse(RefusalKind::UnacceptableCredential, "Username must not be empty");
     }

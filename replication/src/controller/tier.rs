@@ -5,6 +5,7 @@
 
 use millrace_wire::Uuid;
 
+use super::configs::invalid_config;
 use super::{Context, Refusal, RefusalKind};
 use crate::config_key::{parse_bool, split_list};
 use crate::image::{FeatureRange, Image, Overrides};
@@ -66,18 +67,18 @@ pub fn store_id(image: &Image) -> Option<Uuid> {
 
 /// Returns the id of a topic's tier, if Millrace tiers the topic.
 pub fn tier_id(image: &Image, topic: &str) -> Option<u64> {
-    let overrides = image.topic_config(topic).filter(|it| is_set(it, ENABLE))?;
+    let overrides = image.topic_config(topic).filter(|overrides| is_set(overrides, ENABLE))?;
     u64::from_str_radix(overrides.get(TIER_ID)?, 16).ok()
 }
 
 /// Returns the name of a tiered topic, if there is one.
 pub fn any_tiered_topic(image: &Image) -> Option<&str> {
-    image.topics().map(|it| &*it.name).find(|name| tier_id(image, name).is_some())
+    image.topics().map(|topic| &*topic.name).find(|name| tier_id(image, name).is_some())
 }
 
 /// Returns whether a boolean override is true.
 pub fn is_set(overrides: &Overrides, name: &str) -> bool {
-    overrides.get(name).and_then(|it| parse_bool(it.trim())).unwrap_or(false)
+    overrides.get(name).and_then(|value| parse_bool(value.trim())).unwrap_or(false)
 }
 
 /// Data that must be removed from the store.
@@ -102,10 +103,10 @@ impl Deletion {
         names.filter_map(|name| {
             let mut parts = name.strip_prefix(DELETED)?.split('.');
             let topic = parts.next()?.parse().ok()?;
-            let tier = parts.next().map(|it| u64::from_str_radix(it, 16)).transpose().ok()?;
+            let tier = parts.next().map(|id| u64::from_str_radix(id, 16)).transpose().ok()?;
             let is_used = image
                 .topic_by_id(topic)
-                .is_some_and(|it| tier.is_none() || tier == tier_id(image, &it.name));
+                .is_some_and(|topic| tier.is_none() || tier == tier_id(image, &topic.name));
             (!is_used).then_some(Self { topic, tier })
         })
     }
@@ -114,32 +115,39 @@ impl Deletion {
 /// Adds to a decision the records that give new tiers their ids and that mark deleted data.
 pub fn annotate(image: &Image, records: &mut Vec<Record>, random: &mut Random) {
     let set = |resource: ConfigResource, name: String, value| {
-        let (resource_type, resource_name) = (resource.kind.id(), resource.name);
+        let resource_type = resource.kind.id();
+        let resource_name = resource.name;
         Record::Config(ConfigRecord { resource_type, resource_name, name, value })
     };
-    records.retain(|record| !matches!(record, Record::Config(it) if it.name == TIER_ID));
-    let (mut added, mut deletions) = (Vec::new(), Vec::new());
+
+    records.retain(|record| !matches!(record, Record::Config(config) if config.name == TIER_ID));
+    let mut added = Vec::new();
+    let mut deletions = Vec::new();
     for record in records.iter() {
-        if let Record::RemoveTopic(it) = record {
-            deletions.push(Deletion { topic: it.topic_id, tier: None });
-        } else if let Record::Config(it) = record
-            && it.name == ENABLE
-            && it.resource_type == ResourceType::Topic.id()
+        if let Record::RemoveTopic(removal) = record {
+            deletions.push(Deletion { topic: removal.topic_id, tier: None });
+        } else if let Record::Config(config) = record
+            && config.name == ENABLE
+            && config.resource_type == ResourceType::Topic.id()
         {
-            let is_enabled = it.value.as_deref().and_then(|it| parse_bool(it.trim())) == Some(true);
-            let tier = tier_id(image, &it.resource_name);
-            if is_enabled != tier.is_some() {
-                let id = is_enabled.then(|| format!("{:016x}", random.u64()));
-                added.push(set(ConfigResource::topic(&it.resource_name), TIER_ID.to_owned(), id));
-                let disabled = image.topic(&it.resource_name).filter(|_| !is_enabled);
-                deletions.extend(disabled.map(|topic| Deletion { topic: topic.id, tier }));
+            let is_enabled = config.value.as_deref().and_then(parse_bool) == Some(true);
+            let tier = tier_id(image, &config.resource_name);
+            if is_enabled == tier.is_some() {
+                continue;
+            }
+
+            let id = if is_enabled { Some(format!("{:016x}", random.u64())) } else { None };
+            added.push(set(ConfigResource::topic(&config.resource_name), TIER_ID.to_owned(), id));
+            if !is_enabled && let Some(topic) = image.topic(&config.resource_name) {
+                deletions.push(Deletion { topic: topic.id, tier });
             }
         }
     }
+
     records.append(&mut added);
     if store_id(image).is_some() {
-        let mark = |it: Deletion| {
-            set(ConfigResource::cluster_default(), it.setting(), Some("true".to_owned()))
+        let mark = |deletion: Deletion| {
+            set(ConfigResource::cluster_default(), deletion.setting(), Some("true".to_owned()))
         };
         records.extend(deletions.into_iter().map(mark));
     }
@@ -147,11 +155,13 @@ pub fn annotate(image: &Image, records: &mut Vec<Record>, random: &mut Random) {
 
 /// Rejects a broker that could neither serve nor follow the cluster's tiered topics.
 pub(super) fn check_broker(image: &Image, features: &[FeatureRange]) -> Result<(), Refusal> {
-    let topic = any_tiered_topic(image).filter(|_| !features.contains(&feature()));
-    topic.map_or(Ok(()), |topic| {
-        let why = format!("topic {topic} is tiered, so every broker needs millrace.tier.url");
-        Err(Refusal::new(RefusalKind::UnsupportedVersion, why))
-    })
+    if let Some(topic) = any_tiered_topic(image)
+        && !features.contains(&feature())
+    {
+        let message = format!("topic {topic} is tiered, so every broker needs millrace.tier.url");
+        return Err(Refusal::new(RefusalKind::UnsupportedVersion, message));
+    }
+    Ok(())
 }
 
 /// Validates a change of a topic's overrides. Clients match Kafka's messages, so they are kept.
@@ -159,85 +169,99 @@ pub(super) fn check_topic(
     context: &Context<'_>,
     before: &Overrides,
     after: &Overrides,
-) -> Result<(), String> {
+) -> Result<(), Refusal> {
     if !is_set(after, ENABLE) {
         let has_tier = is_set(before, ENABLE) && before.contains_key(TIER_ID);
         if has_tier && !is_set(after, "remote.log.delete.on.disable") {
-            return Err(
+            return Err(invalid_config(
                 "It is invalid to disable remote storage without deleting remote data. If \
                 you want to keep the remote data and turn to read only, please set \
                 `remote.storage.enable=true,remote.log.copy.disable=true`. If you want to disable \
                 remote storage and delete all remote data, please set \
-                `remote.storage.enable=false,remote.log.delete.on.disable=true`."
-                    .to_owned(),
-            );
+                `remote.storage.enable=false,remote.log.delete.on.disable=true`.",
+            ));
         }
         return Ok(());
     }
-    let (with, without): (Vec<_>, Vec<_>) =
-        context.image.brokers().partition(|it| it.features.contains(&feature()));
+
+    let (with_store, without_store): (Vec<_>, Vec<_>) =
+        context.image.brokers().partition(|broker| broker.features.contains(&feature()));
     if !is_set(before, ENABLE) {
-        if with.is_empty() {
-            return Err("Tiered Storage functionality is disabled in the broker. Topic cannot be \
-                configured with remote log storage."
-                .to_owned());
-        }
-        if let Some(broker) = without.iter().find(|it| !it.endpoints.is_empty()) {
-            return Err(format!(
-                "Tiered storage needs millrace.tier.url on every broker, but broker {} has none.",
-                broker.id
+        if with_store.is_empty() {
+            return Err(invalid_config(
+                "Tiered Storage functionality is disabled in the broker. Topic cannot be \
+                 configured with remote log storage.",
             ));
         }
+        if let Some(broker) = without_store.iter().find(|broker| !broker.endpoints.is_empty()) {
+            return Err(invalid_config(format!(
+                "Tiered storage needs millrace.tier.url on every broker, but broker {} has none.",
+                broker.id
+            )));
+        }
     }
+
     let effective = |name: &str| {
-        let default = context.topic_defaults.iter().find(|it| it.0 == name).map(|it| &it.1);
+        let default =
+            context.topic_defaults.iter().find(|(key, _)| *key == name).map(|(_, value)| value);
         after.get(name).or(default).map_or("", String::as_str)
     };
     if split_list(effective("cleanup.policy")).contains(&"compact") {
-        return Err("Remote log storage only supports topics with cleanup.policy=delete or \
-            cleanup.policy being an empty list."
-            .to_owned());
+        return Err(invalid_config(
+            "Remote log storage only supports topics with cleanup.policy=delete or \
+             cleanup.policy being an empty list.",
+        ));
     }
+
     let is_read_only = is_set(after, COPY_DISABLE);
-    [
-        ["retention.bytes", "local.retention.bytes", "remote.copy.lag.bytes"],
-        ["retention.ms", "local.retention.ms", "remote.copy.lag.ms"],
-    ]
-    .into_iter()
-    .try_for_each(|names| {
-        check_limits(
-            names,
-            names.map(|it| effective(it).trim().parse().unwrap_or(-1)),
-            is_read_only,
-        )
-    })
+    let limit = |name| Limit { name, value: effective(name).trim().parse().unwrap_or(-1) };
+    check_limits(
+        limit("retention.bytes"),
+        limit("local.retention.bytes"),
+        limit("remote.copy.lag.bytes"),
+        is_read_only,
+    )?;
+    check_limits(
+        limit("retention.ms"),
+        limit("local.retention.ms"),
+        limit("remote.copy.lag.ms"),
+        is_read_only,
+    )
+}
+
+/// A size or time setting with its effective value. A value of -1 means no limit.
+struct Limit {
+    name: &'static str,
+    value: i64,
 }
 
 /// Checks that the copy lag is within local retention, and local retention within total retention.
-fn check_limits(
-    [total_name, local_name, lag_name]: [&str; 3],
-    [total, local, lag]: [i64; 3],
-    is_read_only: bool,
-) -> Result<(), String> {
+fn check_limits(total: Limit, local: Limit, lag: Limit, is_read_only: bool) -> Result<(), Refusal> {
+    let Limit { name: total_name, value: total } = total;
+    let Limit { name: local_name, value: local } = local;
+    let Limit { name: lag_name, value: lag } = lag;
+    // A local retention of -2 stands for the total retention.
     let local = if local == -2 { total } else { local };
+
     let invalid =
         format!("Invalid value {local} for configuration {local_name}: Value must not be");
-    if total >= 0 && local == -1 {
-        Err(format!("{invalid} -1 as {total_name} value is set as {total}."))
+    let message = if total >= 0 && local == -1 {
+        format!("{invalid} -1 as {total_name} value is set as {total}.")
     } else if total >= 0 && local > total {
-        Err(format!("{invalid} more than {total_name} property value: {total}"))
+        format!("{invalid} more than {total_name} property value: {total}")
     } else if is_read_only && local != total {
-        Err(format!(
+        format!(
             "When `{COPY_DISABLE}` is set to true, the `{local_name}` and `{total_name}` must be \
              set to the identical value because there will be no more logs copied to the remote \
              storage."
-        ))
+        )
     } else if local >= 0 && lag > local {
-        Err(format!(
+        format!(
             "Invalid value {lag} for configuration {lag_name}: Value must not exceed {local_name} \
              (effective value: {local})"
-        ))
+        )
     } else {
-        Ok(())
-    }
+        return Ok(());
+    };
+    Err(invalid_config(message))
 }

@@ -57,7 +57,7 @@ pub enum TokenRefused {
     /// Kafka's `DELEGATION_TOKEN_NOT_FOUND` error.
     NotFound = 62,
     /// Kafka's `DELEGATION_TOKEN_OWNER_MISMATCH` error: the principal is neither owner nor renewer.
-    Stranger = 63,
+    OwnerMismatch = 63,
     /// Kafka's `DELEGATION_TOKEN_EXPIRED` error.
     Expired = 66,
 }
@@ -74,7 +74,7 @@ pub const fn is_token_over(token: &DelegationTokenRecord, now_ms: i64) -> bool {
 }
 
 /// The maximum number of expired tokens that are removed along with one operation.
-const OVER_MAX: usize = 1000;
+const EXPIRED_MAX: usize = 1000;
 
 /// Handles a token operation, and also removes expired tokens.
 ///
@@ -88,17 +88,19 @@ pub fn change_token(
     new_id: String,
 ) -> (Vec<Record>, Result<DelegationTokenRecord, TokenRefused>) {
     let changed = decide(image, change, lifetimes, now_ms, new_id);
-    let own = changed.as_ref().ok().map(|(token, _)| token.token_id.clone());
-    let over = image
-        .delegation_tokens()
-        .filter(|token| is_token_over(token, now_ms) && own.as_ref() != Some(&token.token_id));
+    let changed_id = changed.as_ref().ok().map(|(token, _)| token.token_id.clone());
+
+    let expired = image.delegation_tokens().filter(|token| {
+        is_token_over(token, now_ms) && changed_id.as_ref() != Some(&token.token_id)
+    });
     let remove = |id: &str| {
         Record::RemoveDelegationToken(RemoveDelegationTokenRecord { token_id: id.to_owned() })
     };
     let mut records: Vec<Record> =
-        over.take(OVER_MAX).map(|token| remove(&token.token_id)).collect();
-    if let Ok((token, is_gone)) = &changed {
-        records.push(if *is_gone {
+        expired.take(EXPIRED_MAX).map(|token| remove(&token.token_id)).collect();
+
+    if let Ok((token, is_removed)) = &changed {
+        records.push(if *is_removed {
             remove(&token.token_id)
         } else {
             Record::DelegationToken(token.clone())
@@ -116,10 +118,11 @@ fn decide(
     new_id: String,
 ) -> Result<(DelegationTokenRecord, bool), TokenRefused> {
     let bounded = |requested: i64, max: i64| if requested > 0 { requested.min(max) } else { max };
-    let known = |id: Option<String>| {
+    let find_token = |id: Option<String>| {
         let token = id.and_then(|id| image.delegation_token(&id).cloned());
         token.ok_or(TokenRefused::NotFound)
     };
+
     match change {
         TokenChange::Create { owner, requester, renewers, lifetime_ms_max } => {
             let max_timestamp =
@@ -137,22 +140,24 @@ fn decide(
             Ok((token, false))
         }
         TokenChange::Renew { id, by, period_ms } => {
-            let mut token = known(id)?;
+            let mut token = find_token(id)?;
             if is_token_over(&token, now_ms) {
                 return Err(TokenRefused::Expired);
             }
             if !is_token_of(&token, &by) {
-                return Err(TokenRefused::Stranger);
+                return Err(TokenRefused::OwnerMismatch);
             }
+
             let until = now_ms.saturating_add(bounded(period_ms, lifetimes.renewal_ms_max));
             token.expiration_timestamp = token.max_timestamp.min(until);
             Ok((token, false))
         }
         TokenChange::Expire { id, by, period_ms } => {
-            let mut token = known(id)?;
+            let mut token = find_token(id)?;
             if !is_token_of(&token, &by) {
-                return Err(TokenRefused::Stranger);
+                return Err(TokenRefused::OwnerMismatch);
             }
+
             if period_ms < 0 {
                 token.expiration_timestamp = now_ms;
                 return Ok((token, true));
@@ -171,7 +176,7 @@ mod tests {
     use super::*;
     use crate::image::ImageDraft;
 
-    const LIVES: TokenLifetimes = TokenLifetimes { lifetime_ms_max: 1000, renewal_ms_max: 100 };
+    const LIFETIMES: TokenLifetimes = TokenLifetimes { lifetime_ms_max: 1000, renewal_ms_max: 100 };
 
     /// An image to which the tests apply token operations.
     struct Tokens(std::sync::Arc<Image>);
@@ -183,7 +188,7 @@ mod tests {
             change: TokenChange,
         ) -> Result<DelegationTokenRecord, TokenRefused> {
             let id = format!("t{now_ms}");
-            let (records, response) = change_token(&self.0, change, LIVES, now_ms, id);
+            let (records, response) = change_token(&self.0, change, LIFETIMES, now_ms, id);
             let mut draft = ImageDraft::new(&self.0);
             for record in &records {
                 draft.replay(1, record).unwrap();
@@ -199,7 +204,8 @@ mod tests {
 
     fn create(lifetime_ms_max: i64) -> TokenChange {
         let renewers = vec![Principal::user("r")];
-        let (owner, requester) = (Principal::user("a"), Principal::user("admin"));
+        let owner = Principal::user("a");
+        let requester = Principal::user("admin");
         TokenChange::Create { owner, requester, renewers, lifetime_ms_max }
     }
 
@@ -212,27 +218,29 @@ mod tests {
     }
 
     #[test]
-    fn a_token_lives_as_long_as_it_is_renewed_and_no_longer_than_it_may() {
+    fn token_expires_without_renewal_and_at_its_maximum_lifetime() {
         let mut tokens = Tokens(Image::empty().into());
         let token = tokens.change(10, create(-1)).unwrap();
         assert_eq!((token.expiration_timestamp, token.max_timestamp), (110, 1010));
         assert_eq!(tokens.change(50, renew("t10", "r", -1)).unwrap().expiration_timestamp, 150);
         assert_eq!(tokens.change(60, renew("t10", "a", 20)).unwrap().expiration_timestamp, 80);
         assert_eq!(tokens.change(81, renew("t10", "a", 20)), Err(TokenRefused::Expired));
-        assert!(tokens.ids().is_empty(), "what is over goes with the next change");
+        assert!(tokens.ids().is_empty(), "the next change removes expired tokens");
+
         let short = tokens.change(100, create(30)).unwrap();
         assert_eq!((short.expiration_timestamp, short.max_timestamp), (130, 130));
         assert_eq!(tokens.change(110, renew("t100", "a", 90)).unwrap().expiration_timestamp, 130);
     }
 
     #[test]
-    fn only_its_owner_and_who_may_renew_it_can_change_it() {
+    fn only_owner_and_renewers_can_change_a_token() {
         let mut tokens = Tokens(Image::empty().into());
         tokens.change(10, create(0)).unwrap();
         for by in ["admin", "b"] {
-            assert_eq!(tokens.change(20, renew("t10", by, 1)), Err(TokenRefused::Stranger));
-            assert_eq!(tokens.change(20, expire("t10", by, -1)), Err(TokenRefused::Stranger));
+            assert_eq!(tokens.change(20, renew("t10", by, 1)), Err(TokenRefused::OwnerMismatch));
+            assert_eq!(tokens.change(20, expire("t10", by, -1)), Err(TokenRefused::OwnerMismatch));
         }
+
         assert_eq!(tokens.change(20, renew("t11", "a", 1)), Err(TokenRefused::NotFound));
         let unknown = TokenChange::Renew { id: None, by: Principal::user("a"), period_ms: 1 };
         assert_eq!(tokens.change(20, unknown), Err(TokenRefused::NotFound));

@@ -10,7 +10,8 @@ use super::names::{CLUSTER_METADATA_TOPIC, collision_key, topic_name_check};
 use super::partitions::partition_records;
 use super::placement::{Placement, place};
 use super::{
-    Context, Decision, Meter, Mode, RECORDS_PER_REQUEST_MAX, Refusal, RefusalKind, measure,
+    Context, Decision, Meter, Mode, RECORDS_PER_REQUEST_MAX, Refusal, RefusalKind,
+    check_mutation_quota, count_occurrences,
 };
 use crate::image::Image;
 use crate::record::{Record, RemoveTopicRecord, TopicRecord};
@@ -57,14 +58,11 @@ pub fn create_topics(
     mode: Mode,
     meter: Meter<'_>,
 ) -> Decision<CreatedTopic> {
-    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-    for topic in topics {
-        *counts.entry(topic.name.as_str()).or_default() += 1;
-    }
+    let counts = count_occurrences(topics.iter().map(|topic| topic.name.as_str()));
     // The topics of this request, by their collision keys.
     let mut taken: BTreeMap<String, String> = BTreeMap::new();
-    let mut decision =
-        Decision { records: Vec::new(), responses: Vec::with_capacity(topics.len()) };
+    let mut decision = Decision::with_capacity(topics.len());
+
     for topic in topics {
         let response = if counts[topic.name.as_str()] > 1 {
             Err(Refusal::new(RefusalKind::InvalidRequest, "Duplicate topic name."))
@@ -77,10 +75,13 @@ pub fn create_topics(
             created
         }));
     }
+
     choose_directories(context.image, &mut decision.records);
     decision.in_mode(mode)
 }
 
+/// Plans one topic. The earlier topics of the request have the names in `taken`, by collision key,
+/// and have produced `records_before` records.
 fn create_topic(
     context: &Context<'_>,
     topic: &NewTopic,
@@ -95,17 +96,20 @@ fn create_topic(
     } else {
         manual_placement(context.image, topic)?
     };
-    let records = 1 + config_records.len() + placement.len();
-    if records_before + records > RECORDS_PER_REQUEST_MAX {
+
+    let record_count = 1 + config_records.len() + placement.len();
+    if records_before + record_count > RECORDS_PER_REQUEST_MAX {
         return Err(Refusal::new(
             RefusalKind::PolicyViolation,
             "Excessively large number of partitions per request.",
         ));
     }
-    measure(meter, placement.len())?;
+    check_mutation_quota(meter, placement.len())?;
+
     let created = CreatedTopic {
         name: topic.name.clone(),
         id: topic.id,
+        // The record limit and the number of brokers keep both counts in range.
         partitions: i32::try_from(placement.len()).unwrap_or(i32::MAX),
         replication_factor: i16::try_from(placement[0].len()).unwrap_or(i16::MAX),
         configs: overrides,
@@ -118,7 +122,7 @@ fn create_topic(
 }
 
 fn check_name(image: &Image, name: &str, taken: &BTreeMap<String, String>) -> Result<(), Refusal> {
-    topic_name_check(name).map_err(|why| Refusal::new(RefusalKind::InvalidTopic, why))?;
+    topic_name_check(name).map_err(|message| Refusal::new(RefusalKind::InvalidTopic, message))?;
     if name == CLUSTER_METADATA_TOPIC {
         return Err(Refusal::new(
             RefusalKind::InvalidRequest,
@@ -164,6 +168,7 @@ fn new_topic_configs(
         }
         changes.push(AlterConfig { name: name.clone(), op: AlterOp::Set, value: value.clone() });
     }
+
     let resource = ConfigResource::topic(&topic.name);
     plan_overrides(context, &resource, &BTreeMap::new(), &changes)
 }
@@ -189,18 +194,21 @@ fn default_placement(context: &Context<'_>, topic: &NewTopic) -> Result<Placemen
             ));
         }
     };
+
+    // The configured default is validated to be positive, too.
     let partitions = usize::try_from(partitions).unwrap_or(0);
-    place(context.image, (topic.id, 0), partitions, replication_factor)
+    place(context.image, topic.id, 0, partitions, replication_factor)
 }
 
 fn manual_placement(image: &Image, topic: &NewTopic) -> Result<Placement, Refusal> {
     if topic.replication_factor != -1 || topic.partitions != -1 {
         let is_factor = topic.replication_factor != -1;
-        let what = if is_factor { "replication factor" } else { "numPartitions" };
-        let why =
-            format!("A manual partition assignment was specified, but {what} was not set to -1.");
-        return Err(Refusal::new(RefusalKind::InvalidRequest, why));
+        let field = if is_factor { "replication factor" } else { "numPartitions" };
+        let message =
+            format!("A manual partition assignment was specified, but {field} was not set to -1.");
+        return Err(Refusal::new(RefusalKind::InvalidRequest, message));
     }
+
     let invalid = |message: String| Refusal::new(RefusalKind::InvalidReplicaAssignment, message);
     let mut by_index = BTreeMap::new();
     for (index, replicas) in &topic.assignments {
@@ -210,12 +218,14 @@ fn manual_placement(image: &Image, topic: &NewTopic) -> Result<Placement, Refusa
             )));
         }
     }
-    let consecutive = by_index.keys().zip(0..).all(|(index, due)| *index == due);
+
+    let consecutive = by_index.keys().zip(0..).all(|(index, expected)| *index == expected);
     if !consecutive {
         return Err(invalid(
             "partitions should be a consecutive 0-based integer sequence".to_owned(),
         ));
     }
+
     let placement: Placement = by_index.into_values().collect();
     super::partitions::check_manual(image, &placement, placement[0].len())?;
     Ok(placement)
@@ -239,13 +249,11 @@ pub fn delete_topics(
     topics: &[TopicRef],
     meter: Meter<'_>,
 ) -> Decision<(String, Uuid)> {
-    let mut decision =
-        Decision { records: Vec::new(), responses: Vec::with_capacity(topics.len()) };
+    let mut decision = Decision::with_capacity(topics.len());
     // As in Kafka, a topic that is listed twice, by name or by id, is rejected both times.
-    let mut counts: BTreeMap<Uuid, usize> = BTreeMap::new();
-    for topic in topics.iter().filter_map(|topic| resolve(image, topic).ok()) {
-        *counts.entry(topic.1).or_default() += 1;
-    }
+    let existing = topics.iter().filter_map(|topic| resolve(image, topic).ok());
+    let counts = count_occurrences(existing.map(|(_, id)| id));
+
     for topic in topics {
         let response = resolve(image, topic).and_then(|(name, id)| {
             if counts.get(&id).is_some_and(|count| *count > 1) {
@@ -255,9 +263,10 @@ pub fn delete_topics(
                 ));
             }
             let count = image.topic_by_id(id).map_or(0, |topic| topic.partition_count());
-            measure(&mut *meter, count)?;
+            check_mutation_quota(&mut *meter, count)?;
             Ok((name, id))
         });
+
         if let Ok((_, id)) = response {
             let record = RemoveTopicRecord { topic_id: id };
             decision.records.push(Record::RemoveTopic(record));
@@ -268,7 +277,7 @@ pub fn delete_topics(
 }
 
 fn resolve(image: &Image, topic: &TopicRef) -> Result<(String, Uuid), Refusal> {
-    let found = match topic {
+    let resolved = match topic {
         TopicRef::Name(name) => image.topic(name).ok_or_else(|| {
             Refusal::new(
                 RefusalKind::UnknownTopicOrPartition,
@@ -279,5 +288,5 @@ fn resolve(image: &Image, topic: &TopicRef) -> Result<(String, Uuid), Refusal> {
             Refusal::new(RefusalKind::UnknownTopicId, "This server does not host this topic ID.")
         }),
     }?;
-    Ok((found.name.to_string(), found.id))
+    Ok((resolved.name.to_string(), resolved.id))
 }

@@ -16,13 +16,16 @@ use crate::record::{
 use crate::types::{BrokerId, ConfigResource, ResourceType};
 
 /// A record is inconsistent with the image. The log is corrupt or mixes records of different logs.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReplayError {
     /// A record names a topic id that does not exist.
+    #[error("no topic has id {0}")]
     UnknownTopic(Uuid),
     /// A topic record reuses a name or an id that exists.
+    #[error("topic {0} or its id already exists")]
     TopicExists(String),
     /// A record names a partition that does not exist.
+    #[error("topic {topic} has no partition {index}")]
     UnknownPartition {
         /// The topic's name.
         topic: String,
@@ -30,6 +33,7 @@ pub enum ReplayError {
         index: i32,
     },
     /// A record names a broker that is not registered, or is registered with another epoch.
+    #[error("broker {broker} is not registered with epoch {epoch}")]
     UnknownBroker {
         /// The broker's id.
         broker: BrokerId,
@@ -37,8 +41,10 @@ pub enum ReplayError {
         epoch: i64,
     },
     /// A configuration record names a resource type that does not exist.
+    #[error("unknown resource type {0}")]
     UnknownResourceType(i8),
     /// A record would decrease the next producer id.
+    #[error("the next producer id decreases from {next} to {record}")]
     ProducerIds {
         /// The next producer id in the image.
         next: i64,
@@ -46,30 +52,9 @@ pub enum ReplayError {
         record: i64,
     },
     /// A transaction begins inside another one, or ends when none is open.
+    #[error("{0}")]
     Transaction(&'static str),
 }
-
-impl std::fmt::Display for ReplayError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::UnknownTopic(id) => write!(f, "no topic has id {id}"),
-            Self::TopicExists(name) => write!(f, "topic {name} or its id already exists"),
-            Self::UnknownPartition { topic, index } => {
-                write!(f, "topic {topic} has no partition {index}")
-            }
-            Self::UnknownBroker { broker, epoch } => {
-                write!(f, "broker {broker} is not registered with epoch {epoch}")
-            }
-            Self::UnknownResourceType(id) => write!(f, "unknown resource type {id}"),
-            Self::ProducerIds { next, record } => {
-                write!(f, "the next producer id decreases from {next} to {record}")
-            }
-            Self::Transaction(what) => f.write_str(what),
-        }
-    }
-}
-
-impl std::error::Error for ReplayError {}
 
 /// A mutable image into which records are replayed.
 #[derive(Clone, Debug)]
@@ -96,6 +81,7 @@ impl ImageDraft {
     /// After an error the draft is partly modified and must be dropped.
     pub fn replay(&mut self, offset: i64, record: &Record) -> Result<(), ReplayError> {
         self.image.offset = offset;
+
         match (record, self.image.transaction.take()) {
             (Record::BeginTransaction(_), None) => {
                 self.image.transaction = Some(Arc::default());
@@ -127,8 +113,8 @@ impl ImageDraft {
 
     /// Replaces the draft's state with an image that was loaded from a snapshot.
     pub fn become_image(&mut self, image: &Image) {
-        for known in [&self.base, &self.image, image] {
-            self.touched.add_all(known);
+        for version in [&self.base, &self.image, image] {
+            self.touched.add_all(version);
         }
         self.image = image.clone();
     }
@@ -179,6 +165,7 @@ impl ImageDraft {
             | Record::EndTransaction(_)
             | Record::AbortTransaction(_) => {}
         }
+
         Ok(())
     }
 
@@ -246,9 +233,9 @@ impl ImageDraft {
         record: &BrokerRegistrationChangeRecord,
     ) -> Result<(), ReplayError> {
         let registration = self.registered(record.broker_id, record.broker_epoch)?;
-        match record.fenced {
-            0 => {}
-            change => registration.fenced = change > 0,
+
+        if record.fenced != 0 {
+            registration.fenced = record.fenced > 0;
         }
         if record.in_controlled_shutdown > 0 {
             registration.in_controlled_shutdown = true;
@@ -371,7 +358,7 @@ impl ImageDraft {
             .collect();
         self.touched.quotas.insert(entity.clone());
 
-        let value = (!record.remove).then_some(record.value);
+        let value = if record.remove { None } else { Some(record.value) };
         set_nested(&mut self.image.quotas, entity, &record.key, value);
     }
 

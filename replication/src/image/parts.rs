@@ -89,6 +89,7 @@ impl Partition {
         if record.leader_recovery_state >= 0 {
             self.leader_recovery_state = record.leader_recovery_state;
         }
+
         // A record that names a leader is an election, even if the leader is unchanged.
         if record.leader != NO_LEADER_CHANGE {
             self.leader = record.leader;
@@ -100,9 +101,9 @@ impl Partition {
 
     /// The log directory that a replica is assigned to; [`directory::MIGRATING`] when none is known.
     pub fn directory(&self, replica: BrokerId) -> Uuid {
-        let place = self.replicas.iter().position(|id| *id == replica);
-        let known = place.and_then(|place| self.directories.get(place)).copied();
-        known.unwrap_or(directory::MIGRATING)
+        let position = self.replicas.iter().position(|id| *id == replica);
+        let assigned = position.and_then(|position| self.directories.get(position)).copied();
+        assigned.unwrap_or(directory::MIGRATING)
     }
 
     /// Returns the number of replicas, excluding those that a reassignment is removing.
@@ -150,6 +151,11 @@ pub struct BrokerRegistration {
 }
 
 impl BrokerRegistration {
+    /// Whether the broker is neither fenced nor in controlled shutdown.
+    pub(crate) const fn is_live(&self) -> bool {
+        !self.fenced && !self.in_controlled_shutdown
+    }
+
     /// Whether all its log directories are cordoned, so that it takes no new replicas.
     pub fn is_cordoned(&self) -> bool {
         let cordoned = self.cordoned_log_dirs.as_deref().unwrap_or_default();

@@ -5,7 +5,7 @@
 //! because the node would otherwise have no voters. Source: KIP-853.
 
 use bytes::Bytes;
-use millrace_wire::{Reader, WireError};
+use millrace_wire::WireError;
 
 use super::ImageDraft;
 use crate::control::{self, ControlRecord, ControlType};
@@ -37,9 +37,7 @@ impl ImageDraft {
     pub fn replay_control(&mut self, key: &[u8], value: &[u8]) -> Result<(), WireError> {
         match control::control_type(key)? {
             Some(ControlType::KraftVersion) => {
-                let mut reader = Reader::new(value);
-                let _version = reader.i16()?;
-                self.image.quorum.kraft_version = reader.i16()?;
+                self.image.quorum.kraft_version = control::read_kraft_version(value)?;
             }
             Some(ControlType::KraftVoters) => {
                 self.image.quorum.voters = Some(Bytes::copy_from_slice(value));

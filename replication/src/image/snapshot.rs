@@ -27,11 +27,13 @@ impl Image {
         if self.in_transaction() {
             return Err(InTransaction);
         }
+
         let mut records = Vec::new();
         self.snapshot_features(&mut records);
         self.snapshot_nodes(&mut records);
         self.snapshot_topics(&mut records);
         self.snapshot_configs(&mut records);
+
         if self.next_producer_id > 0 {
             records.push(Record::ProducerIds(ProducerIdsRecord {
                 broker_id: BrokerId::NONE,
@@ -39,6 +41,7 @@ impl Image {
                 next_producer_id: self.next_producer_id,
             }));
         }
+
         records.extend(self.acls().cloned().map(Record::from));
         records.extend(self.scram.values().cloned().map(Record::from));
         records.extend(self.tokens.values().cloned().map(Record::from));
@@ -80,6 +83,7 @@ impl Image {
                 cordoned_log_dirs: broker.cordoned_log_dirs.clone(),
             }));
         }
+
         for controller in self.controllers() {
             records.push(Record::RegisterController(RegisterControllerRecord {
                 controller_id: controller.id,
@@ -92,7 +96,7 @@ impl Image {
     }
 
     fn snapshot_topics(&self, records: &mut Vec<Record>) {
-        let some = |ids: &Vec<BrokerId>| (!ids.is_empty()).then(|| ids.clone());
+        let non_empty = |ids: &Vec<BrokerId>| (!ids.is_empty()).then(|| ids.clone());
         for topic in self.topics() {
             records.push(Record::Topic(TopicRecord {
                 name: topic.name.to_string(),
@@ -111,8 +115,8 @@ impl Image {
                     partition_epoch: partition.partition_epoch,
                     directories: partition.directories.clone(),
                     leader_recovery_state: partition.leader_recovery_state,
-                    eligible_leader_replicas: some(&partition.eligible_leader_replicas),
-                    last_known_elr: some(&partition.last_known_elr),
+                    eligible_leader_replicas: non_empty(&partition.eligible_leader_replicas),
+                    last_known_elr: non_empty(&partition.last_known_elr),
                 }));
             }
         }
@@ -129,6 +133,7 @@ impl Image {
                 }));
             }
         }
+
         for (entity, limits) in self.quotas() {
             for (key, value) in limits {
                 let part = |(kind, name): (&String, &Option<String>)| EntityField {

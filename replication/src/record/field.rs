@@ -140,6 +140,7 @@ impl<T: Field> Field for Option<Vec<T>> {
         let Some(count) = reader.compact_array_count(T::BYTES_MIN)? else {
             return Ok(None);
         };
+
         let mut values = Vec::with_capacity(count);
         for _ in 0..count {
             values.push(T::take(reader)?);

@@ -162,6 +162,7 @@ mod tests {
         topic.partitions = -1;
         topic.replication_factor = -1;
         let image = create(&one_broker(), &[topic]);
+
         let topic = image.topic("logs").unwrap();
         assert_eq!(topic.partition_count(), 3, "num.partitions is 3");
         for partition in topic.partitions() {
@@ -211,6 +212,7 @@ mod tests {
         ] {
             assert_eq!(create_code(&image, assigned("m", assignments)), code, "{assignments:?}");
         }
+
         let both = NewTopic { partitions: 1, ..assigned("m", &[(0, &[1])]) };
         assert_eq!(create_code(&image, both), 42);
     }
@@ -237,6 +239,7 @@ mod tests {
         let image = one_broker();
         let topics = ["a", "a", "b.c", "b_c", "d"].map(|name| new_topic(name, 1, 1));
         let decision = create_topics(&context(&image), &topics, Mode::Apply, &mut |_| true);
+
         let codes: Vec<_> = decision
             .responses
             .iter()
@@ -247,23 +250,25 @@ mod tests {
     }
 
     #[test]
-    fn validating_only_answers_the_same_and_changes_nothing() {
+    fn validate_only_gives_the_same_results_and_no_records() {
         let image = one_broker();
         let topics = [new_topic("a", 4, 1), new_topic("b", 1, 9)];
         let real = create_topics(&context(&image), &topics, Mode::Apply, &mut |_| true);
         let dry = create_topics(&context(&image), &topics, Mode::Validate, &mut |_| true);
+
         assert_eq!(real.responses, dry.responses);
         assert!(dry.records.is_empty());
         assert_eq!(dry.responses[0].as_ref().unwrap().partitions, 4);
     }
 
     #[test]
-    fn a_deleted_topic_takes_its_configuration_along() {
+    fn deleting_a_topic_removes_its_configuration() {
         let image = create(
             &one_broker(),
             &[configured("a", &[("retention.ms", Some("5"))]), new_topic("b", 1, 1)],
         );
         let id = image.topic("a").unwrap().id;
+
         let decision = delete_topics(
             &image,
             &[
@@ -275,12 +280,14 @@ mod tests {
             ],
             &mut |_| true,
         );
+
         let codes: Vec<_> = decision
             .responses
             .iter()
             .map(|response| response.as_ref().map_or_else(Refusal::code, |_| 0))
             .collect();
         assert_eq!(codes, [0, 3, 100, 42, 42]);
+
         let mut draft = ImageDraft::new(&image);
         for record in &decision.records {
             draft.replay(image.offset() + 1, record).unwrap();
@@ -302,6 +309,7 @@ mod tests {
             let request = NewPartitions { topic: "a".to_owned(), total, assignments };
             create_partitions(&context(&image), &[request], Mode::Apply, &mut |_| true)
         };
+
         for (total, assignments, code) in [
             (2, None, 37),
             (1, None, 37),
@@ -315,6 +323,7 @@ mod tests {
             let decision = grow(total, assignments);
             assert_eq!(decision.responses[0].as_ref().unwrap_err().code(), code, "{total}");
         }
+
         let decision = grow(4, None);
         let mut draft = ImageDraft::new(&image);
         for record in &decision.records {
@@ -325,6 +334,7 @@ mod tests {
         let created: Vec<_> = delta.created_partitions.iter().map(|(_, index)| *index).collect();
         assert_eq!(created, [2, 3]);
         assert!(delta.created_topics.is_empty());
+
         let unknown = NewPartitions { topic: "b".into(), total: 9, assignments: None };
         let decision = create_partitions(&context(&image), &[unknown], Mode::Apply, &mut |_| true);
         assert_eq!(decision.responses[0].as_ref().unwrap_err().code(), 3);
@@ -369,6 +379,7 @@ mod tests {
         ] {
             assert_eq!(alter_code(&image, ConfigResource::topic("a"), change), code, "{change:?}");
         }
+
         let set = (Set, "retention.ms", "1");
         assert_eq!(alter_code(&image, ConfigResource::topic("missing"), set), 3);
         assert_eq!(alter_code(&image, ConfigResource::topic(""), set), 42);
@@ -376,10 +387,11 @@ mod tests {
     }
 
     #[test]
-    fn brokers_change_only_what_may_change_at_their_level() {
+    fn broker_config_changes_respect_the_update_mode() {
         use AlterOp::Set;
         let image = one_broker();
-        let (one, all) = (ConfigResource::broker(BrokerId(1)), ConfigResource::cluster_default());
+        let one = ConfigResource::broker(BrokerId(1));
+        let all = ConfigResource::cluster_default();
         for (resource, change, code) in [
             (&one, (Set, "num.partitions", "7"), 42),
             (&all, (Set, "num.partitions", "7"), 42),
@@ -394,6 +406,7 @@ mod tests {
         ] {
             assert_eq!(alter_code(&image, resource.clone(), change), code, "{change:?}");
         }
+
         let set = (Set, "log.cleaner.threads", "2");
         assert_eq!(alter_code(&image, ConfigResource::broker(BrokerId(9)), set), 102);
         let word = ConfigResource { kind: ResourceType::Broker, name: "x".into() };
@@ -411,6 +424,7 @@ mod tests {
         };
         let policy =
             |image: &Image| image.topic_config("a").map(|all| all["cleanup.policy"].clone());
+
         let image = step(&image, Append, "compact");
         assert_eq!(policy(&image).as_deref(), Some("delete,compact"));
         let image = step(&image, Append, "compact");
@@ -427,6 +441,7 @@ mod tests {
         let same =
             alter(&image, ConfigResource::topic("a"), &[(AlterOp::Set, "retention.ms", "5")]);
         assert!(same.records.is_empty());
+
         let change = [(AlterOp::Set, "log.cleaner.threads", "2")];
         let first = alter(&image, ConfigResource::cluster_default(), &change);
         let image = replay(&image, &first.records);
@@ -434,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn altering_the_whole_set_takes_away_what_is_not_named() {
+    fn alter_configs_removes_omitted_overrides() {
         let image = create(
             &one_broker(),
             &[configured("a", &[("retention.ms", Some("5")), ("cleanup.policy", Some("compact"))])],
@@ -448,10 +463,12 @@ mod tests {
             resource: ConfigResource::topic("a"),
             changes: vec![change("retention.ms", "6")],
         };
+
         let decision = alter_configs(&context(&image), std::slice::from_ref(&request), Mode::Apply);
         let after = replay(&image, &decision.records);
         let all: Vec<_> = after.topic_config("a").unwrap().iter().collect();
         assert_eq!(all, [(&"retention.ms".to_owned(), &"6".to_owned())]);
+
         let twice = alter_configs(&context(&image), &[request.clone(), request], Mode::Apply);
         assert!(twice.responses.iter().all(|response| response.as_ref().unwrap_err().code() == 42));
     }
@@ -465,6 +482,7 @@ mod tests {
         let (second, _) = allocate_producer_ids(&image, BrokerId(1), epoch).unwrap();
         assert_eq!((first.first, first.len), (0, 1000));
         assert_eq!(second.first, 1000);
+
         let stale = allocate_producer_ids(&image, BrokerId(1), epoch + 1).unwrap_err();
         assert_eq!(stale.code(), 77);
         let unknown = allocate_producer_ids(&image, BrokerId(2), 0).unwrap_err();
@@ -472,7 +490,7 @@ mod tests {
     }
 
     #[test]
-    fn names_compare_as_metrics_see_them() {
+    fn topic_names_are_ascii_and_internal_topics_are_recognized() {
         assert!(topic_name_check("A-z_0.9").is_ok());
         assert!(topic_name_check("ä").is_err());
         assert!(is_internal_topic("__consumer_offsets") && !is_internal_topic("logs"));
@@ -500,16 +518,18 @@ mod tests {
             update_features(&image, (1, "1"), std::slice::from_ref(&down), Mode::Validate),
             Ok(FeatureDecision::default())
         );
+
         let refused = update("transaction.version", 3, UpgradeType::Upgrade);
         assert_eq!(update_all(&image, &[down.clone(), refused]).unwrap_err().code(), 95);
+
         let image = replay(&image, &records);
         assert_eq!(image.feature_level("group.version"), 0);
         assert_eq!(update_all(&image, &[down]), Ok(FeatureDecision::default()), "no change");
     }
 
     #[test]
-    fn all_levels_of_a_release_can_be_had_at_once() {
-        // What `kafka-features upgrade --release-version 4.3` and 4.4 ask for.
+    fn all_features_of_a_release_upgrade_in_one_request() {
+        // `kafka-features upgrade --release-version` requests these levels for 4.3 and 4.4.
         for (version, share) in [(30, 1), (33, 2)] {
             let levels = [
                 ("eligible.leader.replicas.version", 1),
@@ -521,6 +541,7 @@ mod tests {
                 ("transaction.version", 2),
             ];
             let updates = levels.map(|(name, level)| update(name, level, UpgradeType::Upgrade));
+
             let decision = update_all(&new_cluster(), &updates).unwrap();
             assert_eq!(decision.kraft_version, Some(1), "it is the quorum's own");
             let image = replay(&new_cluster(), &decision.records);
@@ -538,6 +559,7 @@ mod tests {
             new.cluster_config().is_none(),
             "the nodes' own min.insync.replicas stays in effect"
         );
+
         let off = update_all(&new, &[update(ELR_VERSION, 0, UpgradeType::SafeDowngrade)]);
         let old = replay(&new, &off.unwrap().records);
         let on = update_all(&old, &[update(ELR_VERSION, 1, UpgradeType::Upgrade)]);
@@ -547,11 +569,12 @@ mod tests {
     }
 
     #[test]
-    fn a_level_that_cannot_be_had_is_refused_in_kafkas_words() {
+    fn invalid_feature_update_is_rejected_with_kafkas_message() {
         use UpgradeType::{SafeDowngrade, UnsafeDowngrade, Upgrade};
         let image = new_cluster();
-        // From Apache Kafka 4.3.1, but for the highest levels.
-        for (name, level, kind, words) in [
+
+        // The messages come from Apache Kafka 4.3.1, except for the highest supported levels.
+        for (name, level, kind, message) in [
             (
                 "share.version",
                 7,
@@ -589,9 +612,9 @@ mod tests {
             ),
         ] {
             let refusal = update_all(&image, &[update(name, level, kind)]).unwrap_err();
-            let before =
+            let prefix =
                 "The update failed for all features since the following feature had an error: ";
-            assert_eq!(refusal.message.strip_prefix(before), Some(words));
+            assert_eq!(refusal.message.strip_prefix(prefix), Some(message));
         }
     }
 
@@ -600,13 +623,15 @@ mod tests {
         let image = one_broker();
         let update = [update("share.version", 1, UpgradeType::Upgrade)];
         assert!(update_all(&image, &update).is_ok());
+
         for (max, text) in
             [(0, "does not support this feature."), (3, "only supports versions 2-3")]
         {
             let mut other = image.broker(BrokerId(1)).unwrap().features.clone();
             other.retain(|feature| feature.name != "share.version" || max > 0);
             for feature in &mut other {
-                (feature.min_supported_version, feature.max_supported_version) = (2, max);
+                feature.min_supported_version = 2;
+                feature.max_supported_version = max;
             }
             let record = RegisterControllerRecord {
                 controller_id: BrokerId(7),
@@ -615,6 +640,7 @@ mod tests {
                 end_points: Vec::new(),
                 features: other,
             };
+
             let image = replay(&image, &[record.into()]);
             let refusal = update_all(&image, &update).unwrap_err();
             assert!(refusal.message.ends_with(&format!("Controller 7 {text}")), "{refusal}");
@@ -622,22 +648,26 @@ mod tests {
     }
 
     #[test]
-    fn metadata_goes_down_as_far_as_no_record_changes() {
-        let at = |level| {
+    fn metadata_version_cannot_be_downgraded_past_a_record_change() {
+        let image_at = |level| {
             let record =
                 FeatureLevelRecord { name: METADATA_VERSION.to_owned(), feature_level: level };
             replay(&new_cluster(), &[record.into()])
         };
-        let can = |from, to| {
+        let can_downgrade = |from, to| {
             let down = update(METADATA_VERSION, to, UpgradeType::SafeDowngrade);
-            update_all(&at(from), &[down]).is_ok()
+            update_all(&image_at(from), &[down]).is_ok()
         };
-        assert!(can(29, 23) && !can(29, 22), "4.0-IV1 has eligible leader replicas");
-        assert!(can(31, 30) && !can(32, 31) && !can(33, 32));
+
+        assert!(
+            can_downgrade(29, 23) && !can_downgrade(29, 22),
+            "4.0-IV1 has eligible leader replicas"
+        );
+        assert!(can_downgrade(31, 30) && !can_downgrade(32, 31) && !can_downgrade(33, 32));
     }
 
     #[test]
-    fn what_a_format_has_left_begins_a_cluster() {
+    fn bootstrap_uses_the_records_from_formatting() {
         let level = |name: &str, feature_level| {
             Record::from(FeatureLevelRecord { name: name.to_owned(), feature_level })
         };
@@ -645,19 +675,22 @@ mod tests {
             vec![level(METADATA_VERSION, 24), level("eligible.leader.replicas.version", 1)];
         let records = bootstrap(&Image::empty(), Some(formatted), "2");
         let image = replay(&Image::empty(), &records);
+
         assert_eq!(image.feature_level(METADATA_VERSION), 24);
-        assert_eq!(image.feature_level(GROUP_VERSION), 0, "nobody asked for it");
+        assert_eq!(image.feature_level(GROUP_VERSION), 0, "the bootstrap records omit it");
         assert_eq!(image.cluster_config().unwrap()["min.insync.replicas"], "2");
         assert!(bootstrap(&image, Some(Vec::new()), "1").is_empty(), "it has begun");
+
         assert!(metadata_version_check(33).is_ok());
         assert!(metadata_version_check(34).unwrap_err().contains("newer"));
     }
 
     #[test]
-    fn a_meter_is_asked_topic_by_topic_and_refuses_only_what_it_refuses() {
+    fn mutation_quota_is_checked_for_each_valid_topic() {
         let image = one_broker();
         let topics = [new_topic("a", 2, 1), new_topic("?", 5, 1), new_topic("b", 3, 1)];
         let mut requested = Vec::new();
+
         let decision = create_topics(&context(&image), &topics, Mode::Apply, &mut |count| {
             requested.push(count);
             requested.len() < 2
@@ -666,6 +699,7 @@ mod tests {
         let code =
             |index: usize| decision.responses[index].as_ref().map_or_else(Refusal::code, |_| 0);
         assert_eq!([code(0), code(1), code(2)], [0, 17, 89]);
+
         let image = replay(&image, &decision.records);
         let more = |total| NewPartitions { topic: "a".to_owned(), total, assignments: None };
         let mut requested = Vec::new();
@@ -673,9 +707,10 @@ mod tests {
             requested.push(count);
             false
         };
+
         let grown = create_partitions(&context(&image), &[more(7)], Mode::Apply, &mut refuse);
-        let gone = delete_topics(&image, &[TopicRef::Name("a".to_owned())], &mut refuse);
-        assert!(grown.records.is_empty() && gone.records.is_empty());
+        let deleted = delete_topics(&image, &[TopicRef::Name("a".to_owned())], &mut refuse);
+        assert!(grown.records.is_empty() && deleted.records.is_empty());
         assert_eq!(requested, [5, 2]);
     }
 }

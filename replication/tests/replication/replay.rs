@@ -43,16 +43,19 @@ mod tests {
         let half = replay(&Image::empty(), &[begin.clone(), topic("a", 1)]).unwrap();
         assert!(half.in_transaction() && half.topic("a").is_none());
         assert!(half.snapshot().is_err(), "its outcome is not known yet");
+
         let ended = replay(&half, &[EndTransactionRecord {}.into()]).unwrap();
         assert!(!ended.in_transaction() && ended.topic("a").is_some());
+
         let aborted = replay(&half, &[AbortTransactionRecord { reason: None }.into()]).unwrap();
         assert!(!aborted.in_transaction() && aborted.topic("a").is_none());
+
         assert!(replay(&half, &[begin]).is_err());
         assert!(replay(&ended, &[EndTransactionRecord {}.into()]).is_err());
     }
 
     #[test]
-    fn what_cannot_follow_is_refused_and_not_guessed() {
+    fn record_that_contradicts_the_image_is_rejected() {
         let image = replay(&Image::empty(), &[topic("a", 1), partition(1, 0)]).unwrap();
         let change = PartitionChangeRecord::none(Uuid(1), 7);
         let next: Record =
@@ -61,6 +64,7 @@ mod tests {
         let back: Record =
             ProducerIdsRecord { broker_id: BrokerId(1), broker_epoch: 0, next_producer_id: 4 }
                 .into();
+
         for records in [
             vec![topic("a", 2)],
             vec![topic("b", 1)],
@@ -81,9 +85,11 @@ mod tests {
         shrink.isr = Some(Vec::new());
         let mut elect = PartitionChangeRecord::none(Uuid(1), 0);
         elect.leader = BrokerId(1);
+
         let after = replay(&image, &[shrink.into()]).unwrap();
         let partition = after.partition("a", 0).unwrap();
         assert_eq!((partition.leader_epoch, partition.partition_epoch), (0, 1));
+
         let after = replay(&after, &[elect.into()]).unwrap();
         let partition = after.partition("a", 0).unwrap();
         assert_eq!((partition.leader_epoch, partition.partition_epoch), (1, 2));
@@ -96,6 +102,7 @@ mod tests {
         change.eligible_leader_replicas = Some(vec![BrokerId(2)]);
         let records = [topic("a", 1), partition(1, 0), partition(1, 1), change.into()];
         let image = replay(&Image::empty(), &records).unwrap();
+
         let after = replay(&image, &[ClearElrRecord { topic_name: String::new() }.into()]).unwrap();
         let partition = |index| after.partition("a", index).unwrap();
         assert!(partition(0).eligible_leader_replicas.is_empty());
@@ -105,6 +112,7 @@ mod tests {
     #[test]
     fn a_topic_that_came_and_went_within_a_draft_is_no_change() {
         let base = replay(&Image::empty(), &[topic("kept", 7), partition(7, 0)]).unwrap();
+
         let mut draft = ImageDraft::new(&base);
         for record in
             [topic("a", 1), partition(1, 0), RemoveTopicRecord { topic_id: Uuid(1) }.into()]
@@ -112,14 +120,16 @@ mod tests {
             draft.replay(9, &record).unwrap();
         }
         let (image, delta) = draft.finish();
+
         assert!(delta.is_empty(), "{delta:?}");
         assert_eq!(image.topic_count(), 1);
         assert_eq!(base.offset(), 1, "the base is as it was");
     }
 
     #[test]
-    fn a_topic_made_anew_under_its_name_is_another_topic() {
+    fn recreated_topic_is_a_deletion_and_a_creation() {
         let base = replay(&Image::empty(), &[topic("a", 1), partition(1, 0)]).unwrap();
+
         let mut draft = ImageDraft::new(&base);
         for record in
             [RemoveTopicRecord { topic_id: Uuid(1) }.into(), topic("a", 2), partition(2, 0)]
@@ -127,6 +137,7 @@ mod tests {
             draft.replay(9, &record).unwrap();
         }
         let (_, delta) = draft.finish();
+
         assert_eq!(delta.deleted_topics[0].id, Uuid(1));
         assert_eq!(delta.created_topics[0].id, Uuid(2));
     }

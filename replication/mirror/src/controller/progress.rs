@@ -17,6 +17,7 @@ const REPORT_MS_MAX: u64 = 10_000;
 /// An older report no longer shows that a partition has no lag. Reports are a second apart at most.
 const CURRENT_MS_MAX: u64 = 3_000;
 
+/// A broker's id and the number of one of its shards.
 type Sender = (i32, u16);
 
 #[derive(Debug)]
@@ -49,6 +50,15 @@ impl Entry {
     }
 }
 
+/// How a set of partitions uses the throttle.
+#[derive(Default)]
+struct Demand {
+    /// The bytes per second of the partitions that have caught up or have an error.
+    used: u128,
+    /// The number of the other partitions.
+    lagging: u128,
+}
+
 /// The reports on one version of a mirror.
 #[derive(Debug, Default)]
 pub(super) struct Reports {
@@ -67,8 +77,11 @@ impl Reports {
         if self.version != mirror.version {
             *self = Self { version: mirror.version, ..Self::default() };
         }
-        if std::mem::replace(&mut self.now_ms, now_ms) / 1_000 != now_ms / 1_000 {
-            self.partitions.retain(|_, it| it.received_ms + REPORT_MS_MAX > now_ms);
+
+        let is_new_second = self.now_ms / 1_000 != now_ms / 1_000;
+        self.now_ms = now_ms;
+        if is_new_second {
+            self.partitions.retain(|_, entry| entry.received_ms + REPORT_MS_MAX > now_ms);
         }
     }
 
@@ -76,36 +89,50 @@ impl Reports {
         let Report { sender, partitions, discovery, groups, .. } = report;
         for (topic, index, progress) in partitions {
             let before = self.partitions.get(&(topic, index));
-            if before.is_none_or(|it| it.progress.leader_epoch <= progress.leader_epoch) {
+            if before.is_none_or(|entry| entry.progress.leader_epoch <= progress.leader_epoch) {
                 let entry = Entry { sender, received_ms: self.now_ms, progress };
                 self.partitions.insert((topic, index), entry);
             }
         }
-        self.discovery = discovery.or(self.discovery.take());
-        self.groups.extend(groups.map(|it| (BrokerId(sender.0), it)));
-        self.groups.retain(|id, _| image.broker(*id).is_some_and(|it| !it.fenced));
+
+        if discovery.is_some() {
+            self.discovery = discovery;
+        }
+        if let Some(round) = groups {
+            self.groups.insert(BrokerId(sender.0), round);
+        }
+        self.groups.retain(|id, _| image.broker(*id).is_some_and(|broker| !broker.fenced));
+
         let is_drained = mirror.state == State::Draining && self.missing(image, mirror).is_none();
-        self.drained_since = self.drained_since.or(Some(self.now_ms)).filter(|_| is_drained);
+        if !is_drained {
+            self.drained_since = None;
+        } else if self.drained_since.is_none() {
+            self.drained_since = Some(self.now_ms);
+        }
     }
 
     /// Returns the report of a partition's current leader.
     fn entry(&self, topic: &Topic, partition: &Partition) -> Option<&Entry> {
         let entry = self.partitions.get(&(topic.id.0, partition.index));
-        entry.filter(|it| it.progress.leader_epoch == partition.leader_epoch)
+        entry.filter(|entry| entry.progress.leader_epoch == partition.leader_epoch)
     }
 
-    fn each<'a>(
+    /// Returns each partition of the mirror, with its current leader's report if there is one.
+    fn partition_entries<'a>(
         &'a self,
         image: &'a Image,
         mirror: &'a Mirror,
     ) -> impl Iterator<Item = (MirroredTopic<'a>, &'a Partition, Option<&'a Entry>)> {
-        MirroredTopic::all(image, &mirror.name).flat_map(move |own| {
-            own.topic.partitions().map(move |it| (own, it, self.entry(own.topic, it)))
+        MirroredTopic::all(image, &mirror.name).flat_map(move |mirrored| {
+            mirrored
+                .topic
+                .partitions()
+                .map(move |partition| (mirrored, partition, self.entry(mirrored.topic, partition)))
         })
     }
 
     pub(super) fn topic_errors(&self) -> &[String] {
-        self.discovery.as_ref().map_or(&[], |it| &it.errors)
+        self.discovery.as_ref().map_or(&[], |discovery| &discovery.errors)
     }
 
     /// Returns a shard's part of the throttle. Partitions without lag get what they use, and the
@@ -115,35 +142,40 @@ impl Reports {
         if limit == 0 {
             return 0;
         }
-        // The second element is the sender's.
-        let (mut used, mut lagging) = ([0; 2], [0; 2]);
-        for (_, _, entry) in self.each(image, mirror) {
-            let side = usize::from(entry.is_some_and(|it| it.sender == sender));
-            match entry.map(|it| &it.progress) {
-                Some(it) if it.lag == Some(0) || it.error.is_some() => {
-                    used[side] += u128::from(it.rate);
+
+        let mut own = Demand::default();
+        let mut others = Demand::default();
+        for (_, _, entry) in self.partition_entries(image, mirror) {
+            let is_own = entry.is_some_and(|entry| entry.sender == sender);
+            let demand = if is_own { &mut own } else { &mut others };
+            match entry.map(|entry| &entry.progress) {
+                Some(progress) if progress.lag == Some(0) || progress.error.is_some() => {
+                    demand.used += u128::from(progress.rate);
                 }
-                _ => lagging[side] += 1,
+                _ => demand.lagging += 1,
             }
         }
-        let (all_used, weight) = (used[0] + used[1], lagging[1].max(1));
-        let kept = used[1].saturating_mul(limit) / all_used.max(limit);
-        let share = kept + limit.saturating_sub(all_used) * weight / (lagging[0] + weight);
+
+        // The used rates are scaled down if they exceed the limit together.
+        let all_used = own.used + others.used;
+        let kept = own.used.saturating_mul(limit) / all_used.max(limit);
+        // A shard without lag counts as one partition, so that its rate can grow.
+        let weight = own.lagging.max(1);
+        let share = kept + limit.saturating_sub(all_used) * weight / (others.lagging + weight);
+        debug_assert!(share <= limit);
         u64::try_from(share).unwrap_or(u64::MAX)
     }
 
     pub(super) fn ends(&self, image: &Image, mirror: &Mirror) -> Ends {
         let mut ends = Ends { drained_since: self.drained_since, ..Ends::default() };
-        for (own, partition, entry) in self.each(image, mirror) {
-            if let Some(entry) = entry {
-                let topic = ends.copied.entry(own.topic.name.to_string()).or_default();
-                topic.insert(partition.index, entry.copied());
-            }
-            if let Some(Entry { progress, .. }) = entry
-                && matches!(progress.stage, Stage::Copying | Stage::Idle)
-            {
-                let topic = ends.offsets.entry(own.topic.name.to_string()).or_default();
-                topic.insert(partition.index, progress.end);
+        for (mirrored, partition, entry) in self.partition_entries(image, mirror) {
+            let Some(entry) = entry else { continue };
+            let copied = ends.copied.entry(mirrored.topic.name.to_string()).or_default();
+            copied.insert(partition.index, entry.copied());
+
+            if matches!(entry.progress.stage, Stage::Copying | Stage::Idle) {
+                let offsets = ends.offsets.entry(mirrored.topic.name.to_string()).or_default();
+                offsets.insert(partition.index, entry.progress.end);
             }
         }
         ends
@@ -154,84 +186,103 @@ impl Reports {
         if let Some(error) = self.topic_errors().first() {
             return Some(error.clone());
         }
-        if self.discovery.as_ref().is_none_or(|it| !it.topics.is_empty()) {
+        if self.discovery.as_ref().is_none_or(|discovery| !discovery.topics.is_empty()) {
             return Some("the topics are being compared with the source's".to_owned());
         }
-        self.each(image, mirror).find_map(|(own, partition, entry)| {
-            let why = match entry.map(|it| &it.progress) {
+
+        self.partition_entries(image, mirror).find_map(|(mirrored, partition, entry)| {
+            let reason = match entry.map(|entry| &entry.progress) {
                 None => "its leader has not reported",
                 Some(Progress { error: Some(error), .. }) => error,
-                Some(it) if it.stage == Stage::Waiting => "it is connecting to the source",
-                Some(it) if it.lag != Some(0) => "it lags behind the source",
-                Some(it) if it.stage != Stage::Idle => "the source may still be receiving records",
-                Some(it) if it.in_transaction => "a transaction is open at the source",
+                Some(progress) if progress.stage == Stage::Waiting => {
+                    "it is connecting to the source"
+                }
+                Some(progress) if progress.lag != Some(0) => "it lags behind the source",
+                Some(progress) if progress.stage != Stage::Idle => {
+                    "the source may still be receiving records"
+                }
+                Some(progress) if progress.in_transaction => "a transaction is open at the source",
                 Some(_) => return None,
             };
-            Some(format!("{}-{}: {why}", own.topic.name, partition.index))
+            Some(format!("{}-{}: {reason}", mirrored.topic.name, partition.index))
         })
     }
 
     /// Describes what keeps a draining mirror from being promoted.
     pub(super) fn drain_obstacle(&self, image: &Image, mirror: &Mirror) -> Option<String> {
+        if let Some(missing) = self.missing(image, mirror) {
+            return Some(missing);
+        }
+
         let is_copied = |partition: &Partition| {
-            self.groups.get(&partition.leader).is_some_and(|it| {
-                it.error.is_none()
-                    && it.drained_since == self.drained_since
-                    && it.partitions.contains(&partition.index)
+            self.groups.get(&partition.leader).is_some_and(|round| {
+                round.error.is_none()
+                    && round.drained_since == self.drained_since
+                    && round.partitions.contains(&partition.index)
             })
         };
-        self.missing(image, mirror).or_else(|| {
-            let is_done =
-                image.topic(OFFSETS_TOPIC).is_some_and(|it| it.partitions().all(is_copied));
-            let error = self.groups.values().find_map(|it| it.error.as_deref());
-            (!is_done).then(|| error.unwrap_or("the group offsets are being copied").to_owned())
-        })
+        if image.topic(OFFSETS_TOPIC).is_some_and(|topic| topic.partitions().all(is_copied)) {
+            return None;
+        }
+
+        let error = self.groups.values().find_map(|round| round.error.as_deref());
+        Some(error.unwrap_or("the group offsets are being copied").to_owned())
     }
 
+    /// Whether the topics and the groups of every coordinator have been compared with the source's.
     fn is_compared(&self, image: &Image) -> bool {
         let is_checked = |partition: &Partition| {
             let round = self.groups.get(&partition.leader);
-            round.is_some_and(|it| it.warnings.is_some() && it.error.is_none())
+            round.is_some_and(|round| round.warnings.is_some() && round.error.is_none())
         };
         self.discovery.is_some()
-            && image.topic(OFFSETS_TOPIC).is_some_and(|it| it.partitions().all(is_checked))
+            && image.topic(OFFSETS_TOPIC).is_some_and(|topic| topic.partitions().all(is_checked))
     }
 
     pub(super) fn is_sealed(&self, topic: &Topic) -> bool {
-        let stage = |partition| self.entry(topic, partition).map(|it| it.progress.stage);
-        topic.partitions().all(|it| stage(it) == Some(Stage::Sealed))
+        let stage = |partition| self.entry(topic, partition).map(|entry| entry.progress.stage);
+        topic.partitions().all(|partition| stage(partition) == Some(Stage::Sealed))
     }
 
     pub(super) fn status(&self, image: &Image, mirror: Mirror) -> Status {
-        let partitions = self.each(image, &mirror).map(|(own, partition, entry)| {
-            let unknown = || Progress { end: -1, ..Progress::default() };
-            let mut progress = entry.map_or_else(unknown, |it| it.progress_at(self.now_ms));
-            if partition.leader == BrokerId::NONE {
-                progress.error = Some("it has no leader in this cluster".to_owned());
-            } else if let Some(why) = own.failure(partition.index) {
-                (progress.stage, progress.error) = (Stage::Failed, Some(why.clone()));
-            }
-            (own.topic.name.to_string(), partition.index, progress)
-        });
-        let group_errors = self.groups.values().filter_map(|it| it.error.as_ref());
+        let partitions =
+            self.partition_entries(image, &mirror).map(|(mirrored, partition, entry)| {
+                let unknown = || Progress { end: -1, ..Progress::default() };
+                let mut progress =
+                    entry.map_or_else(unknown, |entry| entry.progress_at(self.now_ms));
+                if partition.leader == BrokerId::NONE {
+                    progress.error = Some("it has no leader in this cluster".to_owned());
+                } else if let Some(reason) = mirrored.failure(partition.index) {
+                    progress.stage = Stage::Failed;
+                    progress.error = Some(reason.clone());
+                }
+                (mirrored.topic.name.to_string(), partition.index, progress)
+            });
+
+        let group_errors = self.groups.values().filter_map(|round| round.error.as_ref());
         let mut errors: Vec<_> = self.topic_errors().iter().chain(group_errors).cloned().collect();
         errors.dedup();
+
         let waiting_for = match mirror.state {
             State::Draining => self.drain_obstacle(image, &mirror),
-            State::Promoting => MirroredTopic::all(image, &mirror.name).next().map(|it| {
-                format!("the in-sync replicas of {} must confirm its end", it.topic.name)
+            State::Promoting => MirroredTopic::all(image, &mirror.name).next().map(|mirrored| {
+                format!("the in-sync replicas of {} must confirm its end", mirrored.topic.name)
             }),
             State::Mirroring | State::Paused | State::Promoted => None,
         };
 
-        let topic_warnings = self.discovery.iter().flat_map(|it| &it.warnings);
-        let group_warnings = self.groups.values().flat_map(|it| it.warnings.iter().flatten());
+        let topic_warnings = self.discovery.iter().flat_map(|discovery| &discovery.warnings);
+        let group_warnings = self.groups.values().flat_map(|round| round.warnings.iter().flatten());
         Status {
             warnings: topic_warnings.chain(group_warnings).cloned().collect(),
             is_compared: self.is_compared(image),
             partitions: partitions.collect(),
-            groups_copied: self.groups.values().map(|it| it.copied).fold(0, u64::saturating_add),
-            groups_skipped: self.groups.values().flat_map(|it| it.skipped.clone()).collect(),
+            groups_copied: self
+                .groups
+                .values()
+                .map(|round| round.copied)
+                .fold(0, u64::saturating_add),
+            groups_skipped: self.groups.values().flat_map(|round| round.skipped.clone()).collect(),
             errors,
             waiting_for,
             mirror,

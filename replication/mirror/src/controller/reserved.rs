@@ -26,22 +26,26 @@ impl ReservedNames {
     ) -> Decision<CreatedTopic> {
         self.update(context.image);
         let refusals: Vec<_> =
-            topics.iter().map(|it| self.refusal(context.image, &it.name)).collect();
-        let free = topics.into_iter().zip(&refusals).filter(|(_, refusal)| refusal.is_none());
-        let free: Vec<_> = free.map(|(topic, _)| topic).collect();
+            topics.iter().map(|topic| self.refusal(context.image, &topic.name)).collect();
+        let unreserved = topics.into_iter().zip(&refusals).filter(|(_, refusal)| refusal.is_none());
+        let unreserved: Vec<_> = unreserved.map(|(topic, _)| topic).collect();
 
         let Decision { records, responses } =
-            controller::create_topics(context, &free, mode, meter);
+            controller::create_topics(context, &unreserved, mode, meter);
         let mut decided = responses.into_iter();
-        let responses =
-            refusals.into_iter().filter_map(|it| it.map(Err).or_else(|| decided.next()));
+        let responses = refusals.into_iter().filter_map(|refusal| match refusal {
+            Some(refusal) => Some(Err(refusal)),
+            None => decided.next(),
+        });
         Decision { records, responses: responses.collect() }
     }
 
     fn update(&mut self, image: &Image) {
-        let mirrors: Vec<_> = Mirror::all(image).filter(|it| !it.state.is_detached()).collect();
+        let mirrors: Vec<_> =
+            Mirror::all(image).filter(|mirror| !mirror.state.is_detached()).collect();
         if mirrors != self.mirrors {
-            let compile = |it: &Mirror| Some((it.name.clone(), it.settings.check().ok()?));
+            let compile =
+                |mirror: &Mirror| Some((mirror.name.clone(), mirror.settings.compile().ok()?));
             self.filters = mirrors.iter().filter_map(compile).collect();
             self.mirrors = mirrors;
         }
@@ -49,7 +53,11 @@ impl ReservedNames {
 
     fn refusal(&self, image: &Image, topic: &str) -> Option<Refusal> {
         let (mirror, _) = self.filters.iter().find(|(_, filter)| filter.has_topic(topic))?;
-        image.topic(topic).is_none().then(|| Refusal {
+        if image.topic(topic).is_some() {
+            return None;
+        }
+
+        Some(Refusal {
             kind: RefusalKind::PolicyViolation,
             message: format!(
                 "the name is reserved for mirror {mirror}; create the topic at the source, or \

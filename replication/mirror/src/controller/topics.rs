@@ -35,11 +35,14 @@ pub(super) fn follow(
     random: &mut Random,
 ) -> Vec<Record> {
     let image = context.image;
-    let (known, new): (Vec<_>, Vec<_>) =
-        topics.iter().partition(|it| image.topic(&it.name).is_some());
-    let requests: Vec<_> = new.iter().map(|it| new_topic(image, mirror, it, random)).collect();
+    let (existing, new): (Vec<_>, Vec<_>) =
+        topics.iter().partition(|source| image.topic(&source.name).is_some());
+    let requests: Vec<_> =
+        new.iter().map(|source| new_topic(image, mirror, source, random)).collect();
     let decision = create_topics(context, &requests, Mode::Apply, &mut |_| true);
-    let (mut records, mut epochs) = (decision.records, BTreeMap::new());
+
+    let mut records = decision.records;
+    let mut epochs = BTreeMap::new();
     for (source, created) in new.iter().zip(decision.responses) {
         let name = &source.name;
         match created {
@@ -48,23 +51,28 @@ pub(super) fn follow(
                 records.push(topic_setting(name, NAME, Some(mirror.name.clone())));
                 records.push(topic_setting(name, SOURCE_ID, Some(Uuid(source.id).to_string())));
             }
-            Err(why) => errors.push(format!("topic {name} cannot be created: {why}")),
+            Err(refusal) => errors.push(format!("topic {name} cannot be created: {refusal}")),
         }
     }
-    for source in known {
-        let own = MirroredTopic::named(image, &mirror.name, &source.name);
-        let Some(own) = own.filter(|it| it.is_copy_of(Uuid(source.id))) else { continue };
-        epochs.insert(own.topic.id, source.leader_epoch);
-        records.extend(own.setting_changes(source));
-        if own.lacks_partitions(source)
-            && let Err(why) = add_partitions(image, &source.name, source.partitions, &mut records)
+
+    for source in existing {
+        let mirrored = MirroredTopic::named(image, &mirror.name, &source.name);
+        let Some(mirrored) = mirrored.filter(|copy| copy.is_copy_of(Uuid(source.id))) else {
+            continue;
+        };
+        epochs.insert(mirrored.topic.id, source.leader_epoch);
+        records.extend(mirrored.setting_changes(source));
+        if mirrored.lacks_partitions(source)
+            && let Err(refusal) =
+                add_partitions(image, &source.name, source.partitions, &mut records)
         {
-            errors.push(format!("topic {} cannot get its new partitions: {why}", source.name));
+            errors.push(format!("topic {} cannot get its new partitions: {refusal}", source.name));
         }
     }
+
     for record in &mut records {
-        if let Record::Partition(it) = record {
-            it.leader_epoch = epoch_above(epochs[&it.topic_id]);
+        if let Record::Partition(partition) = record {
+            partition.leader_epoch = epoch_above(epochs[&partition.topic_id]);
         }
     }
     records
@@ -76,11 +84,16 @@ fn new_topic(
     source: &SourceTopic,
     random: &mut Random,
 ) -> NewTopic {
-    let brokers = image.brokers().filter(|it| !it.endpoints.is_empty() && !it.is_cordoned());
+    let brokers =
+        image.brokers().filter(|broker| !broker.endpoints.is_empty() && !broker.is_cordoned());
+    // No cluster has enough brokers to overflow the factor.
     let factor = i16::try_from(source.replicas.min(brokers.count()).max(1)).unwrap_or(1);
-    let has_store = image.brokers().all(|it| it.features.contains(&tier::feature()));
-    let settings =
-        source.settings.iter().filter(|(it, _)| has_store || !TIER_SETTINGS.contains(&it.as_str()));
+    let has_store = image.brokers().all(|broker| broker.features.contains(&tier::feature()));
+    let settings = source
+        .settings
+        .iter()
+        .filter(|(name, _)| has_store || !TIER_SETTINGS.contains(&name.as_str()));
+
     NewTopic {
         name: source.name.clone(),
         id: random.uuid(),
@@ -97,21 +110,43 @@ pub(super) fn partition_changes(
     mirror: &Mirror,
     partitions: &[(u128, i32, Progress)],
 ) -> Vec<Record> {
-    let change = |(topic, index, progress): &(u128, i32, Progress)| {
-        let topic = image.topic_by_id(Uuid(*topic))?;
-        let own = MirroredTopic::named(image, &mirror.name, &topic.name)?;
-        let known =
-            topic.partition(*index).filter(|it| it.leader_epoch == progress.leader_epoch)?;
-        if progress.stage == Stage::Failed && own.failure(*index).is_none() {
-            let why = progress.error.as_ref()?.chars().take(1_000).collect();
-            return Some(topic_setting(&topic.name, &format!("{FAILED}{index}"), Some(why)));
-        }
-        let epoch = epoch_above(progress.awaited_epoch?);
-        (epoch > known.leader_epoch).then(|| with_epoch(topic.id, known.clone(), epoch))
-    };
-    let notable = |it: &Progress| it.stage == Stage::Failed || it.awaited_epoch.is_some();
-    let following = partitions.iter().filter(|_| mirror.state.is_following());
-    following.filter(|it| notable(&it.2)).filter_map(change).collect()
+    if !mirror.state.is_following() {
+        return Vec::new();
+    }
+
+    partitions
+        .iter()
+        .filter(|(.., progress)| {
+            progress.stage == Stage::Failed || progress.awaited_epoch.is_some()
+        })
+        .filter_map(|(topic_id, index, progress)| {
+            partition_change(image, mirror, Uuid(*topic_id), *index, progress)
+        })
+        .collect()
+}
+
+/// Returns the record that one partition's report calls for. A stale report has none.
+fn partition_change(
+    image: &Image,
+    mirror: &Mirror,
+    topic_id: Uuid,
+    index: i32,
+    progress: &Progress,
+) -> Option<Record> {
+    let topic = image.topic_by_id(topic_id)?;
+    let mirrored = MirroredTopic::named(image, &mirror.name, &topic.name)?;
+    let partition = topic.partition(index)?;
+    if partition.leader_epoch != progress.leader_epoch {
+        return None;
+    }
+
+    if progress.stage == Stage::Failed && mirrored.failure(index).is_none() {
+        let reason = progress.error.as_ref()?.chars().take(1_000).collect();
+        return Some(topic_setting(&topic.name, &format!("{FAILED}{index}"), Some(reason)));
+    }
+
+    let epoch = epoch_above(progress.awaited_epoch?);
+    (epoch > partition.leader_epoch).then(|| with_epoch(topic.id, partition.clone(), epoch))
 }
 
 /// Replaces the partition's whole record, because a change record raises the epoch only by one.
@@ -129,7 +164,7 @@ fn with_epoch(topic_id: Uuid, partition: Partition, leader_epoch: i32) -> Record
         partition_epoch: partition.partition_epoch.wrapping_add(1),
         leader_recovery_state: partition.leader_recovery_state,
         eligible_leader_replicas: Some(partition.eligible_leader_replicas)
-            .filter(|it| !it.is_empty()),
-        last_known_elr: Some(partition.last_known_elr).filter(|it| !it.is_empty()),
+            .filter(|ids| !ids.is_empty()),
+        last_known_elr: Some(partition.last_known_elr).filter(|ids| !ids.is_empty()),
     })
 }

@@ -17,10 +17,10 @@ use millrace_engine::{
 use millrace_io::{Completion, Details, IoError, IoErrorKind, Now, Op, Token};
 
 use super::{Event, MetadataLog, Spec};
-use crate::election::{ElectionState, FILE_NAME};
-use crate::message::{Batch, Control, LogEnd};
+use crate::election::{ElectionState, FILE_NAME, ParseError};
+use crate::message::{Batch, LogEnd};
 use crate::wire::TOPIC;
-use crate::{EpochStart, Epochs, Found, History, Quorum, records};
+use crate::{EpochStart, Epochs, History, Quorum, StartupState, records};
 
 const SEQ_ELECTION: u32 = 1;
 const SEQ_NAMES: u32 = 2;
@@ -32,17 +32,45 @@ const SNAPSHOT_BYTES_MAX: u32 = 1 << 30;
 /// The maximum number of log bytes in one read.
 const READ_BYTES: u32 = 4 << 20;
 /// The file name suffix of snapshots.
-const SNAPSHOT_ENDING: &str = ".checkpoint";
+const SNAPSHOT_SUFFIX: &str = ".checkpoint";
 
 /// Returns a snapshot's file name, in Kafka's format.
 pub fn snapshot_name(id: LogEnd) -> String {
-    format!("{:020}-{:010}{SNAPSHOT_ENDING}", id.offset, id.epoch)
+    format!("{:020}-{:010}{SNAPSHOT_SUFFIX}", id.offset, id.epoch)
 }
 
 /// Parses a snapshot's id from its file name.
 pub fn snapshot_id(name: &str) -> Option<LogEnd> {
-    let (offset, epoch) = name.strip_suffix(SNAPSHOT_ENDING)?.split_once('-')?;
+    let (offset, epoch) = name.strip_suffix(SNAPSHOT_SUFFIX)?.split_once('-')?;
     Some(LogEnd { offset: offset.parse().ok()?, epoch: epoch.parse().ok()? })
+}
+
+/// Why a node cannot join the quorum with its metadata log directory.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "each variant has its message")]
+pub enum StartError {
+    #[error("{FILE_NAME}: {0}")]
+    InvalidElection(ParseError),
+    #[error("{name} cannot be read: {error}")]
+    UnreadableFile { name: String, error: IoError },
+    #[error("{0} is corrupt; restore it, or use an empty directory")]
+    CorruptSnapshot(String),
+    #[error("the metadata log cannot be opened: {0}")]
+    Open(String),
+    #[error("the metadata log is corrupt in segment {segment} at byte {position}: {reason}")]
+    CorruptLog { segment: Offset, position: u64, reason: &'static str },
+    #[error("the metadata log cannot be read: {0:?}")]
+    NoRecords(ReadOutcome),
+    #[error("the metadata log cannot be read: {0}")]
+    UnreadableLog(IoError),
+    #[error("the metadata log has no valid batch at offset {0}")]
+    NoValidBatch(i64),
+}
+
+impl From<StartError> for String {
+    fn from(error: StartError) -> Self {
+        error.to_string()
+    }
 }
 
 /// A metadata log that is being opened.
@@ -82,6 +110,7 @@ impl Starting {
             path: spec.directory.clone(),
             details: Details::None,
         });
+
         Self {
             spec,
             pending: 2,
@@ -104,9 +133,9 @@ impl Starting {
         ops: &mut Vec<Op<M>>,
         completion: Completion<M>,
     ) -> Result<Option<MetadataLog>, String> {
-        let files = self.spec.files_owner;
+        let files_owner = self.spec.files_owner;
         if let Completion::Read { token, result } = &completion
-            && token.owner == files
+            && token.owner == files_owner
         {
             match token.seq {
                 SEQ_ELECTION => self.on_election(result.clone())?,
@@ -114,7 +143,7 @@ impl Starting {
                 _ => self.on_records(result.clone())?,
             }
         } else if let Completion::Listed { token, result } = &completion
-            && token.owner == files
+            && token.owner == files_owner
         {
             let names = result.iter().flatten().map(|entry| entry.name.as_str());
             self.snapshot = names.filter_map(snapshot_id).max_by_key(|id| id.offset);
@@ -127,7 +156,8 @@ impl Starting {
             }
             self.on_log_events(ops, events)?;
         }
-        self.go_on(now, ops)
+
+        Ok(self.advance(now, ops)?)
     }
 
     /// Processes the timeouts that have expired; see [`Log::on_timer`].
@@ -141,8 +171,9 @@ impl Starting {
             log.on_timer(now, ops);
             log.take_events(&mut events);
         }
+
         self.on_log_events(ops, events)?;
-        self.go_on(now, ops)
+        Ok(self.advance(now, ops)?)
     }
 
     /// Returns when [`Self::on_time`] must be called next.
@@ -150,18 +181,17 @@ impl Starting {
         self.log.as_ref().and_then(Log::next_deadline)
     }
 
-    fn on_election(&mut self, result: Result<Bytes, IoError>) -> Result<(), String> {
+    fn on_election(&mut self, result: Result<Bytes, IoError>) -> Result<(), StartError> {
         self.pending -= 1;
         match result {
             Ok(bytes) => {
                 let text = String::from_utf8_lossy(&bytes);
                 let election = ElectionState::from_json(&text);
-                let election = election.map_err(|error| format!("{FILE_NAME}: {error}"))?;
-                self.election = Some(election);
+                self.election = Some(election.map_err(StartError::InvalidElection)?);
                 Ok(())
             }
             Err(error) if error.kind == IoErrorKind::NotFound => Ok(()),
-            Err(error) => Err(format!("{FILE_NAME} cannot be read: {error}")),
+            Err(error) => Err(StartError::UnreadableFile { name: FILE_NAME.to_owned(), error }),
         }
     }
 
@@ -174,14 +204,15 @@ impl Starting {
         }
     }
 
-    fn on_snapshot(&mut self, result: Result<Bytes, IoError>) -> Result<(), String> {
+    fn on_snapshot(&mut self, result: Result<Bytes, IoError>) -> Result<(), StartError> {
         self.pending -= 1;
         let name = self.snapshot.map(snapshot_name).unwrap_or_default();
-        self.content = result.map_err(|error| format!("{name} cannot be read: {error}"))?;
-        if super::is_whole(&self.content) {
+        self.content =
+            result.map_err(|error| StartError::UnreadableFile { name: name.clone(), error })?;
+        if super::is_complete(&self.content) {
             Ok(())
         } else {
-            Err(format!("{name} is corrupt; restore it, or use an empty directory"))
+            Err(StartError::CorruptSnapshot(name))
         }
     }
 
@@ -189,18 +220,15 @@ impl Starting {
         &mut self,
         ops: &mut Vec<Op<M>>,
         events: Vec<LogEvent>,
-    ) -> Result<(), String> {
+    ) -> Result<(), StartError> {
         for event in events {
             match event {
-                LogEvent::ReadReady { outcome, .. } => self.on_plan(ops, outcome)?,
+                LogEvent::ReadReady { outcome, .. } => self.on_read_outcome(ops, outcome)?,
                 LogEvent::Fatal { reason } => {
-                    return Err(format!("the metadata log cannot be opened: {reason}"));
+                    return Err(StartError::Open(reason));
                 }
                 LogEvent::Corrupt { segment, position, reason } => {
-                    return Err(format!(
-                        "the metadata log is corrupt in segment {segment} at byte \
-                         {position}: {reason}"
-                    ));
+                    return Err(StartError::CorruptLog { segment, position, reason });
                 }
                 LogEvent::Ready(_)
                 | LogEvent::Appended { .. }
@@ -220,10 +248,15 @@ impl Starting {
                 | LogEvent::Deleted => {}
             }
         }
+
         Ok(())
     }
 
-    fn on_plan<M>(&mut self, ops: &mut Vec<Op<M>>, outcome: ReadOutcome) -> Result<(), String> {
+    fn on_read_outcome<M>(
+        &mut self,
+        ops: &mut Vec<Op<M>>,
+        outcome: ReadOutcome,
+    ) -> Result<(), StartError> {
         match outcome {
             ReadOutcome::Pending => Ok(()),
             ReadOutcome::Ready(plan) => {
@@ -236,14 +269,15 @@ impl Starting {
                 Ok(())
             }
             ReadOutcome::Empty | ReadOutcome::OutOfRange | ReadOutcome::Failed(_) => {
-                Err(format!("the metadata log cannot be read: {outcome:?}"))
+                Err(StartError::NoRecords(outcome))
             }
         }
     }
 
-    fn on_records(&mut self, result: Result<Bytes, IoError>) -> Result<(), String> {
+    fn on_records(&mut self, result: Result<Bytes, IoError>) -> Result<(), StartError> {
         self.is_reading = false;
-        let bytes = result.map_err(|error| format!("the metadata log cannot be read: {error}"))?;
+        let bytes = result.map_err(StartError::UnreadableLog)?;
+
         let before = self.next_offset;
         for batch in records::read(&bytes) {
             if batch.base_offset >= self.next_offset {
@@ -251,23 +285,26 @@ impl Starting {
                 self.held.push_back(batch);
             }
         }
-        if self.next_offset > before {
-            Ok(())
-        } else {
-            Err(format!("the metadata log has no valid batch at offset {before}"))
-        }
+
+        if self.next_offset > before { Ok(()) } else { Err(StartError::NoValidBatch(before)) }
     }
 
     /// Performs the next startup step if no earlier one is still in flight.
-    fn go_on<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) -> Result<Option<MetadataLog>, String> {
+    fn advance<M>(
+        &mut self,
+        now: Now,
+        ops: &mut Vec<Op<M>>,
+    ) -> Result<Option<MetadataLog>, StartError> {
         if self.pending > 0 || self.is_reading {
             return Ok(None);
         }
+
         let start = self.snapshot.unwrap_or_default().offset;
         let Some(log) = &mut self.log else {
             self.open_log(now, ops, start);
             return Ok(None);
         };
+
         self.next_offset = self.next_offset.max(start);
         if !log.is_running()
             || log.is_being_truncated()
@@ -276,9 +313,11 @@ impl Starting {
             log.end_turn(now, ops);
             return Ok(None);
         }
+
         let last_epoch = log.epochs().epoch_of(log.written_offset().plus(-1));
-        let fetched =
-            self.snapshot.filter(|id| self.election.is_some_and(|it| it.epoch >= id.epoch));
+        let fetched = self
+            .snapshot
+            .filter(|id| self.election.is_some_and(|election| election.epoch >= id.epoch));
         if log.written_offset().0 > start
             && last_epoch.zip(fetched).is_some_and(|(last, id)| last.0 < id.epoch)
         {
@@ -292,6 +331,7 @@ impl Starting {
             log.restart_at(Offset(start), ops);
             return Ok(None);
         }
+
         if self.next_offset < log.written_offset().0 {
             let request = ReadRequest {
                 offset: Offset(self.next_offset),
@@ -303,9 +343,10 @@ impl Starting {
             };
             self.is_reading = true;
             let outcome = log.read(now, request, ops);
-            self.on_plan(ops, outcome)?;
+            self.on_read_outcome(ops, outcome)?;
             return Ok(None);
         }
+
         Ok(self.finish(now, ops))
     }
 
@@ -315,25 +356,26 @@ impl Starting {
             dir: self.spec.directory.clone(),
             topic_id: TOPIC.1,
             config: Arc::new(self.spec.log.clone()),
-            leader_epoch: LeaderEpoch(self.election.map_or(0, |election| election.epoch)),
+            leader_epoch: LeaderEpoch(self.election.map_or(0, |state| state.epoch)),
         };
         let opening = Opening {
             log_start: Offset(start),
             high_watermark: Offset(start),
             ..Opening::default()
         };
+
         self.next_offset = start;
         self.log = Some(Log::open(spec, opening, now, ops));
     }
 
+    /// Starts the quorum from everything that has been read.
     fn finish<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) -> Option<MetadataLog> {
         let log = self.log.take()?;
         let start = self.snapshot.unwrap_or_default();
+
         let mut epochs: BTreeMap<i32, i64> = BTreeMap::new();
         let mut voters = History::new(self.spec.configured.clone());
-        let said: Vec<Control> =
-            records::read(&self.content).into_iter().flat_map(|batch| batch.controls).collect();
-        voters.restart(start.offset, &said);
+        voters.restart(start.offset, &records::controls(&self.content));
         for batch in &self.held {
             epochs.entry(batch.epoch).or_insert(batch.base_offset);
             voters.read(batch.base_offset, batch.next_offset, &batch.controls);
@@ -341,16 +383,18 @@ impl Starting {
         let starts = epochs.into_iter();
         let starts =
             starts.map(|(epoch, start_offset)| EpochStart { epoch, start_offset }).collect();
+
         // The bootstrap snapshot from formatting is local to this node and is never served to
         // others.
         let snapshot = Some(start).filter(|id| id.offset > 0);
-        let found = Found {
+        let state = StartupState {
             election: self.election,
             log: Epochs::new(start, starts, self.next_offset),
             snapshot,
             voters,
         };
-        let quorum = Quorum::start(now.mono, self.spec.quorum.clone(), self.spec.seed, found);
+        let quorum = Quorum::start(now.mono, self.spec.quorum.clone(), self.spec.seed, state);
+
         let content = std::mem::take(&mut self.content);
         let mut log = MetadataLog {
             spec: self.spec.clone(),
@@ -360,14 +404,14 @@ impl Starting {
             committed: start.offset,
             change: None,
             snapshot: snapshot.map(|id| (id, content.clone())),
-            making: None,
+            pending_snapshot: None,
             receiving: Vec::new(),
             reading: BTreeMap::new(),
             unwritten: Vec::new(),
             last_read: 0,
             events: self.snapshot.map(|id| Event::Loaded(id, content)).into_iter().collect(),
         };
-        log.carry_out(now, ops);
+        log.execute_actions(now, ops);
         Some(log)
     }
 }

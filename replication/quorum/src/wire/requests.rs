@@ -24,7 +24,7 @@ use crate::message::{Ack, Address, Fetch, LogEnd, Request, VoteKind, VoterKey};
 /// The maximum number of log bytes that a Fetch asks for.
 const FETCH_BYTES: i32 = 1 << 20;
 /// How long a leader may take to add a voter, ms.
-const ADD_MS: i32 = 30_000;
+const ADD_VOTER_TIMEOUT_MS: i32 = 30_000;
 
 /// A quorum request as a Kafka protocol message.
 #[derive(Clone, Debug, PartialEq)]
@@ -45,10 +45,12 @@ pub enum Message {
 ///
 /// - `cluster_id`: the cluster id, or an empty string if it is not known yet.
 /// - `listener`: the name of the sender's controller listener.
-#[expect(clippy::too_many_lines, reason = "one arm for each message")]
+///
+/// Sizes, positions and times that exceed the protocol's signed fields are saturated.
 pub fn write(cluster_id: &str, listener: &str, request: Request) -> Message {
     let cluster_id = Some(cluster_id.to_owned()).filter(|id| !id.is_empty());
     let topic_name = TOPIC.0.to_owned();
+
     match request {
         Request::Vote { receiver, candidate, epoch, last, kind } => {
             let partition = vote::PartitionData {
@@ -123,7 +125,7 @@ pub fn write(cluster_id: &str, listener: &str, request: Request) -> Message {
             let listener = |(name, host, port)| Listener { name, host, port };
             Message::AddRaftVoter(AddRaftVoterRequest {
                 cluster_id,
-                timeout_ms: ADD_MS,
+                timeout_ms: ADD_VOTER_TIMEOUT_MS,
                 voter_id: voter.id.0,
                 voter_directory_id: voter.directory_id,
                 listeners: voter.endpoints.into_iter().map(listener).collect(),
@@ -131,11 +133,10 @@ pub fn write(cluster_id: &str, listener: &str, request: Request) -> Message {
             })
         }
         Request::RemoveVoter(VoterKey { id, directory_id }) => {
-            let (voter_id, voter_directory_id) = (id.0, directory_id);
             Message::RemoveRaftVoter(RemoveRaftVoterRequest {
                 cluster_id,
-                voter_id,
-                voter_directory_id,
+                voter_id: id.0,
+                voter_directory_id: directory_id,
             })
         }
         Request::UpdateVoter { epoch, voter } => {
@@ -173,7 +174,8 @@ fn write_fetch(cluster_id: Option<String>, fetch: &Fetch) -> FetchRequest {
         replica_directory_id: fetch.replica.directory_id,
         high_watermark: fetch.high_watermark,
     };
-    let (topic, topic_id) = (TOPIC.0.to_owned(), TOPIC.1);
+    let topic = TOPIC.0.to_owned();
+    let topic_id = TOPIC.1;
     FetchRequest {
         cluster_id,
         replica_id,
@@ -189,83 +191,98 @@ fn write_fetch(cluster_id: Option<String>, fetch: &Fetch) -> FetchRequest {
 /// Converts a Kafka protocol message to a request.
 ///
 /// An error is the response's top-level error: the request is for another cluster or another log.
-#[expect(clippy::too_many_lines, reason = "one arm for each message")]
 pub fn read(cluster_id: &str, message: Message) -> Result<Request, ErrorCode> {
-    let is_ours = |id: &Option<String>| match id {
+    let check_cluster = |id: &Option<String>| match id {
         Some(id) if id != cluster_id => Err(ErrorCode::InconsistentClusterId),
         Some(_) | None => Ok(()),
     };
+
     match message {
         Message::Vote(VoteRequest { cluster_id, voter_id, topics }) => {
-            is_ours(&cluster_id)?;
-            let part = only(topics, |it| (it.topic_name == TOPIC.0, it.partitions))?;
+            check_cluster(&cluster_id)?;
+            let partition =
+                only_partition(topics, |topic| (topic.topic_name == TOPIC.0, topic.partitions))?;
             Ok(Request::Vote {
-                receiver: receiver(voter_id, part.voter_directory_id),
-                candidate: key(part.replica_id, part.replica_directory_id),
-                epoch: part.replica_epoch,
-                last: LogEnd { epoch: part.last_offset_epoch, offset: part.last_offset },
-                kind: if part.pre_vote { VoteKind::Pre } else { VoteKind::Standard },
+                receiver: receiver(voter_id, partition.voter_directory_id),
+                candidate: key(partition.replica_id, partition.replica_directory_id),
+                epoch: partition.replica_epoch,
+                last: LogEnd { epoch: partition.last_offset_epoch, offset: partition.last_offset },
+                kind: if partition.pre_vote { VoteKind::Pre } else { VoteKind::Standard },
             })
         }
         Message::BeginQuorumEpoch(body) => {
-            is_ours(&body.cluster_id)?;
-            let part = only(body.topics, |it| (it.topic_name == TOPIC.0, it.partitions))?;
+            check_cluster(&body.cluster_id)?;
+            let partition = only_partition(body.topics, |topic| {
+                (topic.topic_name == TOPIC.0, topic.partitions)
+            })?;
             let endpoint = body.leader_endpoints.into_iter().next();
             Ok(Request::BeginEpoch {
-                receiver: receiver(body.voter_id, part.voter_directory_id),
-                leader: BrokerId(part.leader_id),
-                epoch: part.leader_epoch,
+                receiver: receiver(body.voter_id, partition.voter_directory_id),
+                leader: BrokerId(partition.leader_id),
+                epoch: partition.leader_epoch,
                 address: endpoint.map(|LeaderEndpoint { host, port, .. }| Address { host, port }),
             })
         }
         Message::EndQuorumEpoch(body) => {
-            is_ours(&body.cluster_id)?;
-            let part = only(body.topics, |it| (it.topic_name == TOPIC.0, it.partitions))?;
-            let candidates = part.preferred_candidates.into_iter();
-            let candidates = candidates.map(|it| key(it.candidate_id, it.candidate_directory_id));
+            check_cluster(&body.cluster_id)?;
+            let partition = only_partition(body.topics, |topic| {
+                (topic.topic_name == TOPIC.0, topic.partitions)
+            })?;
+            let candidates = partition.preferred_candidates.into_iter();
+            let candidates =
+                candidates.map(|replica| key(replica.candidate_id, replica.candidate_directory_id));
             let mut successors: Vec<VoterKey> = candidates.collect();
             if successors.is_empty() {
-                let ids = part.preferred_successors.into_iter();
+                let ids = partition.preferred_successors.into_iter();
                 successors = ids.map(|id| key(id, Uuid::ZERO)).collect();
             }
-            let (leader, epoch) = (BrokerId(part.leader_id), part.leader_epoch);
+            let leader = BrokerId(partition.leader_id);
+            let epoch = partition.leader_epoch;
             Ok(Request::EndEpoch { leader, epoch, successors })
         }
         Message::Fetch(body) => {
-            is_ours(&body.cluster_id)?;
+            check_cluster(&body.cluster_id)?;
+            // The version determines which of the two fields has the id. The other is -1.
             let id = body.replica_id.max(body.replica_state.replica_id);
+            // A negative wait time means no wait.
             let wait_ms = u64::try_from(body.max_wait_ms).unwrap_or(0);
-            let part = only(body.topics, |it| {
-                (it.topic == TOPIC.0 || it.topic_id == TOPIC.1, it.partitions)
+            let partition = only_partition(body.topics, |topic| {
+                (topic.topic == TOPIC.0 || topic.topic_id == TOPIC.1, topic.partitions)
             })?;
             Ok(Request::Fetch(Fetch {
-                replica: key(id, part.replica_directory_id),
-                epoch: part.current_leader_epoch,
-                last: LogEnd { epoch: part.last_fetched_epoch, offset: part.fetch_offset },
-                high_watermark: part.high_watermark,
+                replica: key(id, partition.replica_directory_id),
+                epoch: partition.current_leader_epoch,
+                last: LogEnd {
+                    epoch: partition.last_fetched_epoch,
+                    offset: partition.fetch_offset,
+                },
+                high_watermark: partition.high_watermark,
                 wait_ms,
             }))
         }
         Message::FetchSnapshot(body) => {
-            is_ours(&body.cluster_id)?;
-            let part = only(body.topics, |it| (it.name == TOPIC.0, it.partitions))?;
-            let SnapshotId { end_offset: offset, epoch } = part.snapshot_id;
+            check_cluster(&body.cluster_id)?;
+            let partition =
+                only_partition(body.topics, |topic| (topic.name == TOPIC.0, topic.partitions))?;
+            let SnapshotId { end_offset: offset, epoch } = partition.snapshot_id;
             Ok(Request::FetchSnapshot {
-                replica: key(body.replica_id, part.replica_directory_id),
-                epoch: part.current_leader_epoch,
+                replica: key(body.replica_id, partition.replica_directory_id),
+                epoch: partition.current_leader_epoch,
                 snapshot: LogEnd { epoch, offset },
                 // A negative position is out of range too.
-                position: u64::try_from(part.position).unwrap_or(u64::MAX),
+                position: u64::try_from(partition.position).unwrap_or(u64::MAX),
                 bytes_max: u32::try_from(body.max_bytes).unwrap_or(0),
             })
         }
         Message::AddRaftVoter(body) => {
-            is_ours(&body.cluster_id)?;
+            check_cluster(&body.cluster_id)?;
             let listeners = body.listeners.into_iter();
             let voter = Voter {
                 id: BrokerId(body.voter_id),
                 directory_id: body.voter_directory_id,
-                endpoints: listeners.map(|it| (it.name, it.host, it.port)).collect(),
+                endpoints: listeners
+                    .map(|listener| (listener.name, listener.host, listener.port))
+                    .collect(),
                 // The leader gets the actual range with ApiVersions.
                 kraft_versions: (0, 1),
             };
@@ -273,17 +290,19 @@ pub fn read(cluster_id: &str, message: Message) -> Result<Request, ErrorCode> {
             Ok(Request::AddVoter { voter, ack })
         }
         Message::RemoveRaftVoter(body) => {
-            is_ours(&body.cluster_id)?;
+            check_cluster(&body.cluster_id)?;
             Ok(Request::RemoveVoter(key(body.voter_id, body.voter_directory_id)))
         }
         Message::UpdateRaftVoter(body) => {
-            is_ours(&body.cluster_id)?;
+            check_cluster(&body.cluster_id)?;
             let listeners = body.listeners.into_iter();
             let feature = body.kraft_version_feature;
             let voter = Voter {
                 id: BrokerId(body.voter_id),
                 directory_id: body.voter_directory_id,
-                endpoints: listeners.map(|it| (it.name, it.host, it.port)).collect(),
+                endpoints: listeners
+                    .map(|listener| (listener.name, listener.host, listener.port))
+                    .collect(),
                 kraft_versions: (feature.min_supported_version, feature.max_supported_version),
             };
             Ok(Request::UpdateVoter { epoch: body.current_leader_epoch, voter })
@@ -297,12 +316,16 @@ fn receiver(id: i32, directory_id: Uuid) -> Option<VoterKey> {
 }
 
 /// Returns the request's only partition, or an error unless it names exactly one of the metadata
-/// topic.
-fn only<T, P>(topics: Vec<T>, split: impl Fn(T) -> (bool, Vec<P>)) -> Result<P, ErrorCode> {
+/// topic. `split` returns whether a topic is the metadata topic, and its partitions.
+fn only_partition<T, P>(
+    topics: Vec<T>,
+    split: impl Fn(T) -> (bool, Vec<P>),
+) -> Result<P, ErrorCode> {
     let mut topics = topics.into_iter().map(split);
     let (Some((true, partitions)), None) = (topics.next(), topics.next()) else {
         return Err(ErrorCode::InvalidRequest);
     };
+
     let mut partitions = partitions.into_iter();
     match (partitions.next(), partitions.next()) {
         (Some(partition), None) => Ok(partition),

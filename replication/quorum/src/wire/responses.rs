@@ -23,9 +23,10 @@ use millrace_net::messages::update_raft_voter::{
 };
 use millrace_net::messages::vote::{self, VoteRequest, VoteResponse};
 use millrace_net::{ApiKey, ErrorCode, header::read_response};
+use millrace_replication::BrokerId;
 use millrace_wire::{WireError, Writer};
 
-use super::{TOPIC, error_code, known};
+use super::{TOPIC, error_code, fault};
 use crate::message::{Address, Known, LogEnd, Response, ResponseBody};
 use crate::records;
 
@@ -41,7 +42,8 @@ pub struct Content {
     pub size: u64,
 }
 
-struct Said {
+/// A response's error and leader, in the representation of the Kafka protocol.
+struct WireStatus {
     error_code: i16,
     leader_id: i32,
     leader_epoch: i32,
@@ -53,69 +55,77 @@ struct Said {
 pub fn write(
     writer: &mut Writer,
     (key, version): (ApiKey, i16),
-    (known, response): (&Known, &Response),
+    (status, response): (&Known, &Response),
     content: Content,
 ) {
-    let leader_id = known.leader.map_or(-1, |id| id.0);
-    let address = known.address.clone();
-    let said = Said {
-        error_code: error_code(known.fault).code(),
+    let leader_id = status.leader.map_or(-1, |id| id.0);
+    let address = status.address.clone();
+    let status = WireStatus {
+        error_code: error_code(status.fault).code(),
         leader_id,
-        leader_epoch: known.epoch,
+        leader_epoch: status.epoch,
         node: address.map(|Address { host, port }| (leader_id, host, port)),
     };
+
     match response {
-        Response::Vote { granted } => write_vote(writer, version, said, *granted),
-        Response::Piece { snapshot, position, .. } => {
-            write_piece(writer, version, said, (*snapshot, *position, content));
+        Response::Vote { granted } => write_vote(writer, version, status, *granted),
+        Response::Chunk { snapshot, position, .. } => {
+            write_chunk(writer, version, status, *snapshot, *position, content);
         }
         Response::Diverging(_) | Response::Snapshot(_) | Response::Records { .. } => {
-            write_fetch(writer, version, said, response, content.bytes);
+            write_fetch(writer, version, status, response, content.bytes);
         }
-        Response::Nothing => write_rest(writer, (key, version), said),
+        Response::Nothing => write_without_payload(writer, key, version, status),
     }
 }
 
-fn write_vote(writer: &mut Writer, version: i16, said: Said, vote_granted: bool) {
+fn write_vote(writer: &mut Writer, version: i16, status: WireStatus, vote_granted: bool) {
     let partition = vote::ResponsePartitionData {
         partition_index: 0,
-        error_code: said.error_code,
-        leader_id: said.leader_id,
-        leader_epoch: said.leader_epoch,
+        error_code: status.error_code,
+        leader_id: status.leader_id,
+        leader_epoch: status.leader_epoch,
         vote_granted,
     };
-    let node = said.node.map(|(node_id, host, port)| vote::NodeEndpoint { node_id, host, port });
+
+    let node = status.node.map(|(node_id, host, port)| vote::NodeEndpoint { node_id, host, port });
     let topic_name = TOPIC.0.to_owned();
     let topics = vec![vote::ResponseTopicData { topic_name, partitions: vec![partition] }];
     let node_endpoints = node.into_iter().collect();
     VoteResponse { error_code: 0, topics, node_endpoints }.encode(writer, version);
 }
 
-fn write_piece(
+fn write_chunk(
     writer: &mut Writer,
     version: i16,
-    said: Said,
-    (snapshot, position, content): (LogEnd, u64, Content),
+    status: WireStatus,
+    snapshot: LogEnd,
+    position: u64,
+    content: Content,
 ) {
     let partition = ResponsePartitionSnapshot {
         index: 0,
-        error_code: said.error_code,
+        error_code: status.error_code,
         snapshot_id: fetch_snapshot::SnapshotId {
             end_offset: snapshot.offset,
             epoch: snapshot.epoch,
         },
         current_leader: fetch_snapshot::LeaderIdAndEpoch {
-            leader_id: said.leader_id,
-            leader_epoch: said.leader_epoch,
+            leader_id: status.leader_id,
+            leader_epoch: status.leader_epoch,
         },
         size: i64::try_from(content.size).unwrap_or(i64::MAX),
+        // A rejected request's position may be out of range.
         position: i64::try_from(position).unwrap_or(i64::MAX),
         unaligned_records: content.bytes,
     };
+
     let name = TOPIC.0.to_owned();
-    let node = said.node;
-    let node =
-        node.map(|(node_id, host, port)| fetch_snapshot::NodeEndpoint { node_id, host, port });
+    let node = status.node.map(|(node_id, host, port)| fetch_snapshot::NodeEndpoint {
+        node_id,
+        host,
+        port,
+    });
     let response = FetchSnapshotResponse {
         topics: vec![ResponseTopicSnapshot { name, partitions: vec![partition] }],
         node_endpoints: node.into_iter().collect(),
@@ -124,13 +134,19 @@ fn write_piece(
     response.encode(writer, version);
 }
 
-fn write_fetch(writer: &mut Writer, version: i16, said: Said, reply: &Response, records: Bytes) {
+fn write_fetch(
+    writer: &mut Writer,
+    version: i16,
+    status: WireStatus,
+    reply: &Response,
+    records: Bytes,
+) {
     let mut data = PartitionData {
-        error_code: said.error_code,
+        error_code: status.error_code,
         high_watermark: -1,
         current_leader: LeaderIdAndEpoch {
-            leader_id: said.leader_id,
-            leader_epoch: said.leader_epoch,
+            leader_id: status.leader_id,
+            leader_epoch: status.leader_epoch,
         },
         records: Some(records),
         ..PartitionData::default()
@@ -143,36 +159,37 @@ fn write_fetch(writer: &mut Writer, version: i16, said: Said, reply: &Response, 
             data.snapshot_id = SnapshotId { end_offset: *offset, epoch: *epoch };
         }
         Response::Records { high_watermark, .. } => data.high_watermark = *high_watermark,
-        Response::Vote { .. } | Response::Piece { .. } | Response::Nothing => {}
+        Response::Vote { .. } | Response::Chunk { .. } | Response::Nothing => {}
     }
+
     let node = |(node_id, host, port)| {
         let port = i32::from(port);
         NodeEndpoint { node_id, host, port, rack: None }
     };
-    let (topic, topic_id) = (TOPIC.0.to_owned(), TOPIC.1);
+    let topic = TOPIC.0.to_owned();
+    let topic_id = TOPIC.1;
     let response = FetchResponse {
         responses: vec![FetchableTopicResponse { topic, topic_id, partitions: vec![data] }],
-        node_endpoints: said.node.map(node).into_iter().collect(),
+        node_endpoints: status.node.map(node).into_iter().collect(),
         ..FetchResponse::default()
     };
     response.encode(writer, version);
 }
 
 /// Encodes a response without a payload, including an error response of any API.
-fn write_rest(writer: &mut Writer, (key, version): (ApiKey, i16), said: Said) {
+fn write_without_payload(writer: &mut Writer, key: ApiKey, version: i16, status: WireStatus) {
     let topic_name = TOPIC.0.to_owned();
-    let Said { error_code, leader_id, leader_epoch, node } = said;
+    let WireStatus { error_code, leader_id, leader_epoch, .. } = status;
+
     #[expect(clippy::wildcard_enum_match_arm, reason = "the keys are Kafka's")]
     match key {
-        ApiKey::Vote => {
-            let said = Said { error_code, leader_id, leader_epoch, node };
-            write_vote(writer, version, said, false);
-        }
+        ApiKey::Vote => write_vote(writer, version, status, false),
         ApiKey::BeginQuorumEpoch => {
             use begin_quorum_epoch::{NodeEndpoint, ResponsePartitionData, ResponseTopicData};
             let partition =
                 ResponsePartitionData { partition_index: 0, error_code, leader_id, leader_epoch };
-            let node = node.map(|(node_id, host, port)| NodeEndpoint { node_id, host, port });
+            let node =
+                status.node.map(|(node_id, host, port)| NodeEndpoint { node_id, host, port });
             let topics = vec![ResponseTopicData { topic_name, partitions: vec![partition] }];
             let node_endpoints = node.into_iter().collect();
             BeginQuorumEpochResponse { error_code: 0, topics, node_endpoints }
@@ -182,19 +199,16 @@ fn write_rest(writer: &mut Writer, (key, version): (ApiKey, i16), said: Said) {
             use end_quorum_epoch::{NodeEndpoint, ResponsePartitionData, ResponseTopicData};
             let partition =
                 ResponsePartitionData { partition_index: 0, error_code, leader_id, leader_epoch };
-            let node = node.map(|(node_id, host, port)| NodeEndpoint { node_id, host, port });
+            let node =
+                status.node.map(|(node_id, host, port)| NodeEndpoint { node_id, host, port });
             let topics = vec![ResponseTopicData { topic_name, partitions: vec![partition] }];
             let node_endpoints = node.into_iter().collect();
             EndQuorumEpochResponse { error_code: 0, topics, node_endpoints }
                 .encode(writer, version);
         }
-        ApiKey::Fetch => {
-            let said = Said { error_code, leader_id, leader_epoch, node };
-            write_fetch(writer, version, said, &Response::Nothing, Bytes::new());
-        }
+        ApiKey::Fetch => write_fetch(writer, version, status, &Response::Nothing, Bytes::new()),
         ApiKey::FetchSnapshot => {
-            let said = Said { error_code, leader_id, leader_epoch, node };
-            write_piece(writer, version, said, (LogEnd::default(), 0, Content::default()));
+            write_chunk(writer, version, status, LogEnd::default(), 0, Content::default());
         }
         ApiKey::AddRaftVoter => {
             let response = AddRaftVoterResponse { error_code, ..AddRaftVoterResponse::default() };
@@ -206,7 +220,7 @@ fn write_rest(writer: &mut Writer, (key, version): (ApiKey, i16), said: Said) {
             response.encode(writer, version);
         }
         ApiKey::UpdateRaftVoter => {
-            let (_, host, port) = node.unwrap_or_default();
+            let (_, host, port) = status.node.unwrap_or_default();
             let port = i32::from(port);
             let current_leader = CurrentLeader { leader_id, leader_epoch, host, port };
             UpdateRaftVoterResponse { throttle_time_ms: 0, error_code, current_leader }
@@ -216,9 +230,30 @@ fn write_rest(writer: &mut Writer, (key, version): (ApiKey, i16), said: Said) {
     }
 }
 
+/// Extracts the error and the leader from a response's fields. `nodes` are the ids, hosts and ports
+/// of the endpoints in the response.
+fn read_status(
+    top_level_error: i16,
+    partition_error: i16,
+    leader_id: i32,
+    epoch: i32,
+    mut nodes: impl Iterator<Item = (i32, String, u16)>,
+) -> Known {
+    if top_level_error != 0 {
+        // With a top-level error, the other fields are meaningless.
+        return Known { fault: fault(top_level_error), epoch: -1, leader: None, address: None };
+    }
+
+    let leader = (leader_id >= 0).then_some(BrokerId(leader_id));
+    let endpoint = nodes.find(|(id, ..)| leader == Some(BrokerId(*id)));
+    let address = endpoint.map(|(_, host, port)| Address { host, port });
+    Known { fault: fault(partition_error), epoch, leader, address }
+}
+
 /// Builds a response that has only an error code.
-fn of_error(code: ErrorCode) -> (Known, ResponseBody) {
-    (known((code.code(), 0), (-1, -1), std::iter::empty()), ResponseBody::Nothing)
+fn error_response(code: ErrorCode) -> (Known, ResponseBody) {
+    let status = Known { fault: fault(code.code()), epoch: -1, leader: None, address: None };
+    (status, ResponseBody::Nothing)
 }
 
 /// Decodes the response to a request with API `key` and `version`. `frame` excludes the length
@@ -231,60 +266,81 @@ pub fn read(
     Ok(match key {
         ApiKey::Vote => {
             let (_, body) = read_response::<VoteRequest>(frame, version)?;
-            let nodes = body.node_endpoints.into_iter().map(|it| (it.node_id, it.host, it.port));
-            let Some(part) = first(body.topics, |topic| topic.partitions) else {
-                return Ok(of_error(refused(body.error_code)));
+            let nodes =
+                body.node_endpoints.into_iter().map(|node| (node.node_id, node.host, node.port));
+            let Some(partition) = first_partition(body.topics, |topic| topic.partitions) else {
+                return Ok(error_response(missing_partition_error(body.error_code)));
             };
-            let errors = (body.error_code, part.error_code);
-            let known = known(errors, (part.leader_id, part.leader_epoch), nodes);
-            (known, ResponseBody::Vote { granted: part.vote_granted })
+
+            let status = read_status(
+                body.error_code,
+                partition.error_code,
+                partition.leader_id,
+                partition.leader_epoch,
+                nodes,
+            );
+            (status, ResponseBody::Vote { granted: partition.vote_granted })
         }
         ApiKey::BeginQuorumEpoch => {
             let (_, body) = read_response::<BeginQuorumEpochRequest>(frame, version)?;
-            let nodes = body.node_endpoints.into_iter().map(|it| (it.node_id, it.host, it.port));
-            let Some(part) = first(body.topics, |topic| topic.partitions) else {
-                return Ok(of_error(refused(body.error_code)));
+            let nodes =
+                body.node_endpoints.into_iter().map(|node| (node.node_id, node.host, node.port));
+            let Some(partition) = first_partition(body.topics, |topic| topic.partitions) else {
+                return Ok(error_response(missing_partition_error(body.error_code)));
             };
-            let errors = (body.error_code, part.error_code);
-            let known = known(errors, (part.leader_id, part.leader_epoch), nodes);
-            (known, ResponseBody::Nothing)
+
+            let status = read_status(
+                body.error_code,
+                partition.error_code,
+                partition.leader_id,
+                partition.leader_epoch,
+                nodes,
+            );
+            (status, ResponseBody::Nothing)
         }
         ApiKey::EndQuorumEpoch => {
             let (_, body) = read_response::<EndQuorumEpochRequest>(frame, version)?;
-            let nodes = body.node_endpoints.into_iter().map(|it| (it.node_id, it.host, it.port));
-            let Some(part) = first(body.topics, |topic| topic.partitions) else {
-                return Ok(of_error(refused(body.error_code)));
+            let nodes =
+                body.node_endpoints.into_iter().map(|node| (node.node_id, node.host, node.port));
+            let Some(partition) = first_partition(body.topics, |topic| topic.partitions) else {
+                return Ok(error_response(missing_partition_error(body.error_code)));
             };
-            let errors = (body.error_code, part.error_code);
-            let known = known(errors, (part.leader_id, part.leader_epoch), nodes);
-            (known, ResponseBody::Nothing)
+
+            let status = read_status(
+                body.error_code,
+                partition.error_code,
+                partition.leader_id,
+                partition.leader_epoch,
+                nodes,
+            );
+            (status, ResponseBody::Nothing)
         }
         ApiKey::Fetch => read_fetch(read_response::<FetchRequest>(frame, version)?.1),
         ApiKey::FetchSnapshot => {
-            read_piece(read_response::<FetchSnapshotRequest>(frame, version)?.1)
+            read_chunk(read_response::<FetchSnapshotRequest>(frame, version)?.1)
         }
         ApiKey::AddRaftVoter => {
             let (_, body) = read_response::<AddRaftVoterRequest>(frame, version)?;
-            of_error(code(body.error_code))
+            error_response(code(body.error_code))
         }
         ApiKey::RemoveRaftVoter => {
             let (_, body) = read_response::<RemoveRaftVoterRequest>(frame, version)?;
-            of_error(code(body.error_code))
+            error_response(code(body.error_code))
         }
         ApiKey::UpdateRaftVoter => {
             let (_, body) = read_response::<UpdateRaftVoterRequest>(frame, version)?;
             let CurrentLeader { leader_id, leader_epoch, host, port } = body.current_leader;
             let node = u16::try_from(port).ok().filter(|port| *port > 0);
             let node = node.map(|port| (leader_id, host, port)).into_iter();
-            let known = known((0, body.error_code), (leader_id, leader_epoch), node);
-            (known, ResponseBody::Nothing)
+            let status = read_status(0, body.error_code, leader_id, leader_epoch, node);
+            (status, ResponseBody::Nothing)
         }
         ApiKey::ApiVersions => {
             let (_, body) = read_response::<ApiVersionsRequest>(frame, version)?;
             let mut features = body.supported_features.into_iter();
             let level = features.find(|feature| feature.name == KRAFT_VERSION);
             let level = level.map(|feature| (feature.min_version, feature.max_version));
-            (of_error(code(body.error_code)).0, ResponseBody::Versions(level))
+            (error_response(code(body.error_code)).0, ResponseBody::Versions(level))
         }
         _ => return Err(WireError::Invalid("the response is not for a quorum API")),
     })
@@ -292,43 +348,50 @@ pub fn read(
 
 fn read_fetch(body: FetchResponse) -> (Known, ResponseBody) {
     let nodes = body.node_endpoints.into_iter();
-    let nodes = nodes.map(|it| (it.node_id, it.host, u16::try_from(it.port).unwrap_or(0)));
-    let Some(part) = first(body.responses, |topic| topic.partitions) else {
-        return of_error(refused(body.error_code));
+    // An invalid port becomes 0, to which no connection succeeds.
+    let nodes = nodes.map(|node| (node.node_id, node.host, u16::try_from(node.port).unwrap_or(0)));
+    let Some(partition) = first_partition(body.responses, |topic| topic.partitions) else {
+        return error_response(missing_partition_error(body.error_code));
     };
-    let leader = (part.current_leader.leader_id, part.current_leader.leader_epoch);
-    let known = known((body.error_code, part.error_code), leader, nodes);
-    let (parted, snapshot) = (part.diverging_epoch, part.snapshot_id);
-    let responded = if known.fault.is_some() {
+
+    let LeaderIdAndEpoch { leader_id, leader_epoch } = partition.current_leader;
+    let status = read_status(body.error_code, partition.error_code, leader_id, leader_epoch, nodes);
+
+    let diverging = partition.diverging_epoch;
+    let snapshot = partition.snapshot_id;
+    let response = if status.fault.is_some() {
         ResponseBody::Nothing
-    } else if parted.end_offset >= 0 {
-        ResponseBody::Diverging(LogEnd { epoch: parted.epoch, offset: parted.end_offset })
+    } else if diverging.end_offset >= 0 {
+        ResponseBody::Diverging(LogEnd { epoch: diverging.epoch, offset: diverging.end_offset })
     } else if snapshot.end_offset >= 0 {
         ResponseBody::Snapshot(LogEnd { epoch: snapshot.epoch, offset: snapshot.end_offset })
     } else {
-        let batches = records::read(&part.records.unwrap_or_default());
-        ResponseBody::Records { batches, high_watermark: part.high_watermark }
+        let batches = records::read(&partition.records.unwrap_or_default());
+        ResponseBody::Records { batches, high_watermark: partition.high_watermark }
     };
-    (known, responded)
+    (status, response)
 }
 
-fn read_piece(body: FetchSnapshotResponse) -> (Known, ResponseBody) {
-    let nodes = body.node_endpoints.into_iter().map(|it| (it.node_id, it.host, it.port));
-    let Some(part) = first(body.topics, |topic| topic.partitions) else {
-        return of_error(refused(body.error_code));
+fn read_chunk(body: FetchSnapshotResponse) -> (Known, ResponseBody) {
+    let nodes = body.node_endpoints.into_iter().map(|node| (node.node_id, node.host, node.port));
+    let Some(partition) = first_partition(body.topics, |topic| topic.partitions) else {
+        return error_response(missing_partition_error(body.error_code));
     };
-    let leader = (part.current_leader.leader_id, part.current_leader.leader_epoch);
-    let known = known((body.error_code, part.error_code), leader, nodes);
-    let responded = ResponseBody::Piece {
-        size: u64::try_from(part.size).unwrap_or(0),
-        position: u64::try_from(part.position).unwrap_or(0),
-        bytes: part.unaligned_records,
+
+    let fetch_snapshot::LeaderIdAndEpoch { leader_id, leader_epoch } = partition.current_leader;
+    let status = read_status(body.error_code, partition.error_code, leader_id, leader_epoch, nodes);
+
+    // Only a faulty peer sends negative values. A snapshot is verified before it is loaded.
+    let response = ResponseBody::Chunk {
+        size: u64::try_from(partition.size).unwrap_or(0),
+        position: u64::try_from(partition.position).unwrap_or(0),
+        bytes: partition.unaligned_records,
     };
-    (known, responded)
+    (status, response)
 }
 
 /// The first partition of the first topic.
-fn first<T, P>(topics: Vec<T>, partitions: impl Fn(T) -> Vec<P>) -> Option<P> {
+fn first_partition<T, P>(topics: Vec<T>, partitions: impl Fn(T) -> Vec<P>) -> Option<P> {
     partitions(topics.into_iter().next()?).into_iter().next()
 }
 
@@ -338,6 +401,6 @@ fn code(code: i16) -> ErrorCode {
 
 /// Returns the error for a response that lacks its partition. Such a response fails even if its
 /// error code is 0.
-fn refused(error_code: i16) -> ErrorCode {
+fn missing_partition_error(error_code: i16) -> ErrorCode {
     if error_code == 0 { ErrorCode::UnknownServerError } else { code(error_code) }
 }

@@ -10,7 +10,9 @@ use millrace_wire::{Reader, Writer};
 use super::requests::{self, Message};
 use super::responses::{self, Content};
 use super::*;
-use crate::message::{Ack, Control, Fetch, LogEnd, Request, Response, ResponseBody, VoteKind};
+use crate::message::{
+    Ack, Address, Control, Fetch, Known, LogEnd, Request, Response, ResponseBody, VoteKind,
+};
 use crate::records;
 
 const CLUSTER: &str = "a-cluster";
@@ -28,30 +30,33 @@ fn address() -> Option<Address> {
     Some(Address { host: "host2".to_owned(), port: 9093 })
 }
 
-/// Over the wire and back, in the newest version.
-fn sent(message: Message) -> Message {
-    fn again<M: millrace_net::Message>(message: &M) -> M {
+/// Encodes and decodes a message in its newest version.
+fn round_trip_request(message: Message) -> Message {
+    fn round_trip<M: millrace_net::Message>(message: &M) -> M {
         let mut writer = Writer::new();
         message.encode(&mut writer, M::VERSION_MAX);
         M::decode(&mut Reader::new(writer.as_slice()), M::VERSION_MAX).unwrap()
     }
+
     match message {
-        Message::Vote(body) => Message::Vote(again(&body)),
-        Message::BeginQuorumEpoch(body) => Message::BeginQuorumEpoch(again(&body)),
-        Message::EndQuorumEpoch(body) => Message::EndQuorumEpoch(again(&body)),
-        Message::Fetch(body) => Message::Fetch(again(&body)),
-        Message::FetchSnapshot(body) => Message::FetchSnapshot(again(&body)),
-        Message::AddRaftVoter(body) => Message::AddRaftVoter(again(&body)),
-        Message::RemoveRaftVoter(body) => Message::RemoveRaftVoter(again(&body)),
-        Message::UpdateRaftVoter(body) => Message::UpdateRaftVoter(again(&body)),
-        Message::ApiVersions(body) => Message::ApiVersions(again(&body)),
+        Message::Vote(body) => Message::Vote(round_trip(&body)),
+        Message::BeginQuorumEpoch(body) => Message::BeginQuorumEpoch(round_trip(&body)),
+        Message::EndQuorumEpoch(body) => Message::EndQuorumEpoch(round_trip(&body)),
+        Message::Fetch(body) => Message::Fetch(round_trip(&body)),
+        Message::FetchSnapshot(body) => Message::FetchSnapshot(round_trip(&body)),
+        Message::AddRaftVoter(body) => Message::AddRaftVoter(round_trip(&body)),
+        Message::RemoveRaftVoter(body) => Message::RemoveRaftVoter(round_trip(&body)),
+        Message::UpdateRaftVoter(body) => Message::UpdateRaftVoter(round_trip(&body)),
+        Message::ApiVersions(body) => Message::ApiVersions(round_trip(&body)),
     }
 }
 
 fn requests() -> Vec<Request> {
-    let (me, other) = (key(1, Uuid(71)), key(2, Uuid(72)));
+    let me = key(1, Uuid(71));
+    let other = key(2, Uuid(72));
     let last = LogEnd { epoch: 4, offset: 77 };
     let fetch = Fetch { replica: me, epoch: 5, last, high_watermark: 70, wait_ms: 500 };
+
     vec![
         Request::Vote {
             receiver: Some(other),
@@ -79,45 +84,47 @@ fn requests() -> Vec<Request> {
 }
 
 #[test]
-fn requests_arrive_as_what_they_were() {
+fn requests_round_trip() {
     for request in requests() {
-        let message = sent(requests::write(CLUSTER, "CONTROLLER", request.clone()));
+        let message = round_trip_request(requests::write(CLUSTER, "CONTROLLER", request.clone()));
         assert_eq!(requests::read(CLUSTER, message), Ok(request));
     }
 }
 
 #[test]
-fn requests_of_others_are_told_apart() {
+fn requests_for_another_cluster_or_topic_are_rejected() {
     let write = |request| requests::write(CLUSTER, "CONTROLLER", request);
     for request in requests() {
-        let is_greeting = request == Request::Versions;
+        let is_api_versions = request == Request::Versions;
         let read = requests::read("another", write(request));
-        assert_eq!(read.err(), (!is_greeting).then_some(ErrorCode::InconsistentClusterId));
+        assert_eq!(read.err(), (!is_api_versions).then_some(ErrorCode::InconsistentClusterId));
     }
+
     let Message::Vote(mut vote) = write(requests().remove(0)) else { panic!("a Vote") };
     vote.topics[0].topic_name = "topic".to_owned();
     assert_eq!(requests::read(CLUSTER, Message::Vote(vote)), Err(ErrorCode::InvalidRequest));
 }
 
-fn responded(
-    (key, version): (ApiKey, i16),
-    known: &Known,
+fn round_trip_response(
+    key: ApiKey,
+    version: i16,
+    status: &Known,
     response: &Response,
     content: Content,
 ) -> (Known, ResponseBody) {
     let mut writer = begin_response(key, version, 9);
-    responses::write(&mut writer, (key, version), (known, response), content);
+    responses::write(&mut writer, (key, version), (status, response), content);
     let frame = finish_frame(writer);
     responses::read(&frame[4..], (key, version)).unwrap()
 }
 
 #[test]
-fn answers_arrive_as_what_they_were() {
-    let known = Known { fault: None, epoch: 5, leader: Some(BrokerId(2)), address: address() };
+fn responses_round_trip() {
+    let status = Known { fault: None, epoch: 5, leader: Some(BrokerId(2)), address: address() };
     let end = LogEnd { epoch: 3, offset: 40 };
     let controls = [Control::KraftVersion(1), Control::Voters(vec![voter(1)])];
     let batch = records::write(WallMs(1), &controls).bytes;
-    let piece = Bytes::from_static(b"a piece");
+    let chunk = Bytes::from_static(b"a piece");
     let cases = [
         (ApiKey::Vote, Response::Vote { granted: true }, ResponseBody::Vote { granted: true }),
         (ApiKey::BeginQuorumEpoch, Response::Nothing, ResponseBody::Nothing),
@@ -131,18 +138,26 @@ fn answers_arrive_as_what_they_were() {
         ),
         (
             ApiKey::FetchSnapshot,
-            Response::Piece { snapshot: end, position: 3, bytes_max: 9 },
-            ResponseBody::Piece { size: 10, position: 3, bytes: piece.clone() },
+            Response::Chunk { snapshot: end, position: 3, bytes_max: 9 },
+            ResponseBody::Chunk { size: 10, position: 3, bytes: chunk.clone() },
         ),
     ];
+
     for (key, response, expected) in cases {
-        let bytes = if key == ApiKey::Fetch { batch.clone() } else { piece.clone() };
-        let found = responded((key, version(key)), &known, &response, Content { bytes, size: 10 });
-        assert_eq!(found, (known.clone(), expected), "{key:?}");
+        let bytes = if key == ApiKey::Fetch { batch.clone() } else { chunk.clone() };
+        let decoded =
+            round_trip_response(key, version(key), &status, &response, Content { bytes, size: 10 });
+        assert_eq!(decoded, (status.clone(), expected), "{key:?}");
     }
-    let found =
-        responded((ApiKey::UpdateRaftVoter, 0), &known, &Response::Nothing, Content::default());
-    assert_eq!(found, (known, ResponseBody::Nothing));
+
+    let decoded = round_trip_response(
+        ApiKey::UpdateRaftVoter,
+        0,
+        &status,
+        &Response::Nothing,
+        Content::default(),
+    );
+    assert_eq!(decoded, (status, ResponseBody::Nothing));
 }
 
 fn version(key: ApiKey) -> i16 {
@@ -150,10 +165,10 @@ fn version(key: ApiKey) -> i16 {
 }
 
 #[test]
-fn refusals_say_who_leads_where_they_can() {
+fn error_responses_name_the_leader_if_their_api_can() {
     let fault = Some(Fault::FencedLeaderEpoch);
-    let known = Known { fault, epoch: 5, leader: Some(BrokerId(2)), address: address() };
-    let named = [
+    let status = Known { fault, epoch: 5, leader: Some(BrokerId(2)), address: address() };
+    let with_leader = [
         ApiKey::Vote,
         ApiKey::BeginQuorumEpoch,
         ApiKey::EndQuorumEpoch,
@@ -161,12 +176,15 @@ fn refusals_say_who_leads_where_they_can() {
         ApiKey::FetchSnapshot,
         ApiKey::UpdateRaftVoter,
     ];
-    for key in named {
-        let found = responded((key, version(key)), &known, &Response::Nothing, Content::default());
-        assert_eq!(found.0, known, "{key:?}");
+    for key in with_leader {
+        let decoded =
+            round_trip_response(key, version(key), &status, &Response::Nothing, Content::default());
+        assert_eq!(decoded.0, status, "{key:?}");
     }
+
     for key in [ApiKey::AddRaftVoter, ApiKey::RemoveRaftVoter] {
-        let found = responded((key, version(key)), &known, &Response::Nothing, Content::default());
-        assert_eq!((found.0.fault, found.0.epoch), (fault, -1), "{key:?}");
+        let decoded =
+            round_trip_response(key, version(key), &status, &Response::Nothing, Content::default());
+        assert_eq!((decoded.0.fault, decoded.0.epoch), (fault, -1), "{key:?}");
     }
 }

@@ -36,7 +36,7 @@ enum Process {
     Running(Box<MetadataLog>),
 }
 
-/// The state that a log makes: here, the batches themselves.
+/// The state that results from applying the log. In this test it is the batches themselves.
 #[derive(Default)]
 struct State {
     committed: BTreeMap<i64, (i64, Bytes)>,
@@ -52,21 +52,29 @@ struct Node {
     incarnation: u64,
 }
 
+/// Identifies a request by its sending process and that process's number for it.
+#[derive(Clone, Copy)]
+struct Call {
+    node: usize,
+    incarnation: u64,
+    number: u64,
+}
+
 enum Message {
-    Request { to: usize, from: (usize, u64, u64), request: Request },
-    Response { to: (usize, u64, u64), known: Known, response: ResponseBody },
-    Lost { to: (usize, u64, u64) },
+    Request { to: usize, from: Call, request: Request },
+    Response { to: Call, status: Known, response: ResponseBody },
+    Lost { to: Call },
 }
 
 struct Cluster {
     nodes: Vec<Node>,
-    /// By when they arrive.
+    /// The messages in flight, each with its arrival time.
     messages: VecDeque<(u64, Message)>,
-    tickets: BTreeMap<u64, ((usize, u64, u64), ApiKey)>,
+    tickets: BTreeMap<u64, (Call, ApiKey)>,
     last_ticket: u64,
     time: u64,
     rng: Rng,
-    /// What was called committed: offset, end, content.
+    /// The next offset and the bytes of each batch that any node has committed, by base offset.
     committed: BTreeMap<i64, (i64, Bytes)>,
     snapshots: u32,
 }
@@ -102,7 +110,7 @@ fn batch(payload: u64) -> ValidatedBatch {
     ValidatedBatch::own(builder.build().unwrap(), ProducerRules::Numbered)
 }
 
-/// All committed batches as a snapshot: between a header and a footer, as Kafka has them.
+/// Encodes all committed batches as a snapshot, between a header and a footer as in Kafka.
 fn snapshot(state: &State) -> Bytes {
     let control = |ControlRecord { key, value }| {
         let flags = BatchFlags { control: true, ..BatchFlags::default() };
@@ -110,6 +118,7 @@ fn snapshot(state: &State) -> Bytes {
         builder.append(7, Some(&key), Some(&value), &[]);
         builder.build().unwrap()
     };
+
     let header = control(control::snapshot_header(7));
     let parts = state.committed.values().map(|(_, bytes)| bytes.clone());
     let footer = control(control::snapshot_footer());
@@ -120,8 +129,10 @@ fn snapshot(state: &State) -> Bytes {
 impl State {
     fn load(&mut self, id: LogEnd, bytes: &Bytes) {
         let mut batches = millrace_quorum::records::read(bytes);
+        // The header and the footer are not part of the state.
         batches.remove(0);
         batches.pop();
+
         self.committed.clear();
         self.end = id;
         for Batch { base_offset, next_offset, bytes, .. } in batches {
@@ -143,13 +154,15 @@ impl Node {
     fn restart(&mut self, id: usize, seed: u64) {
         self.ops.clear();
         self.world.lose_power();
+
         let starting = Starting::open(spec(id as i32 + 1, seed), &mut self.ops);
         self.process = Process::Starting(Box::new(starting));
-        (self.state, self.leads) = (State::default(), None);
+        self.state = State::default();
+        self.leads = None;
         self.incarnation += 1;
     }
 
-    /// Lets the machine go on until `time`.
+    /// Runs the machine until `time`, and returns the log's events.
     fn run(&mut self, time: u64) -> Vec<Event> {
         let mut events = Vec::new();
         while self.world.time() < time {
@@ -159,6 +172,7 @@ impl Node {
                 Process::Running(log) => log.next_deadline(),
             };
             let deadline = deadline.map_or(end, |at| at.min(end));
+
             let mut completions = Vec::new();
             let now = self.world.turn(SHARD, &mut self.ops, Some(deadline), &mut completions);
             for completion in completions {
@@ -235,8 +249,9 @@ impl Cluster {
         self.time += STEP_NS;
         for id in 0..self.nodes.len() {
             let events = self.nodes[id].run(self.time);
-            self.take_in(id, events);
+            self.handle_events(id, events);
         }
+
         let messages = std::mem::take(&mut self.messages);
         for (at, message) in messages {
             if at > self.time {
@@ -252,31 +267,33 @@ impl Cluster {
         self.messages.push_back((at, message));
     }
 
-    fn take_in(&mut self, id: usize, events: Vec<Event>) {
+    fn handle_events(&mut self, id: usize, events: Vec<Event>) {
         for event in events {
             match event {
                 Event::Send { call, address, request, .. } => {
                     let to: usize = address.host.trim_start_matches('n').parse().unwrap();
-                    let from = (id, self.nodes[id].incarnation, call);
+                    let from =
+                        Call { node: id, incarnation: self.nodes[id].incarnation, number: call };
                     let request = requests::write(CLUSTER, "CONTROLLER", request);
                     let request = requests::read(CLUSTER, request).unwrap();
                     self.send(Message::Request { to: to - 1, from, request });
                 }
-                Event::Reply { ticket, known, response, content } => {
+                Event::Reply { ticket, known: status, response, content } => {
                     let Some((to, key)) = self.tickets.remove(&ticket) else { continue };
                     let api = (key, advertised(key).unwrap().max);
                     let mut writer = begin_response(key, api.1, 1);
-                    responses::write(&mut writer, api, (&known, &response), content);
+                    responses::write(&mut writer, api, (&status, &response), content);
                     let frame = finish_frame(writer);
-                    let (known, response) = responses::read(&frame[4..], api).unwrap();
-                    self.send(Message::Response { to, known, response });
+                    let (status, response) = responses::read(&frame[4..], api).unwrap();
+                    self.send(Message::Response { to, status, response });
                 }
                 Event::Loaded(end, bytes) => self.nodes[id].state.load(end, &bytes),
                 Event::Committed(Batch { base_offset, next_offset, epoch, bytes, .. }) => {
                     let content = (next_offset, bytes);
-                    let known =
+                    let expected =
                         self.committed.entry(base_offset).or_insert_with(|| content.clone());
-                    assert_eq!(*known, content, "{id} has another batch at {base_offset}");
+                    assert_eq!(*expected, content, "{id} has another batch at {base_offset}");
+
                     let state = &mut self.nodes[id].state;
                     assert_eq!(state.end.offset, base_offset, "{id} misses something");
                     state.end = LogEnd { epoch, offset: next_offset };
@@ -296,37 +313,36 @@ impl Cluster {
                 let Process::Running(log) = process else {
                     return self.send(Message::Lost { to: from });
                 };
+
                 self.last_ticket += 1;
                 self.tickets.insert(self.last_ticket, (from, api(&request).0));
                 log.on_request(world.now(), ops, (self.last_ticket, request));
             }
-            Message::Response { to: (id, incarnation, call), known, response } => {
-                let Node { process, world, ops, incarnation: current_incarnation, .. } =
-                    &mut self.nodes[id];
+            Message::Response { to, status, response } => {
+                let Node { process, world, ops, incarnation, .. } = &mut self.nodes[to.node];
                 if let Process::Running(log) = process
-                    && *current_incarnation == incarnation
+                    && *incarnation == to.incarnation
                 {
-                    log.on_response(world.now(), ops, (call, known, response));
+                    log.on_response(world.now(), ops, (to.number, status, response));
                 }
             }
-            Message::Lost { to: (id, incarnation, call) } => {
-                let Node { process, world, ops, incarnation: current_incarnation, .. } =
-                    &mut self.nodes[id];
+            Message::Lost { to } => {
+                let Node { process, world, ops, incarnation, .. } = &mut self.nodes[to.node];
                 if let Process::Running(log) = process
-                    && *current_incarnation == incarnation
+                    && *incarnation == to.incarnation
                 {
-                    log.on_lost(world.now(), ops, call);
+                    log.on_lost(world.now(), ops, to.number);
                 }
             }
         }
     }
 
-    /// Whoever leads appends something.
+    /// Appends a batch on each node that considers itself the leader.
     fn append(&mut self) {
         let payload = self.rng.below(u64::MAX);
         for Node { process, world, ops, leads, .. } in &mut self.nodes {
             if let (Process::Running(log), Some(epoch)) = (process, *leads) {
-                // It may not lead any more and not know it yet.
+                // The node may have lost its leadership since its last event.
                 let _ = log.append(world.now(), ops, (epoch, &batch(payload)));
             }
         }
@@ -344,7 +360,7 @@ impl Cluster {
 }
 
 #[test]
-fn what_is_committed_is_on_every_machine_whichever_loses_its_power() {
+fn committed_batches_survive_power_loss_on_any_node() {
     let mut committed = 0;
     for seed in 1..9 {
         let mut cluster = Cluster::new(seed);
@@ -361,9 +377,11 @@ fn what_is_committed_is_on_every_machine_whichever_loses_its_power() {
                 cluster.keep_snapshot(id);
             }
         }
+
         for _ in 0..1500 {
             cluster.step();
         }
+
         let ends: Vec<i64> = cluster.nodes.iter().map(|node| node.state.end.offset).collect();
         assert!(ends.iter().all(|end| *end == ends[0] && *end > 0), "seed {seed}: {ends:?}");
         for node in &cluster.nodes {

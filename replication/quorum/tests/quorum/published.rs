@@ -7,26 +7,26 @@
 use bytes::Bytes;
 use millrace_io::Mono;
 use millrace_quorum::{
-    Action, Batch, Config, Control, Epochs, Fetch, Found, History, Joining, Known, LogEnd, Quorum,
-    Request, Response, ResponseBody, RoleName, VoteKind, VoterKey, Voters,
+    Action, Batch, Config, Control, Epochs, Fetch, History, Joining, Known, LogEnd, Quorum,
+    Request, Response, ResponseBody, RoleName, StartupState, VoteKind, VoterKey, Voters,
 };
 use millrace_replication::BrokerId;
 use millrace_replication::control::Voter;
 use millrace_wire::Uuid;
 
-/// Node 1, on a disk that is done at once.
+/// Node 1, with a disk that completes every operation immediately.
 struct Node {
     quorum: Quorum,
     now: Mono,
-    /// What it has asked and was not answered: the call, whom, and what.
+    /// The requests without a response, each with its call id and its destination.
     requested: Vec<(u64, i32, Request)>,
     replies: Vec<(Known, Response)>,
 }
 
 impl Node {
-    fn among(count: i32) -> Self {
+    fn with_voters(count: i32) -> Self {
         let all = (1..=count).map(voter).collect();
-        let found = Found {
+        let state = StartupState {
             election: None,
             log: Epochs::new(LogEnd::default(), Vec::new(), 0),
             snapshot: None,
@@ -34,39 +34,42 @@ impl Node {
         };
         let config =
             Config { joining: Joining::ByItself, introduction_ms: 100, ..Config::new(voter(1)) };
-        let quorum = Quorum::start(Mono(0), config, 7, found);
+
+        let quorum = Quorum::start(Mono(0), config, 7, state);
         let mut node = Self { quorum, now: Mono(0), requested: Vec::new(), replies: Vec::new() };
-        node.act();
+        node.execute_actions();
         node
     }
 
-    /// Of three; it has heard from node 2, which leads epoch 1.
+    /// Returns one of three voters, which follows node 2 in epoch 1.
     fn following() -> Self {
-        let mut node = Self::among(3);
+        let mut node = Self::with_voters(3);
         let leader = BrokerId(2);
         node.request(Request::BeginEpoch { receiver: None, leader, epoch: 1, address: None });
-        node.response(2, (1, Some(2)), records(Vec::new()));
+        node.respond(2, 1, Some(2), records(Vec::new()));
         node
     }
 
-    /// Of three, in epoch 1.
+    /// Returns one of three voters, which leads epoch 1.
     fn leading() -> Self {
-        let mut node = Self::among(3);
-        node.until(RoleName::Prospective);
-        node.response(2, (0, None), ResponseBody::Vote { granted: true });
-        node.response(2, (1, None), ResponseBody::Vote { granted: true });
+        let mut node = Self::with_voters(3);
+        node.advance_until(RoleName::Prospective);
+        node.respond(2, 0, None, ResponseBody::Vote { granted: true });
+        node.respond(2, 1, None, ResponseBody::Vote { granted: true });
         assert_eq!(node.quorum.role(), RoleName::Leader);
         node
     }
 
-    fn act(&mut self) {
+    fn execute_actions(&mut self) {
         loop {
             match self.quorum.next_action() {
                 Some(Action::Store(_) | Action::TruncateTo(_)) => self.quorum.on_done(self.now),
                 Some(Action::Send { call, to, request, .. }) => {
                     self.requested.push((call, to.map_or(-1, |id| id.0), request));
                 }
-                Some(Action::Reply { known, response, .. }) => self.replies.push((known, response)),
+                Some(Action::Reply { status, response, .. }) => {
+                    self.replies.push((status, response));
+                }
                 Some(_) => {}
                 None if self.quorum.log().synced() == self.quorum.log().end() => return,
                 None => self.quorum.on_synced(self.now, self.quorum.log().end().offset),
@@ -74,16 +77,16 @@ impl Node {
         }
     }
 
-    fn pass(&mut self, ms: u64) {
+    fn advance_ms(&mut self, ms: u64) {
         self.now = self.now.plus_ms(ms);
         self.quorum.on_time(self.now);
-        self.act();
+        self.execute_actions();
     }
 
-    fn until(&mut self, role: RoleName) {
+    fn advance_until(&mut self, role: RoleName) {
         while self.quorum.role() != role {
             assert!(self.now < Mono(0).plus_ms(10_000), "it stays {:?}", self.quorum.role());
-            self.pass(10);
+            self.advance_ms(10);
         }
     }
 
@@ -91,22 +94,24 @@ impl Node {
     fn request(&mut self, request: Request) -> Option<(Known, Response)> {
         self.replies.clear();
         self.quorum.on_request(self.now, 1, request);
-        self.act();
+        self.execute_actions();
         self.replies.pop()
     }
 
-    /// Answers the last thing that a node was asked.
-    fn response(&mut self, from: i32, (epoch, leader): (i32, Option<i32>), response: ResponseBody) {
-        let at = self.requested.iter().rposition(|(_, to, _)| *to == from).expect("it was asked");
-        let known = Known { fault: None, epoch, leader: leader.map(BrokerId), address: None };
-        self.quorum.on_response(self.now, self.requested.remove(at).0, known, response);
-        self.act();
+    /// Responds to the last request to the node `from`, with that node's epoch and leader.
+    fn respond(&mut self, from: i32, epoch: i32, leader: Option<i32>, response: ResponseBody) {
+        let index =
+            self.requested.iter().rposition(|(_, to, _)| *to == from).expect("it was asked");
+        let status = Known { fault: None, epoch, leader: leader.map(BrokerId), address: None };
+        self.quorum.on_response(self.now, self.requested.remove(index).0, status, response);
+        self.execute_actions();
     }
 
     fn would_vote_for_3(&mut self, epoch: i32) -> bool {
-        let (last, kind) = (self.quorum.log().end(), VoteKind::Pre);
+        let last = self.quorum.log().end();
+        let kind = VoteKind::Pre;
         let vote = Request::Vote { receiver: None, candidate: key(3), epoch, last, kind };
-        self.request(vote).is_some_and(|(_, it)| it == Response::Vote { granted: true })
+        self.request(vote).is_some_and(|(_, response)| response == Response::Vote { granted: true })
     }
 }
 
@@ -129,13 +134,14 @@ fn first_batch(epoch: i32, controls: Vec<Control>) -> Batch {
 
 /// A broker took a new leader's old high watermark for the end of the metadata, and its newest topics for strays.
 #[test]
-fn a_new_leader_tells_no_high_watermark_until_it_has_its_own() {
+fn new_leader_reports_no_high_watermark_until_its_epoch_commits() {
     let mut node = Node::following();
     let batches = vec![first_batch(1, Vec::new())];
-    node.response(2, (1, Some(2)), ResponseBody::Records { batches, high_watermark: 1 });
-    node.until(RoleName::Prospective);
-    node.response(3, (1, None), ResponseBody::Vote { granted: true });
-    node.response(3, (2, None), ResponseBody::Vote { granted: true });
+    node.respond(2, 1, Some(2), ResponseBody::Records { batches, high_watermark: 1 });
+    node.advance_until(RoleName::Prospective);
+    node.respond(3, 1, None, ResponseBody::Vote { granted: true });
+    node.respond(3, 2, None, ResponseBody::Vote { granted: true });
+
     let last = LogEnd { epoch: 1, offset: 1 };
     let fetch = Fetch { replica: key(9), epoch: 2, last, high_watermark: -1, wait_ms: 0 };
     let (_, response) = node.request(Request::Fetch(fetch)).expect("there are records");
@@ -148,28 +154,30 @@ fn a_leader_that_may_be_deposed_gives_a_starting_broker_no_high_watermark() {
     let mut node = Node::leading();
     let last = node.quorum.log().end();
     let fetch = |node: &mut Node, id, high_watermark| {
-        node.pass(10);
+        node.advance_ms(10);
         let fetch = Fetch { replica: key(id), epoch: 1, last, high_watermark, wait_ms: 0 };
         node.request(Request::Fetch(fetch)).expect("the fetch does not wait").1
     };
-    let with = |high_watermark| Response::Records { from: last.offset, high_watermark };
-    assert_eq!(fetch(&mut node, 2, 0), with(last.offset));
+    let records_with = |high_watermark| Response::Records { from: last.offset, high_watermark };
+
+    assert_eq!(fetch(&mut node, 2, 0), records_with(last.offset));
     for _ in 0..2 {
         assert_eq!(
             fetch(&mut node, 9, -1),
-            with(-1),
+            records_with(-1),
             "no voter has fetched since the broker began"
         );
     }
+
     fetch(&mut node, 2, last.offset);
-    assert_eq!(fetch(&mut node, 9, -1), with(last.offset));
+    assert_eq!(fetch(&mut node, 9, -1), records_with(last.offset));
 }
 
 /// KAFKA-15489.
 #[test]
-fn a_leader_that_nobody_copies_gives_up() {
+fn leader_without_fetches_resigns() {
     let mut node = Node::leading();
-    node.pass(3_001);
+    node.advance_ms(3_001);
     assert_eq!(node.quorum.role(), RoleName::Resigned);
 }
 
@@ -182,66 +190,73 @@ fn a_removed_leader_finds_its_successor_before_the_election_timeout() {
             node.request(Request::Fetch(fetch));
         }
     };
+
     let mut node = Node::leading();
     replicate(&mut node);
     node.requested.clear();
+
     node.request(Request::RemoveVoter(key(1)));
     replicate(&mut node);
     assert_eq!(node.quorum.role(), RoleName::Resigned);
-    node.response(2, (1, Some(1)), ResponseBody::Nothing);
+
+    node.respond(2, 1, Some(1), ResponseBody::Nothing);
     node.requested.retain(|(_, to, _)| *to == 2);
     assert!(node.requested.is_empty(), "the node polls without a pause");
-    node.pass(100);
+
+    node.advance_ms(100);
     assert!(matches!(node.requested[..], [(_, 2, Request::Fetch(_))]), "{:?}", node.requested);
-    node.response(2, (2, Some(2)), ResponseBody::Nothing);
+
+    node.respond(2, 2, Some(2), ResponseBody::Nothing);
     assert_eq!(node.quorum.leader(), Some(BrokerId(2)));
 }
 
 /// KAFKA-16144.
 #[test]
-fn a_single_voter_leads_without_being_copied() {
-    let mut node = Node::among(1);
-    node.until(RoleName::Leader);
-    node.pass(60_000);
+fn single_voter_stays_leader_without_fetches() {
+    let mut node = Node::with_voters(1);
+    node.advance_until(RoleName::Leader);
+    node.advance_ms(60_000);
     assert_eq!((node.quorum.role(), node.quorum.epoch()), (RoleName::Leader, 1));
 }
 
 /// KAFKA-17030.
 #[test]
 fn a_voter_that_knows_no_leader_asks_for_one() {
-    let mut node = Node::among(3);
-    node.response(3, (4, Some(2)), ResponseBody::Nothing);
+    let mut node = Node::with_voters(3);
+    node.respond(3, 4, Some(2), ResponseBody::Nothing);
     assert_eq!((node.quorum.role(), node.quorum.leader()), (RoleName::Follower, Some(key(2).id)));
 }
 
 /// KAFKA-17333.
 #[test]
-fn who_has_resigned_does_not_name_itself() {
+fn resigned_leader_does_not_report_itself_as_leader() {
     let mut node = Node::leading();
     node.quorum.resign(node.now);
+
     let last = LogEnd::default();
     let fetch = Fetch { replica: key(2), epoch: 1, last, high_watermark: -1, wait_ms: 0 };
-    let (known, _) = node.request(Request::Fetch(fetch)).expect("it is refused");
-    assert_eq!(known.leader, None);
+    let (status, _) = node.request(Request::Fetch(fetch)).expect("it is refused");
+    assert_eq!(status.leader, None);
 }
 
 /// KAFKA-18723.
 #[test]
 fn a_batch_of_a_newer_epoch_is_not_appended() {
     let mut node = Node::following();
-    node.response(2, (1, Some(2)), records(vec![first_batch(2, Vec::new())]));
+    node.respond(2, 1, Some(2), records(vec![first_batch(2, Vec::new())]));
     assert_eq!(node.quorum.log().end().offset, 0);
 }
 
 /// KAFKA-19850.
 #[test]
-fn who_was_removed_does_not_ask_for_its_vote_again() {
+fn removed_voter_does_not_rejoin() {
     let mut node = Node::following();
     let others = Control::Voters(vec![voter(2), voter(3)]);
-    node.response(2, (1, Some(2)), records(vec![first_batch(1, vec![others])]));
+    node.respond(2, 1, Some(2), records(vec![first_batch(1, vec![others])]));
     assert!(!node.quorum.is_voter());
-    node.pass(400);
-    node.response(2, (1, Some(2)), records(Vec::new()));
+
+    node.advance_ms(400);
+    node.respond(2, 1, Some(2), records(Vec::new()));
     assert!(
         matches!(node.requested.last(), Some((_, 2, Request::Fetch(_)))),
         "{:?}",
@@ -254,7 +269,7 @@ fn voter_whose_earlier_disk_returns_joins_again() {
     let mut node = Node::following();
     let other_disk = Voter { directory_id: Uuid(7), ..voter(1) };
     let replaced = Control::Voters(vec![other_disk, voter(2), voter(3)]);
-    node.response(2, (1, Some(2)), records(vec![first_batch(1, vec![replaced])]));
+    node.respond(2, 1, Some(2), records(vec![first_batch(1, vec![replaced])]));
     assert!(node.quorum.wants_vote());
 }
 
@@ -263,20 +278,21 @@ fn voter_whose_earlier_disk_returns_joins_again() {
 fn a_resignation_frees_pre_votes_at_once() {
     let mut node = Node::following();
     assert!(!node.would_vote_for_3(1), "not while the leader is heard");
+
     let successors = vec![key(3), key(1)];
     node.request(Request::EndEpoch { leader: BrokerId(2), epoch: 1, successors });
     assert!(node.would_vote_for_3(1));
 }
 
-/// Of the kind of raft-rs 420: two that ask at the same time refuse each other for ever.
+/// As in raft-rs 420, two nodes that request pre-votes together could reject each other forever.
 #[test]
-fn who_asks_for_pre_votes_gives_them_too() {
-    let mut node = Node::among(3);
-    node.until(RoleName::Prospective);
+fn prospective_node_grants_pre_votes() {
+    let mut node = Node::with_voters(3);
+    node.advance_until(RoleName::Prospective);
     assert!(node.would_vote_for_3(0));
 }
 
-/// Of the kind of openraft 1796: who is ahead by an epoch could never follow again.
+/// As in openraft 1796, a node with a higher epoch could otherwise never follow again.
 #[test]
 fn a_higher_epoch_spreads_by_pre_votes() {
     let mut node = Node::leading();

@@ -21,31 +21,35 @@ use world::{Outcome, World};
 
 /// Seeds of every run of the tests.
 const SEEDS: std::ops::Range<u64> = 0..150;
-/// Each planted bug is found within so many seeds.
+/// Each planted bug must be detected within this many seeds.
 const PLANT_SEEDS: u64 = 400;
 
-#[expect(clippy::disallowed_methods, reason = "which seeds to play is asked for from outside")]
-fn requested(name: &str) -> Option<String> {
+#[expect(clippy::disallowed_methods, reason = "the environment selects the seeds")]
+fn environment_variable(name: &str) -> Option<String> {
     std::env::var(name).ok()
 }
 
 fn seeds() -> std::ops::Range<u64> {
-    let requested = requested("QUORUM_SEEDS");
+    let requested = environment_variable("QUORUM_SEEDS");
     let range = requested.as_deref().and_then(|text| text.split_once(".."));
     range.map_or(SEEDS, |(first, end)| first.parse().unwrap()..end.parse().unwrap())
 }
 
 #[test]
-fn the_rules_hold_whatever_happens() {
-    let reports = requested("QUORUM_TELL").is_some();
+fn invariants_hold_under_random_faults() {
+    let is_verbose = environment_variable("QUORUM_TELL").is_some();
     let mut total = Outcome::default();
     for seed in seeds() {
-        let outcome = World::new(seed, Plant::None, reports).play();
-        let outcome = outcome.unwrap_or_else(|broken| {
-            panic!("seed {seed}: {broken}\nreplay: QUORUM_TELL=1 QUORUM_SEEDS={seed}..{}", seed + 1)
+        let outcome = World::new(seed, Plant::None, is_verbose).run();
+        let outcome = outcome.unwrap_or_else(|violation| {
+            panic!(
+                "seed {seed}: {violation}\nreplay: QUORUM_TELL=1 QUORUM_SEEDS={seed}..{}",
+                seed + 1
+            )
         });
         total.add(&outcome);
     }
+
     println!("{total:?}");
     // A simulation in which nothing happens proves nothing.
     assert!(total.elections > 0 && total.committed > 0, "{total:?}");
@@ -64,8 +68,8 @@ fn the_rules_hold_whatever_happens() {
 #[test]
 fn the_same_seed_gives_the_same_run() {
     for seed in 0..5 {
-        let play = || World::new(seed, Plant::None, false).play().unwrap();
-        assert_eq!(format!("{:?}", play()), format!("{:?}", play()), "seed {seed}");
+        let run = || World::new(seed, Plant::None, false).run().unwrap();
+        assert_eq!(format!("{:?}", run()), format!("{:?}", run()), "seed {seed}");
     }
 }
 
@@ -73,11 +77,11 @@ fn the_same_seed_gives_the_same_run() {
 fn planted_bugs_are_found() {
     for plant in Plant::ALL {
         let mut seeds = 0..PLANT_SEEDS;
-        let found = seeds.find_map(|seed| {
-            let broken = World::new(seed, plant, false).play().err()?;
-            Some((seed, broken))
+        let detection = seeds.find_map(|seed| {
+            let violation = World::new(seed, plant, false).run().err()?;
+            Some((seed, violation))
         });
-        println!("{plant:?}: {found:?}");
-        assert!(found.is_some(), "{plant:?} was not found within {PLANT_SEEDS} seeds");
+        println!("{plant:?}: {detection:?}");
+        assert!(detection.is_some(), "{plant:?} was not found within {PLANT_SEEDS} seeds");
     }
 }

@@ -9,16 +9,19 @@ use crate::many_brokers::rig::{Cluster, Elr, SESSION_MS, directory};
 #[test]
 fn a_new_broker_serves_once_it_knows_its_own_registration() {
     let mut cluster = Cluster::of(Elr::Off, &[1]);
-    let request = cluster.request(2);
+    let request = cluster.registration(2);
     let epoch = cluster.register(&request).unwrap();
     assert!(cluster.state.image().broker(BrokerId(2)).unwrap().fenced);
-    let behind = HeartbeatRequest { applied_offset: epoch - 1, ..cluster.beat(2) };
-    let response = cluster.heartbeat(&behind);
+
+    let lagging = HeartbeatRequest { applied_offset: epoch - 1, ..cluster.heartbeat_request(2) };
+    let response = cluster.heartbeat(&lagging);
     assert_eq!((response.is_caught_up, response.is_fenced), (false, true));
-    let starting = HeartbeatRequest { want_fence: true, ..cluster.beat(2) };
+
+    let starting = HeartbeatRequest { want_fence: true, ..cluster.heartbeat_request(2) };
     let response = cluster.heartbeat(&starting);
     assert_eq!((response.is_caught_up, response.is_fenced), (true, true));
-    let ready = cluster.beat(2);
+
+    let ready = cluster.heartbeat_request(2);
     assert!(!cluster.heartbeat(&ready).is_fenced);
     assert_eq!(cluster.state.image().live_brokers().count(), 2);
 }
@@ -26,16 +29,16 @@ fn a_new_broker_serves_once_it_knows_its_own_registration() {
 #[test]
 fn an_id_belongs_to_one_living_process() {
     let mut cluster = Cluster::of(Elr::Off, &[1, 2]);
-    let another = cluster.request(2);
+    let another = cluster.registration(2);
     let code = |result: Result<i64, Refusal>| result.map_err(|refusal| refusal.code());
     assert_eq!(code(cluster.register(&another)), Err(101));
 
     cluster.now_ms += SESSION_MS + 1;
-    assert!(cluster.register(&another).is_ok(), "nothing was heard from the one before");
+    assert!(cluster.register(&another).is_ok(), "the previous process's session has expired");
 }
 
 #[test]
-fn a_process_that_was_told_to_stop_makes_room_at_once() {
+fn stopped_broker_can_register_again_immediately() {
     let mut cluster = Cluster::of(Elr::Off, &[1, 2]);
     cluster.stop(2);
     cluster.start(2);
@@ -43,13 +46,14 @@ fn a_process_that_was_told_to_stop_makes_room_at_once() {
 }
 
 #[test]
-fn whose_connection_is_gone_is_soon_stale_unless_it_is_heard_from_again() {
+fn disconnect_shortens_the_session_until_the_next_heartbeat() {
     let mut cluster = Cluster::of(Elr::Off, &[1, 2]);
     for id in [1, 2] {
         cluster.heartbeats.on_disconnect(BrokerId(id), cluster.now_ms);
     }
-    let beat = cluster.beat(1);
+    let beat = cluster.heartbeat_request(1);
     cluster.heartbeat(&beat);
+
     assert_eq!(cluster.heartbeats.stale(cluster.now_ms), None);
     let deadline = cluster.heartbeats.next_deadline().unwrap();
     assert!(deadline < cluster.now_ms + 1000, "{deadline}");
@@ -57,12 +61,13 @@ fn whose_connection_is_gone_is_soon_stale_unless_it_is_heard_from_again() {
 }
 
 #[test]
-fn the_same_process_registers_anew_and_keeps_its_standing() {
+fn repeated_registration_keeps_the_epoch_and_the_fencing_state() {
     let mut cluster = Cluster::of(Elr::Off, &[1]);
-    let mut request = cluster.request(2);
+    let mut request = cluster.registration(2);
     let epoch = cluster.register(&request).unwrap();
-    let beat = cluster.beat(2);
+    let beat = cluster.heartbeat_request(2);
     cluster.heartbeat(&beat);
+
     request.broker.rack = Some("a".to_owned());
     assert_eq!(cluster.register(&request), Ok(epoch));
     let broker = cluster.state.image().broker(BrokerId(2)).unwrap();
@@ -70,15 +75,17 @@ fn the_same_process_registers_anew_and_keeps_its_standing() {
 }
 
 #[test]
-fn an_id_can_be_taken_before_the_rest_is_known() {
+fn broker_can_reserve_its_id_without_endpoints() {
     let mut cluster = Cluster::of(Elr::Off, &[1]);
-    let whole = cluster.request(2);
+    let whole = cluster.registration(2);
     let mut claim = whole.clone();
     claim.broker.endpoints.clear();
     claim.broker.log_dirs.clear();
+
     let epoch = cluster.register(&claim).unwrap();
-    let beat = cluster.beat(2);
-    assert!(cluster.heartbeat(&beat).is_fenced, "nobody could reach it");
+    let beat = cluster.heartbeat_request(2);
+    assert!(cluster.heartbeat(&beat).is_fenced, "the broker has no endpoints");
+
     assert_eq!(cluster.register(&whole), Ok(epoch));
     assert!(!cluster.heartbeat(&beat).is_fenced);
 }
@@ -86,21 +93,22 @@ fn an_id_can_be_taken_before_the_rest_is_known() {
 #[test]
 fn registrations_are_refused_as_by_kafka() {
     let mut cluster = Cluster::of(Elr::On, &[1]);
-    let right = cluster.request(2);
+    let valid = cluster.registration(2);
     let with_directories = |ids: &[Uuid]| {
-        let mut request = right.clone();
+        let mut request = valid.clone();
         request.broker.log_dirs = ids.to_vec();
         request
     };
     let without = |name: &str| {
-        let mut request = right.clone();
+        let mut request = valid.clone();
         request.features.retain(|feature| feature.name != name);
         request
     };
-    let mut old = right.clone();
+    let mut old = valid.clone();
     for feature in &mut old.features {
         feature.max_supported_version = feature.max_supported_version.min(8);
     }
+
     let own = directory(2, 0);
     let cases = [
         (with_directories(&[]), 119, "No directories specified in request"),
@@ -115,11 +123,13 @@ fn registrations_are_refused_as_by_kafka() {
         (without("eligible.leader.replicas.version"), 35, "finalized version 1 of eligible"),
         (old, 35, "between 7 and 8, inclusive"),
     ];
+
     for (request, code, text) in cases {
         let refusal = cluster.register(&request).unwrap_err();
         assert_eq!(refusal.code(), code, "{}", refusal.message);
         assert!(refusal.message.contains(text), "{}", refusal.message);
     }
+
     assert!(cluster.register(&without("kraft.version")).is_ok(), "its level is 0");
 }
 
@@ -130,8 +140,9 @@ fn only_the_first_broker_disables_a_formatted_feature_that_it_lacks() {
     for (brokers, level) in [(&[][..], 0), (&[1], 1)] {
         let mut cluster = Cluster::of(Elr::Off, brokers);
         cluster.apply(&[FeatureLevelRecord { name: SHARE.to_owned(), feature_level: 1 }.into()]);
-        let mut request = cluster.request(2);
+        let mut request = cluster.registration(2);
         request.features.retain(|feature| feature.name != SHARE);
+
         assert_eq!(cluster.register(&request).is_ok(), level == 0);
         assert_eq!(cluster.state.image().feature_level(SHARE), level);
     }
@@ -140,11 +151,12 @@ fn only_the_first_broker_disables_a_formatted_feature_that_it_lacks() {
 #[test]
 fn a_heartbeat_of_another_process_is_stale() {
     let mut cluster = Cluster::of(Elr::Off, &[1]);
-    let beat = cluster.beat(1);
+    let beat = cluster.heartbeat_request(1);
     let others = [
         HeartbeatRequest { broker_epoch: beat.broker_epoch - 1, ..beat.clone() },
         HeartbeatRequest { broker: BrokerId(7), ..beat },
     ];
+
     for other in others {
         let refusal = heartbeat(&cluster.state, &mut cluster.heartbeats, &other, 0, cluster.now_ms)
             .unwrap_err();
@@ -155,35 +167,38 @@ fn a_heartbeat_of_another_process_is_stale() {
 /// KAFKA-13173: brokers that were all silent for a while are not fenced in one decision, which would give
 /// the partitions of one to another that is about to go.
 #[test]
-fn sessions_that_are_over_end_one_at_a_time() {
+fn expired_sessions_are_fenced_one_at_a_time() {
     let mut cluster = Cluster::of(Elr::Off, &[1, 2, 3]);
     cluster.create("t", &[&[1, 2, 3]]);
     cluster.now_ms += 100;
-    cluster.beat_all_but(1);
+    cluster.heartbeat_all_except(1);
     cluster.now_ms += 100;
-    cluster.beat_all_but(2);
+    cluster.heartbeat_all_except(2);
     assert_eq!(cluster.heartbeats.stale(cluster.now_ms + SESSION_MS - 100), None);
+
     cluster.now_ms += SESSION_MS + 1;
     let mut fenced = Vec::new();
     while let Some(broker) = cluster.heartbeats.stale(cluster.now_ms) {
         fenced.push(broker.0);
         cluster.fence(broker.0);
     }
+
     assert_eq!(fenced, [2, 1, 3]);
-    assert_eq!(cluster.line("t"), "-1 | 3 | ");
+    assert_eq!(cluster.leader_isr_elr("t"), "-1 | 3 | ");
     assert_eq!(cluster.heartbeats.next_deadline(), None);
 }
 
 #[test]
-fn a_new_controller_begins_all_sessions_anew() {
+fn new_controller_restarts_all_sessions() {
     let mut cluster = Cluster::of(Elr::Off, &[1, 2]);
     cluster.now_ms += 10 * SESSION_MS;
     cluster.heartbeats = Heartbeats::new(SESSION_MS);
     cluster.heartbeats.follow(cluster.state.image(), cluster.now_ms);
     assert_eq!(cluster.heartbeats.stale(cluster.now_ms), None);
-    // Its own last process is surely gone.
+
+    // The previous process of the controller's own node is known to have exited.
     cluster.heartbeats.forget(BrokerId(1));
-    let request = cluster.request(1);
+    let request = cluster.registration(1);
     assert!(cluster.register(&request).is_ok());
 }
 
@@ -191,41 +206,45 @@ fn a_new_controller_begins_all_sessions_anew() {
 fn a_controlled_shutdown_moves_leaderships_and_waits_until_all_know() {
     let mut cluster = Cluster::of(Elr::Off, &[1, 2, 3]);
     cluster.create("t", &[&[1, 2, 3]]);
-    let stopping = HeartbeatRequest { want_shut_down: true, ..cluster.beat(1) };
+
+    let stopping = HeartbeatRequest { want_shut_down: true, ..cluster.heartbeat_request(1) };
     let response = cluster.heartbeat(&stopping);
     assert_eq!((response.should_shut_down, response.is_fenced), (false, false));
-    assert_eq!(cluster.line("t"), "2 | 2 3 | ");
+    assert_eq!(cluster.leader_isr_elr("t"), "2 | 2 3 | ");
 
     assert!(!cluster.heartbeat(&stopping).should_shut_down, "2 does not know yet that it leads");
-    let beat = cluster.beat(2);
+    let beat = cluster.heartbeat_request(2);
     cluster.heartbeat(&beat);
     assert!(!cluster.heartbeat(&stopping).should_shut_down, "3 does not know yet whom to follow");
-    let beat = cluster.beat(3);
+    let beat = cluster.heartbeat_request(3);
     cluster.heartbeat(&beat);
     let response = cluster.heartbeat(&stopping);
     assert_eq!((response.should_shut_down, response.is_fenced), (true, true));
 }
 
 #[test]
-fn who_leads_nothing_may_stop_at_once() {
+fn broker_without_leaderships_may_stop_immediately() {
     let mut cluster = Cluster::of(Elr::Off, &[1, 2]);
     cluster.create("t", &[&[1, 2]]);
-    let stopping = HeartbeatRequest { want_shut_down: true, ..cluster.beat(2) };
+    let stopping = HeartbeatRequest { want_shut_down: true, ..cluster.heartbeat_request(2) };
     assert!(cluster.heartbeat(&stopping).should_shut_down);
-    assert_eq!(cluster.line("t"), "1 | 1 | ");
+    assert_eq!(cluster.leader_isr_elr("t"), "1 | 1 | ");
 }
 
 #[test]
-fn an_unregistered_broker_counts_for_nothing() {
+fn unregistered_broker_leaves_the_elr() {
     let mut cluster = Cluster::of(Elr::On, &[1, 2]);
     cluster.create("t", &[&[1, 2]]);
     cluster.configure("t", "min.insync.replicas", "2");
+
     cluster.fence(1);
-    assert_eq!(cluster.line("t"), "2 | 2 | 1");
+    assert_eq!(cluster.leader_isr_elr("t"), "2 | 2 | 1");
+
     let records = unregister_broker(&cluster.state, BrokerId(1)).unwrap();
     cluster.apply(&records);
-    assert_eq!(cluster.line("t"), "2 | 2 | ");
+    assert_eq!(cluster.leader_isr_elr("t"), "2 | 2 | ");
     assert!(cluster.state.image().broker(BrokerId(1)).is_none());
+
     let refusal = unregister_broker(&cluster.state, BrokerId(1)).unwrap_err();
     assert_eq!(refusal.code(), 102);
 }

@@ -5,27 +5,29 @@ use millrace_replication::controller::*;
 
 use crate::many_brokers::rig::{Cluster, Elr, ids, new_topic};
 
-/// What Apache Kafka 4.3.1 did for the same steps.
+/// The expected states are those of Apache Kafka 4.3.1 after the same steps.
 #[test]
 fn eligible_leaders_are_kept_below_the_minimal_isr() {
     let mut cluster = Cluster::of(Elr::On, &[4, 5, 6]);
     cluster.create("t", &[&[4, 5, 6]]);
     cluster.configure("t", "min.insync.replicas", "2");
-    assert_eq!(cluster.line("t"), "4 | 4 5 6 | ");
+    assert_eq!(cluster.leader_isr_elr("t"), "4 | 4 5 6 | ");
+
     cluster.fence(5);
-    assert_eq!(cluster.line("t"), "4 | 4 6 | ");
+    assert_eq!(cluster.leader_isr_elr("t"), "4 | 4 6 | ");
     cluster.fence(6);
-    assert_eq!(cluster.line("t"), "4 | 4 | 6");
+    assert_eq!(cluster.leader_isr_elr("t"), "4 | 4 | 6");
     cluster.stop(4);
-    assert_eq!(cluster.line("t"), "-1 |  | 4 6");
+    assert_eq!(cluster.leader_isr_elr("t"), "-1 |  | 4 6");
     assert_eq!(cluster.partition("t", 0).last_known_elr, ids(&[4]));
+
     cluster.start(5);
-    assert_eq!(cluster.line("t"), "-1 |  | 4 6", "5 was not eligible");
+    assert_eq!(cluster.leader_isr_elr("t"), "-1 |  | 4 6", "5 was not eligible");
     cluster.start_after_stop(4);
-    assert_eq!(cluster.line("t"), "4 | 4 | 6");
+    assert_eq!(cluster.leader_isr_elr("t"), "4 | 4 | 6");
     assert_eq!(cluster.partition("t", 0).last_known_elr, ids(&[]));
     cluster.set_isr("t", &[4, 5]);
-    assert_eq!(cluster.line("t"), "4 | 4 5 | ");
+    assert_eq!(cluster.leader_isr_elr("t"), "4 | 4 5 | ");
 }
 
 #[test]
@@ -34,11 +36,12 @@ fn without_eligible_leaders_the_last_member_stays_in_the_isr() {
     cluster.create("t", &[&[1, 2]]);
     cluster.fence(1);
     cluster.fence(2);
-    assert_eq!(cluster.line("t"), "-1 | 2 | ");
+    assert_eq!(cluster.leader_isr_elr("t"), "-1 | 2 | ");
+
     cluster.start(1);
-    assert_eq!(cluster.line("t"), "-1 | 2 | ", "1 may lack what 2 took alone");
+    assert_eq!(cluster.leader_isr_elr("t"), "-1 | 2 | ", "1 may lack what 2 took alone");
     cluster.start_after_stop(2);
-    assert_eq!(cluster.line("t"), "2 | 2 | ");
+    assert_eq!(cluster.leader_isr_elr("t"), "2 | 2 | ");
 }
 
 #[test]
@@ -46,9 +49,10 @@ fn a_new_process_does_not_keep_the_leaderships_of_the_one_before() {
     let mut cluster = Cluster::of(Elr::Off, &[1, 2]);
     cluster.create("t", &[&[1, 2]]);
     let epoch = cluster.partition("t", 0).leader_epoch;
+
     cluster.heartbeats.forget(BrokerId(1));
     cluster.start(1);
-    assert_eq!(cluster.line("t"), "2 | 2 | ");
+    assert_eq!(cluster.leader_isr_elr("t"), "2 | 2 | ");
     assert_eq!(cluster.partition("t", 0).leader_epoch, epoch + 1);
 }
 
@@ -59,36 +63,38 @@ fn a_replica_that_was_not_stopped_cleanly_is_not_eligible_any_more() {
     cluster.configure("t", "min.insync.replicas", "2");
     cluster.fence(2);
     cluster.fence(1);
-    assert_eq!(cluster.line("t"), "-1 |  | 1 2");
+    assert_eq!(cluster.leader_isr_elr("t"), "-1 |  | 1 2");
+
     cluster.start(2);
-    assert_eq!(cluster.line("t"), "-1 |  | 1", "a crash may have cost it records");
+    assert_eq!(cluster.leader_isr_elr("t"), "-1 |  | 1", "a crash may have cost it records");
     cluster.start_after_stop(1);
-    assert_eq!(cluster.line("t"), "1 | 1 | ");
+    assert_eq!(cluster.leader_isr_elr("t"), "1 | 1 | ");
 }
 
 #[test]
-fn an_unclean_election_needs_the_topics_leave() {
+fn automatic_unclean_election_needs_the_topic_setting() {
     let mut cluster = Cluster::of(Elr::Off, &[1, 2]);
     cluster.create("careful", &[&[1, 2]]);
     cluster.create("careless", &[&[1, 2]]);
     cluster.configure("careless", "unclean.leader.election.enable", "true");
+
     cluster.fence(2);
     cluster.fence(1);
     cluster.start(2);
-    assert_eq!(cluster.line("careful"), "-1 | 1 | ");
-    assert_eq!(cluster.line("careless"), "2 | 2 | ");
+    assert_eq!(cluster.leader_isr_elr("careful"), "-1 | 1 | ");
+    assert_eq!(cluster.leader_isr_elr("careless"), "2 | 2 | ");
     assert_eq!(cluster.partition("careless", 0).leader_recovery_state, 1);
 
     assert!(plan_unclean_elections(&cluster.state).is_empty());
     cluster.configure("careful", "unclean.leader.election.enable", "true");
     let records = plan_unclean_elections(&cluster.state);
     cluster.apply(&records);
-    assert_eq!(cluster.line("careful"), "2 | 2 | ");
+    assert_eq!(cluster.leader_isr_elr("careful"), "2 | 2 | ");
 }
 
-/// By the lower minimum the leader may commit without those that were eligible.
+/// With a lower minimum, the leader may commit records that the eligible replicas lack.
 #[test]
-fn another_minimal_isr_forgets_who_was_eligible_beside_a_leader() {
+fn changing_min_isr_clears_the_elr_of_partitions_with_a_leader() {
     let mut cluster = Cluster::of(Elr::On, &[1, 2, 3]);
     for name in ["led", "waiting"] {
         cluster.create(name, &[&[1, 2]]);
@@ -97,21 +103,28 @@ fn another_minimal_isr_forgets_who_was_eligible_beside_a_leader() {
     cluster.create("other", &[&[3, 2]]);
     cluster.configure("other", "min.insync.replicas", "2");
     cluster.fence(2);
+
     cluster.alter_config("led", "min.insync.replicas", "1");
-    assert_eq!(cluster.line("led"), "1 | 1 | ");
-    assert_eq!(cluster.line("other"), "3 | 3 | 2");
+    assert_eq!(cluster.leader_isr_elr("led"), "1 | 1 | ");
+    assert_eq!(cluster.leader_isr_elr("other"), "3 | 3 | 2");
+
     cluster.fence(1);
     cluster.alter_config("waiting", "min.insync.replicas", "1");
-    assert_eq!(cluster.line("waiting"), "-1 |  | 1 2", "nothing is committed without a leader");
+    assert_eq!(
+        cluster.leader_isr_elr("waiting"),
+        "-1 |  | 1 2",
+        "nothing is committed without a leader"
+    );
 }
 
 #[test]
-fn elections_that_are_asked_for_are_answered_as_by_kafka() {
+fn elect_leaders_returns_kafkas_error_codes() {
     let mut cluster = Cluster::of(Elr::Off, &[1, 2]);
     cluster.create("moved", &[&[1, 2]]);
     cluster.create("right", &[&[2, 1]]);
     cluster.create("stuck", &[&[1]]);
     cluster.fence(1);
+
     let named = |name: &str| (name.to_owned(), 0);
     let all = [named("moved"), named("right"), named("stuck"), named("none")];
     let codes = |decision: &ElectionDecision| -> Vec<(String, i16)> {
@@ -126,9 +139,11 @@ fn elections_that_are_asked_for_are_answered_as_by_kafka() {
     let expect = |codes: &[(&str, i16)]| -> Vec<(String, i16)> {
         codes.iter().map(|(name, code)| ((*name).to_owned(), *code)).collect()
     };
+
     let decision = elect_leaders(&cluster.state, ElectionType::Preferred, Some(&all));
     let expected = expect(&[("moved", 80), ("right", 84), ("stuck", 80), ("none", 3)]);
     assert_eq!(codes(&decision), expected);
+
     let decision = elect_leaders(&cluster.state, ElectionType::Unclean, Some(&all));
     let expected = expect(&[("moved", 84), ("right", 84), ("stuck", 83), ("none", 3)]);
     assert_eq!(codes(&decision), expected);
@@ -138,19 +153,20 @@ fn elections_that_are_asked_for_are_answered_as_by_kafka() {
     let decision = elect_leaders(&cluster.state, ElectionType::Preferred, None);
     assert_eq!(codes(&decision), expect(&[("moved", 0)]), "those that need none are left out");
     cluster.apply(&decision.records);
-    assert_eq!(cluster.line("moved"), "1 | 1 2 | ");
+    assert_eq!(cluster.leader_isr_elr("moved"), "1 | 1 2 | ");
 }
 
 #[test]
-fn an_unclean_election_that_is_asked_for_needs_nobodys_leave() {
+fn requested_unclean_election_ignores_the_topic_setting() {
     let mut cluster = Cluster::of(Elr::Off, &[1, 2]);
     cluster.create("t", &[&[1, 2]]);
     cluster.fence(2);
     cluster.fence(1);
     cluster.start(2);
+
     let decision = elect_leaders(&cluster.state, ElectionType::Unclean, None);
     cluster.apply(&decision.records);
-    assert_eq!(cluster.line("t"), "2 | 2 | ");
+    assert_eq!(cluster.leader_isr_elr("t"), "2 | 2 | ");
 }
 
 #[test]
@@ -161,6 +177,7 @@ fn leaderships_go_back_to_the_first_replicas() {
     cluster.start(1);
     assert_eq!(cluster.leaderships(), [(2, 3)].into());
     assert!(plan_leader_balance(&cluster.state).is_empty(), "1 is not in sync");
+
     cluster.set_isr("t", &[2, 1]);
     let records = plan_leader_balance(&cluster.state);
     assert_eq!(records.len(), 1);
@@ -175,6 +192,7 @@ fn ten_thousand_partitions_change_hands_in_one_decision() {
         cluster.create_topic(new_topic(&format!("t{topic}"), 999, 3)).unwrap();
     }
     let led = cluster.leaderships()[&1];
+
     let records = fence_broker(&cluster.state, BrokerId(1));
     assert_eq!(records.len(), 9991, "each partition once, and the broker");
     cluster.apply(&records);
@@ -186,10 +204,11 @@ fn ten_thousand_partitions_change_hands_in_one_decision() {
 }
 
 #[test]
-fn what_a_fencing_costs_depends_on_the_brokers_own_partitions() {
+fn fencing_changes_only_the_brokers_own_partitions() {
     let mut cluster = Cluster::of(Elr::Off, &[1, 2, 3, 4]);
     cluster.create("far", &[&[1, 2], &[2, 3]]);
     cluster.create("near", &[&[3, 4], &[4, 1]]);
+
     let records = fence_broker(&cluster.state, BrokerId(4));
     assert_eq!(records.len(), 3);
     cluster.apply(&records);

@@ -23,10 +23,10 @@ const PARTITIONS: i32 = 4;
 const MIN_ISR: usize = 2;
 const TOPIC: &str = "t";
 
-/// What a leader has asked for and not heard about.
-struct Requested {
+/// An AlterPartition request that has not reached the controller yet.
+struct PendingChange {
     leader: BrokerId,
-    leader_registration: i64,
+    broker_epoch: i64,
     change: IsrChange,
 }
 
@@ -36,14 +36,14 @@ struct World {
     random: Random,
     /// Brokers whose processes run.
     running: BTreeSet<i32>,
-    /// Brokers that stopped as they should.
+    /// Brokers that shut down cleanly.
     stopped: BTreeSet<i32>,
     logs: BTreeMap<(i32, BrokerId), Vec<u32>>,
     acknowledged: BTreeMap<i32, Vec<u32>>,
-    requested: BTreeMap<i32, Requested>,
-    known: BTreeMap<i32, Partition>,
+    pending: BTreeMap<i32, PendingChange>,
+    last_checked: BTreeMap<i32, Partition>,
     records: u32,
-    is_led: usize,
+    leader_checks: usize,
 }
 
 impl World {
@@ -54,6 +54,7 @@ impl World {
         let mut cluster = Cluster::of(elr, &all);
         cluster.create(TOPIC, &[&[1, 2, 3], &[2, 3, 4], &[3, 4, 5], &[4, 5, 1]]);
         cluster.configure(TOPIC, "min.insync.replicas", "2");
+
         let mut world = Self {
             cluster,
             elr,
@@ -62,10 +63,10 @@ impl World {
             stopped: BTreeSet::new(),
             logs: BTreeMap::new(),
             acknowledged: BTreeMap::new(),
-            requested: BTreeMap::new(),
-            known: BTreeMap::new(),
+            pending: BTreeMap::new(),
+            last_checked: BTreeMap::new(),
             records: 0,
-            is_led: 0,
+            leader_checks: 0,
         };
         world.check();
         world
@@ -96,8 +97,8 @@ impl World {
         let index = i32::try_from(self.below(4)).unwrap();
         match self.below(20) {
             0..=5 => self.produce(index),
-            6..=9 => self.request_another_isr(index),
-            10..=12 => self.response(index),
+            6..=9 => self.propose_isr_change(index),
+            10..=12 => self.deliver_isr_change(index),
             13 => self.crash(),
             14 => self.stop(),
             15..=16 => {
@@ -113,21 +114,24 @@ impl World {
         }
     }
 
-    /// A record goes to all that are or may become in sync, if they all run; else it stays with some.
+    /// Appends a record, and acknowledges it if it reaches all replicas that are or may become in sync.
     fn produce(&mut self, index: i32) {
         let partition = self.partition(index);
         if !self.runs(partition.leader) {
             return;
         }
+
         self.records += 1;
         self.logs.entry((index, partition.leader)).or_default().push(self.records);
         let log = self.logs[&(index, partition.leader)].clone();
+
         let mut needed: BTreeSet<BrokerId> = partition.isr.iter().copied().collect();
-        if let Some(requested) =
-            self.requested.get(&index).filter(|it| it.leader == partition.leader)
+        if let Some(pending) =
+            self.pending.get(&index).filter(|pending| pending.leader == partition.leader)
         {
-            needed.extend(requested.change.isr.iter().map(|(id, _)| *id));
+            needed.extend(pending.change.isr.iter().map(|(id, _)| *id));
         }
+
         let mut is_everywhere = true;
         for id in needed.into_iter().filter(|id| *id != partition.leader) {
             if self.runs(id) && self.below(8) > 0 {
@@ -136,29 +140,34 @@ impl World {
                 is_everywhere = false;
             }
         }
+
         if is_everywhere && partition.isr.len() >= MIN_ISR.min(partition.replicas.len()) {
-            // All before it is there, too.
+            // The replicas have all earlier records, too.
             self.acknowledged.insert(index, log);
         }
     }
 
-    /// The leader takes a follower in that has caught up, or leaves one out that does not fetch.
-    fn request_another_isr(&mut self, index: i32) {
+    /// Makes the leader propose to add a follower that has caught up, or to remove one that is down.
+    fn propose_isr_change(&mut self, index: i32) {
         let partition = self.partition(index);
         let leader = partition.leader;
-        if !self.runs(leader) || self.requested.get(&index).is_some_and(|it| it.leader == leader) {
+        if !self.runs(leader)
+            || self.pending.get(&index).is_some_and(|pending| pending.leader == leader)
+        {
             return;
         }
+
         let log = self.logs.get(&(index, leader)).cloned().unwrap_or_default();
         let mut isr = partition.isr.clone();
-        let place = self.below(partition.replicas.len());
-        let follower = partition.replicas[place];
+        let position = self.below(partition.replicas.len());
+        let follower = partition.replicas[position];
         if isr.contains(&follower) {
             isr.retain(|id| *id != follower || self.runs(*id));
         } else if self.runs(follower) {
             self.logs.insert((index, follower), log);
             isr.push(follower);
         }
+
         let registration = |id: BrokerId| self.cluster.epoch(id.0);
         let change = IsrChange {
             topic: self.cluster.state.image().topic(TOPIC).unwrap().id,
@@ -168,29 +177,29 @@ impl World {
             isr: isr.iter().map(|id| (*id, registration(*id))).collect(),
             leader_recovery_state: 0,
         };
-        let leader_registration = registration(leader);
-        self.requested.insert(index, Requested { leader, leader_registration, change });
+        let broker_epoch = registration(leader);
+        self.pending.insert(index, PendingChange { leader, broker_epoch, change });
     }
 
-    /// The controller hears of it, maybe long after.
-    fn response(&mut self, index: i32) {
-        let Some(Requested { leader, leader_registration, change }) = self.requested.remove(&index)
+    /// Delivers a partition's pending ISR change to the controller, possibly long after it was sent.
+    fn deliver_isr_change(&mut self, index: i32) {
+        let Some(PendingChange { leader, broker_epoch, change }) = self.pending.remove(&index)
         else {
             return;
         };
         let state = &self.cluster.state;
-        if let Ok(decision) = alter_partitions(state, leader, leader_registration, &[change]) {
+        if let Ok(decision) = alter_partitions(state, leader, broker_epoch, &[change]) {
             self.apply(&decision.records);
         }
     }
 
-    /// A process ends without a word. Where eligible leaders are known the machine may go with it, and take
-    /// along what was not synced.
+    /// Kills a random broker. With eligible leader replicas, it may also lose unsynced records.
     fn crash(&mut self) {
         let id = self.broker();
         if !self.running.remove(&id) {
             return;
         }
+
         for index in 0..PARTITIONS {
             let lost = if self.elr == Elr::On { self.below(4) } else { 0 };
             if let Some(log) = self.logs.get_mut(&(index, BrokerId(id))) {
@@ -216,12 +225,14 @@ impl World {
         if !self.running.insert(id) {
             return;
         }
+
         self.cluster.heartbeats.forget(BrokerId(id));
         let previous_epoch = if self.stopped.remove(&id) { self.cluster.epoch(id) } else { -1 };
-        let request = RegistrationRequest { previous_epoch, ..self.cluster.request(id) };
+        let request = RegistrationRequest { previous_epoch, ..self.cluster.registration(id) };
         self.cluster.register(&request).unwrap();
         self.check();
-        let beat = self.cluster.beat(id);
+
+        let beat = self.cluster.heartbeat_request(id);
         assert!(!self.cluster.heartbeat(&beat).is_fenced);
         self.check();
         self.report_logs();
@@ -232,30 +243,35 @@ impl World {
         let topic = self.cluster.state.image().topic(TOPIC).unwrap().id;
         for id in self.running.clone() {
             let partitions = (0..PARTITIONS).map(|index| self.partition(index));
-            let reports = partitions.filter(|it| it.leader == BrokerId::NONE).map(|it| {
-                let end = self.logs.get(&(it.index, BrokerId(id))).map_or(0, Vec::len) as i64;
-                ReplicaReport {
-                    topic,
-                    partition: it.index,
-                    leader_epoch: it.leader_epoch,
-                    condition: Condition::Candidate,
-                    log: LogSummary { end, high_watermark: 0, epochs: vec![(0, 0)] },
-                }
-            });
+            let reports = partitions.filter(|partition| partition.leader == BrokerId::NONE).map(
+                |partition| {
+                    let end =
+                        self.logs.get(&(partition.index, BrokerId(id))).map_or(0, Vec::len) as i64;
+                    ReplicaReport {
+                        topic,
+                        partition: partition.index,
+                        leader_epoch: partition.leader_epoch,
+                        condition: Condition::Candidate,
+                        log: LogSummary { end, high_watermark: 0, epochs: vec![(0, 0)] },
+                    }
+                },
+            );
             let reports = reports.collect();
             self.cluster.state.set_reports(BrokerId(id), self.cluster.epoch(id), reports);
         }
+
         let records = plan_recovery(&mut self.cluster.state, self.cluster.now_ms, SESSION_MS);
         self.apply(&records);
     }
 
-    /// Whoever runs is heard from; the others are fenced, one after the other.
+    /// Lets the sessions expire. Running brokers send heartbeats, and the others are fenced.
     fn pass_time(&mut self) {
         self.cluster.now_ms += SESSION_MS + 1;
         for id in self.running.clone() {
-            let beat = self.cluster.beat(id);
+            let beat = self.cluster.heartbeat_request(id);
             self.cluster.heartbeat(&beat);
         }
+
         while let Some(broker) = self.cluster.heartbeats.stale(self.cluster.now_ms) {
             assert!(!self.runs(broker), "{broker} was heard from");
             let records = fence_broker(&self.cluster.state, broker);
@@ -268,37 +284,50 @@ impl World {
         let first = self.broker();
         let count = 2 + i32::try_from(self.below(2)).unwrap();
         let replicas: Vec<i32> = (0..count).map(|step| 1 + (first + step) % BROKERS).collect();
-        let replicas = (self.below(4) > 0).then(|| ids(&replicas));
+        let replicas = if self.below(4) > 0 { Some(ids(&replicas)) } else { None };
+
         let request = Reassignment { topic: TOPIC.to_owned(), partition: index, replicas };
         let decision = alter_reassignments(&self.cluster.state, &[request], FactorChange::Allowed);
         self.apply(&decision.records);
     }
 
-    /// What is promised, after each decision.
+    /// Checks that epochs never decrease, and that each leader has all acknowledged records.
     fn check(&mut self) {
         for index in 0..PARTITIONS {
-            let now = self.partition(index);
-            self.logs.retain(|(of, id), _| *of != index || now.replicas.contains(id));
-            if let Some(before) = self.known.get(&index) {
-                assert!(now.leader_epoch >= before.leader_epoch, "{before:?} {now:?}");
-                let is_changed = now != *before;
-                assert_eq!(now.partition_epoch > before.partition_epoch, is_changed, "{now:?}");
-                let has_new_leader = now.leader_epoch > before.leader_epoch;
-                assert!(now.leader == before.leader || has_new_leader, "{before:?} {now:?}");
+            let current = self.partition(index);
+            self.logs
+                .retain(|(log_index, id), _| *log_index != index || current.replicas.contains(id));
+            if let Some(before) = self.last_checked.get(&index) {
+                assert!(current.leader_epoch >= before.leader_epoch, "{before:?} {current:?}");
+                let is_changed = current != *before;
+                assert_eq!(
+                    current.partition_epoch > before.partition_epoch,
+                    is_changed,
+                    "{current:?}"
+                );
+                let has_new_leader = current.leader_epoch > before.leader_epoch;
+                assert!(
+                    current.leader == before.leader || has_new_leader,
+                    "{before:?} {current:?}"
+                );
             }
-            if now.leader != BrokerId::NONE {
-                let log = self.logs.entry((index, now.leader)).or_default();
+
+            if current.leader != BrokerId::NONE {
+                let log = self.logs.entry((index, current.leader)).or_default();
                 let acknowledged = self.acknowledged.entry(index).or_default();
-                if now.leader_recovery_state == 1 {
-                    // An unclean election says so, and costs what it costs.
+                if current.leader_recovery_state == 1 {
+                    // An unclean election is allowed to lose acknowledged records.
                     acknowledged.clone_from(log);
                 }
-                let is_here = log.starts_with(acknowledged);
-                let is_running = self.running.contains(&now.leader.0);
-                assert!(is_here || !is_running, "{acknowledged:?} is not in {log:?}: {now:?}");
-                self.is_led += 1;
+                let has_acknowledged = log.starts_with(acknowledged);
+                let is_running = self.running.contains(&current.leader.0);
+                assert!(
+                    has_acknowledged || !is_running,
+                    "{acknowledged:?} is not in {log:?}: {current:?}"
+                );
+                self.leader_checks += 1;
             }
-            self.known.insert(index, now);
+            self.last_checked.insert(index, current);
         }
     }
 }
@@ -306,17 +335,18 @@ impl World {
 #[test]
 fn no_acknowledged_record_is_lost_by_a_clean_election() {
     for seed in 0..SEEDS {
-        // Shown if it fails: the last one is the history to look at.
+        // After a failure, the last printed seed is the failing one.
         println!("seed {seed}");
         let mut world = World::new(seed);
         for _ in 0..STEPS {
             world.step();
         }
+
         (1..=BROKERS).for_each(|id| world.restart(id));
         world.pass_time();
         for partition in (0..PARTITIONS).map(|index| world.partition(index)) {
             assert_ne!(partition.leader, BrokerId::NONE, "all brokers run: {partition:?}");
         }
-        assert!(world.is_led > 0 && world.records > 20, "something has happened");
+        assert!(world.leader_checks > 0 && world.records > 20, "something has happened");
     }
 }

@@ -10,10 +10,10 @@ use crate::many_brokers::rig::{Cluster, Elr, new_topic};
 fn three_racks() -> Cluster {
     let mut cluster = Cluster::empty(Elr::Off);
     for id in 1..=6 {
-        let mut request = cluster.request(id);
+        let mut request = cluster.registration(id);
         request.broker.rack = Some(["a", "b", "c"][usize::try_from(id % 3).unwrap()].to_owned());
         cluster.register(&request).unwrap();
-        let beat = cluster.beat(id);
+        let beat = cluster.heartbeat_request(id);
         cluster.heartbeat(&beat);
     }
     cluster
@@ -23,6 +23,7 @@ fn three_racks() -> Cluster {
 fn replicas_of_a_partition_are_in_different_racks_and_leaders_even_out() {
     let mut cluster = three_racks();
     cluster.create_topic(new_topic("t", 60, 3)).unwrap();
+
     let mut replicas = BTreeMap::new();
     for partition in cluster.state.image().topic("t").unwrap().partitions() {
         let racks: BTreeSet<i32> = partition.replicas.iter().map(|id| id.0 % 3).collect();
@@ -31,6 +32,7 @@ fn replicas_of_a_partition_are_in_different_racks_and_leaders_even_out() {
             *replicas.entry(id.0).or_insert(0) += 1;
         }
     }
+
     let led = cluster.leaderships();
     assert!((1..=6).all(|id| led[&id] == 10), "{led:?}");
     assert!((1..=6).all(|id| (25..=35).contains(&replicas[&id])), "{replicas:?}");
@@ -53,19 +55,21 @@ fn fenced_brokers_get_replicas_where_others_are_too_few() {
     cluster.create_topic(new_topic("two", 8, 2)).unwrap();
     assert!(!cluster.leaderships().contains_key(&3));
     let two = cluster.state.image().topic("two").unwrap();
-    assert!(two.partitions().all(|it| it.replicas.iter().all(|id| id.0 != 3)));
+    assert!(two.partitions().all(|partition| partition.replicas.iter().all(|id| id.0 != 3)));
+
     cluster.create_topic(new_topic("three", 8, 3)).unwrap();
     for partition in cluster.state.image().topic("three").unwrap().partitions() {
         assert_eq!((partition.replicas.len(), partition.isr.len()), (3, 2));
         assert_eq!(partition.replicas[0], partition.leader);
     }
+
     let refusal = cluster.create_topic(new_topic("four", 1, 4)).unwrap_err();
     assert_eq!(refusal.code(), 38);
     assert!(refusal.message.contains("cannot be reached because only 3 broker(s)"), "{refusal}");
 }
 
 #[test]
-fn nothing_is_placed_where_nobody_serves() {
+fn placement_fails_if_all_brokers_are_fenced() {
     let mut cluster = Cluster::of(Elr::Off, &[1]);
     cluster.fence(1);
     let refusal = cluster.create_topic(new_topic("t", 1, 1)).unwrap_err();
@@ -73,6 +77,7 @@ fn nothing_is_placed_where_nobody_serves() {
         (refusal.code(), refusal.message.as_str()),
         (38, "All brokers are currently fenced.")
     );
+
     let assigned = NewTopic {
         assignments: vec![(0, crate::many_brokers::rig::ids(&[1]))],
         ..new_topic("t", -1, -1)

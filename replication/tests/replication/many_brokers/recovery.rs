@@ -56,9 +56,10 @@ fn the_best_log_leads_when_all_replicas_have_crashed() {
     let mut cluster = crashed();
     restart(&mut cluster, 1, 500);
     restart(&mut cluster, 2, 900);
-    assert_eq!(cluster.line("t"), "-1 |  | ");
+    assert_eq!(cluster.leader_isr_elr("t"), "-1 |  | ");
+
     restart(&mut cluster, 3, 1000);
-    assert_eq!(cluster.line("t"), "3 | 3 | ");
+    assert_eq!(cluster.leader_isr_elr("t"), "3 | 3 | ");
     assert_eq!(cluster.partition("t", 0).leader_recovery_state, 1);
 }
 
@@ -71,14 +72,15 @@ fn a_wiped_last_leader_is_not_elected_and_does_not_hold_up_the_others() {
         if !is_third_back {
             wait(&mut cluster, SESSION_MS);
             wait(&mut cluster, SESSION_MS);
-            assert_eq!(cluster.line("t"), "-1 |  | ");
+            assert_eq!(cluster.leader_isr_elr("t"), "-1 |  | ");
         }
+
         restart(&mut cluster, 2, 900);
         if is_third_back {
-            assert_eq!(cluster.line("t"), "-1 |  | ");
+            assert_eq!(cluster.leader_isr_elr("t"), "-1 |  | ");
             restart(&mut cluster, 3, 800);
         }
-        assert_eq!(cluster.line("t"), "2 | 2 | ");
+        assert_eq!(cluster.leader_isr_elr("t"), "2 | 2 | ");
     }
 }
 
@@ -89,11 +91,12 @@ fn the_timeout_runs_only_while_the_last_leader_is_back() {
     restart(&mut cluster, 1, 500);
     cluster.fence(1);
     wait(&mut cluster, SESSION_MS);
-    assert_eq!(cluster.line("t"), "-1 |  | ");
+    assert_eq!(cluster.leader_isr_elr("t"), "-1 |  | ");
+
     restart(&mut cluster, 1, 500);
-    assert_eq!(cluster.line("t"), "-1 |  | ");
+    assert_eq!(cluster.leader_isr_elr("t"), "-1 |  | ");
     wait(&mut cluster, SESSION_MS);
-    assert_eq!(cluster.line("t"), "2 | 2 | ");
+    assert_eq!(cluster.leader_isr_elr("t"), "2 | 2 | ");
 }
 
 #[test]
@@ -102,7 +105,7 @@ fn a_last_leader_that_does_not_report_is_elected_after_the_timeout() {
     cluster.start(1);
     restart(&mut cluster, 2, 900);
     wait(&mut cluster, SESSION_MS);
-    assert_eq!(cluster.line("t"), "1 | 1 | ");
+    assert_eq!(cluster.leader_isr_elr("t"), "1 | 1 | ");
 }
 
 #[test]
@@ -113,9 +116,10 @@ fn the_report_of_an_earlier_process_is_void() {
     cluster.start(3);
     restart(&mut cluster, 1, 500);
     restart(&mut cluster, 2, 900);
-    assert_eq!(cluster.line("t"), "-1 |  | ");
+    assert_eq!(cluster.leader_isr_elr("t"), "-1 |  | ");
+
     report(&mut cluster, 3, Condition::Candidate, 0);
-    assert_eq!(cluster.line("t"), "2 | 2 | ");
+    assert_eq!(cluster.leader_isr_elr("t"), "2 | 2 | ");
 }
 
 #[test]
@@ -124,7 +128,7 @@ fn a_sole_replica_leads_again_at_once() {
     cluster.create("t", &[&[1]]);
     cluster.fence(1);
     cluster.start(1);
-    assert_eq!(cluster.line("t"), "1 | 1 | ");
+    assert_eq!(cluster.leader_isr_elr("t"), "1 | 1 | ");
     assert_eq!(cluster.partition("t", 0).leader_recovery_state, 0);
 }
 
@@ -134,10 +138,15 @@ fn an_unclean_election_chooses_the_best_log() {
     restart(&mut cluster, 2, 900);
     restart(&mut cluster, 3, 1000);
     wait(&mut cluster, SESSION_MS);
-    assert_eq!(cluster.line("t"), "-1 |  | 1", "an eligible replica is awaited without a limit");
+    assert_eq!(
+        cluster.leader_isr_elr("t"),
+        "-1 |  | 1",
+        "an eligible replica is awaited without a limit"
+    );
+
     let decision = elect_leaders(&cluster.state, ElectionType::Unclean, None);
     cluster.apply(&decision.records);
-    assert_eq!(cluster.line("t"), "3 | 3 | ");
+    assert_eq!(cluster.leader_isr_elr("t"), "3 | 3 | ");
 }
 
 #[test]
@@ -147,18 +156,23 @@ fn a_follower_with_committed_records_replaces_a_stale_leader() {
         cluster.set_isr("t", &[1]);
         let claim = report_of(&cluster, Condition::AheadOfLeader, 1000);
         send(&mut cluster, 3, claim.clone());
-        assert_eq!(cluster.line("t"), "3 | 3 | ");
+        assert_eq!(cluster.leader_isr_elr("t"), "3 | 3 | ");
+
         send(&mut cluster, 2, claim);
-        assert_eq!(cluster.line("t"), "3 | 3 | ", "the claim was made against another leader");
+        assert_eq!(
+            cluster.leader_isr_elr("t"),
+            "3 | 3 | ",
+            "the claim was made against another leader"
+        );
     }
 }
 
 #[test]
 fn replicas_that_cannot_write_leave_the_isr_except_the_last() {
     let mut cluster = cluster(Elr::On);
-    for (id, line) in [(1, "2 | 2 3 | "), (3, "2 | 2 | "), (2, "2 | 2 | ")] {
+    for (id, leader_isr_elr) in [(1, "2 | 2 3 | "), (3, "2 | 2 | "), (2, "2 | 2 | ")] {
         report(&mut cluster, id, Condition::Unwritable, 0);
-        assert_eq!(cluster.line("t"), line);
+        assert_eq!(cluster.leader_isr_elr("t"), leader_isr_elr);
     }
 }
 
@@ -166,12 +180,12 @@ fn replicas_that_cannot_write_leave_the_isr_except_the_last() {
 fn an_incomplete_replica_leaves_the_isr_only_while_another_is_intact() {
     let mut cluster = cluster(Elr::On);
     report(&mut cluster, 1, Condition::Incomplete, 0);
-    assert_eq!(cluster.line("t"), "2 | 2 3 | ");
+    assert_eq!(cluster.leader_isr_elr("t"), "2 | 2 3 | ");
 
     report(&mut cluster, 3, Condition::Damaged, 0);
     report(&mut cluster, 2, Condition::Incomplete, 0);
     report(&mut cluster, 3, Condition::Incomplete, 0);
-    assert_eq!(cluster.line("t"), "2 | 2 3 | ");
+    assert_eq!(cluster.leader_isr_elr("t"), "2 | 2 3 | ");
 }
 
 /// Without eligible leader replicas, all three brokers have crashed, and broker 1 has stayed in the ISR.
@@ -185,13 +199,14 @@ fn crashed_without_elr() -> Cluster {
 
 #[test]
 fn the_last_isr_member_leads_after_a_crash_only_if_no_log_is_better() {
-    for (end, line, recovery_state) in [(1000, "1 | 1 | ", 0), (500, "2 | 2 | ", 1)] {
+    for (end, leader_isr_elr, recovery_state) in [(1000, "1 | 1 | ", 0), (500, "2 | 2 | ", 1)] {
         let mut cluster = crashed_without_elr();
         restart(&mut cluster, 1, end);
         restart(&mut cluster, 2, 1000);
-        assert_eq!(cluster.line("t"), "-1 | 1 | ");
+        assert_eq!(cluster.leader_isr_elr("t"), "-1 | 1 | ");
+
         restart(&mut cluster, 3, 900);
-        assert_eq!(cluster.line("t"), line);
+        assert_eq!(cluster.leader_isr_elr("t"), leader_isr_elr);
         assert_eq!(cluster.partition("t", 0).leader_recovery_state, recovery_state);
     }
 }
@@ -200,7 +215,7 @@ fn the_last_isr_member_leads_after_a_crash_only_if_no_log_is_better() {
 fn the_last_isr_member_leads_at_once_after_a_clean_stop() {
     let mut cluster = crashed_without_elr();
     cluster.start_after_stop(1);
-    assert_eq!(cluster.line("t"), "1 | 1 | ");
+    assert_eq!(cluster.leader_isr_elr("t"), "1 | 1 | ");
 }
 
 #[test]
@@ -209,7 +224,8 @@ fn a_new_controller_completes_the_deferred_election_of_the_last_isr_member() {
     cluster.start(1);
     let rules = ReplicaRules { min_isr: 1, unclean_election: false };
     cluster.state = ClusterState::new(cluster.state.image().clone(), rules);
+
     assert!(plan_recovery(&mut cluster.state, cluster.now_ms, SESSION_MS).is_empty());
     wait(&mut cluster, SESSION_MS);
-    assert_eq!(cluster.line("t"), "1 | 1 | ");
+    assert_eq!(cluster.leader_isr_elr("t"), "1 | 1 | ");
 }

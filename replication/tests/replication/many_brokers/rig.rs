@@ -26,7 +26,7 @@ const MIN_ISR: ConfigKey = ConfigKey {
 const TABLES: ConfigTables =
     ConfigTables { topic: &[MIN_ISR], broker: &[], group: &[], client_metrics: &[] };
 
-/// Whether replicas outside the ISR are known that may lead.
+/// Whether the cluster tracks eligible leader replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Elr {
     On,
@@ -59,6 +59,7 @@ impl Cluster {
             now_ms: 1_000_000,
             processes: 0,
         };
+
         let mut records = bootstrap(cluster.state.image(), None, "1");
         if elr == Elr::Off {
             let name = "eligible.leader.replicas.version".to_owned();
@@ -84,11 +85,11 @@ impl Cluster {
     pub(crate) fn apply(&mut self, records: &[Record]) {
         self.state.replay(self.next_offset(), records).unwrap();
         self.heartbeats.follow(self.state.image(), self.now_ms);
-        self.state.verify();
+        self.state.check_invariants();
     }
 
-    /// What a new process of a broker says; `previous_epoch` as after a crash.
-    pub(crate) fn request(&mut self, id: i32) -> RegistrationRequest {
+    /// Returns the registration of a broker's new process after a crash.
+    pub(crate) fn registration(&mut self, id: i32) -> RegistrationRequest {
         self.processes += 1;
         RegistrationRequest {
             broker: BrokerRegistrationRequest {
@@ -118,8 +119,8 @@ impl Cluster {
         Ok(epoch)
     }
 
-    /// A heartbeat of the registered process, which works by all metadata there is.
-    pub(crate) fn beat(&self, id: i32) -> HeartbeatRequest {
+    /// Returns a heartbeat of the registered process, which has applied all metadata.
+    pub(crate) fn heartbeat_request(&self, id: i32) -> HeartbeatRequest {
         HeartbeatRequest {
             broker: BrokerId(id),
             broker_epoch: self.epoch(id),
@@ -140,46 +141,48 @@ impl Cluster {
         response
     }
 
-    /// A new process registers and serves.
+    /// Registers and unfences a broker's new process after a crash.
     pub(crate) fn start(&mut self, id: i32) {
-        let request = self.request(id);
+        let request = self.registration(id);
         self.register(&request).unwrap();
-        let beat = self.beat(id);
+        let beat = self.heartbeat_request(id);
         assert!(!self.heartbeat(&beat).is_fenced);
     }
 
-    /// The same after a clean stop.
+    /// Registers and unfences a broker's new process after a clean shutdown.
     pub(crate) fn start_after_stop(&mut self, id: i32) {
-        let request = RegistrationRequest { previous_epoch: self.epoch(id), ..self.request(id) };
+        let request =
+            RegistrationRequest { previous_epoch: self.epoch(id), ..self.registration(id) };
         self.register(&request).unwrap();
-        let beat = self.beat(id);
+        let beat = self.heartbeat_request(id);
         assert!(!self.heartbeat(&beat).is_fenced);
     }
 
-    /// A broker asks until it may stop; the others work by what that changes.
+    /// Performs a controlled shutdown, during which the other brokers keep up with the metadata.
     pub(crate) fn stop(&mut self, id: i32) {
         for _ in 0..3 {
-            let beat = HeartbeatRequest { want_shut_down: true, ..self.beat(id) };
+            let beat = HeartbeatRequest { want_shut_down: true, ..self.heartbeat_request(id) };
             if self.heartbeat(&beat).should_shut_down {
                 return;
             }
-            self.beat_all_but(id);
+            self.heartbeat_all_except(id);
         }
         panic!("broker {id} may not stop");
     }
 
-    /// A broker's session is over.
+    /// Expires a broker's session and fences it.
     pub(crate) fn fence(&mut self, id: i32) {
         self.heartbeats.forget(BrokerId(id));
         let records = fence_broker(&self.state, BrokerId(id));
         self.apply(&records);
     }
 
-    /// All brokers that serve are heard from, but for one.
-    pub(crate) fn beat_all_but(&mut self, id: i32) {
-        let others: Vec<i32> = self.state.image().live_brokers().map(|it| it.id.0).collect();
+    /// Sends a heartbeat for every live broker except `id`.
+    pub(crate) fn heartbeat_all_except(&mut self, id: i32) {
+        let others: Vec<i32> =
+            self.state.image().live_brokers().map(|broker| broker.id.0).collect();
         for other in others.into_iter().filter(|other| *other != id) {
-            let beat = self.beat(other);
+            let beat = self.heartbeat_request(other);
             self.heartbeat(&beat);
         }
     }
@@ -210,18 +213,19 @@ impl Cluster {
         }
     }
 
-    /// A user changes a configuration.
+    /// Changes a topic setting with IncrementalAlterConfigs.
     pub(crate) fn alter_config(&mut self, topic: &str, name: &str, value: &str) {
         let change =
             AlterConfig { name: name.to_owned(), op: AlterOp::Set, value: Some(value.to_owned()) };
         let resource = ConfigResource::topic(topic);
         let requests = [AlterResource { resource, changes: vec![change] }];
+
         let decision = incremental_alter_configs(&self.context(), &requests, Mode::Apply);
         assert_eq!(decision.responses, [Ok(())]);
         self.apply(&decision.records);
     }
 
-    /// A configuration is there, whatever it means for what there is.
+    /// Writes a topic setting directly, without the controller's validation and follow-up records.
     pub(crate) fn configure(&mut self, topic: &str, name: &str, value: &str) {
         let record = ConfigRecord {
             resource_type: ResourceType::Topic.id(),
@@ -237,7 +241,7 @@ impl Cluster {
     }
 
     /// Leader, ISR and ELR of a topic's first partition, as in `4 | 4 6 | 5`.
-    pub(crate) fn line(&self, name: &str) -> String {
+    pub(crate) fn leader_isr_elr(&self, name: &str) -> String {
         let partition = self.partition(name, 0);
         let list = |ids: &[BrokerId]| {
             let mut ids: Vec<i32> = ids.iter().map(|id| id.0).collect();
@@ -248,8 +252,8 @@ impl Cluster {
         format!("{} | {} | {elr}", partition.leader, list(&partition.isr))
     }
 
-    /// The ISR that a partition's leader would ask for.
-    pub(crate) fn action(&self, name: &str, isr: &[i32]) -> IsrChange {
+    /// Returns the request to change the ISR of a topic's first partition.
+    pub(crate) fn isr_change(&self, name: &str, isr: &[i32]) -> IsrChange {
         let partition = self.partition(name, 0);
         IsrChange {
             topic: self.state.image().topic(name).unwrap().id,
@@ -261,7 +265,7 @@ impl Cluster {
         }
     }
 
-    /// A leader asks for another ISR.
+    /// Sends AlterPartition as the broker `leader`, and applies the result.
     pub(crate) fn alter(&mut self, leader: i32, change: IsrChange) -> Result<Partition, Refusal> {
         let epoch = self.epoch(leader);
         let mut decision =
@@ -271,7 +275,7 @@ impl Cluster {
     }
 
     pub(crate) fn set_isr(&mut self, name: &str, isr: &[i32]) {
-        let change = self.action(name, isr);
+        let change = self.isr_change(name, isr);
         let leader = self.partition(name, 0).leader;
         self.alter(leader.0, change).unwrap();
     }

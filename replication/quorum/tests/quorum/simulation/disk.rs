@@ -29,21 +29,21 @@ impl Snapshot {
     }
 }
 
-/// See the file's head.
+/// A node's persistent state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Disk {
     /// Content of `quorum-state`.
     pub election: Option<String>,
     /// The newest snapshot.
     pub snapshot: Option<Snapshot>,
-    /// What the log begins behind; at offset 0, what the node was formatted with.
+    /// The state before the log's first record. At offset 0, it comes from formatting.
     pub first: Snapshot,
     pub entries: Vec<Entry>,
-    /// Batches that survive a power loss.
+    /// The number of batches that survive a power loss.
     pub synced: usize,
-    /// The last high watermark that the node has heard of.
+    /// The last high watermark that the node has learned.
     pub high_watermark: i64,
-    /// How often the log was cut or begun anew.
+    /// The number of times that the log was truncated or restarted.
     pub incarnation: u64,
 }
 
@@ -67,13 +67,16 @@ impl Disk {
         last.map_or(self.first.id.offset, |entry| entry.batch.next_offset)
     }
 
-    /// The hash of all below `offset`; `None` if no batch ends there.
+    /// Returns the hash of the log below `offset`, or `None` if no batch ends there.
     pub(crate) fn hash_at(&self, offset: i64) -> Option<u64> {
         if offset == self.first.id.offset {
             return Some(self.first.hash);
         }
-        let at = self.entries.partition_point(|entry| entry.batch.next_offset < offset);
-        self.entries.get(at).filter(|it| it.batch.next_offset == offset).map(|it| it.hash)
+        let index = self.entries.partition_point(|entry| entry.batch.next_offset < offset);
+        self.entries
+            .get(index)
+            .filter(|entry| entry.batch.next_offset == offset)
+            .map(|entry| entry.hash)
     }
 
     pub(crate) fn last_hash(&self) -> u64 {
@@ -88,7 +91,7 @@ impl Disk {
         follows
     }
 
-    pub(crate) fn cut(&mut self, end: i64) {
+    pub(crate) fn truncate(&mut self, end: i64) {
         self.entries.retain(|entry| entry.batch.next_offset <= end);
         self.synced = self.synced.min(self.entries.len());
         self.incarnation += 1;
@@ -102,26 +105,29 @@ impl Disk {
         self.incarnation += 1;
     }
 
-    /// The log's beginning goes, up to the newest snapshot's end.
+    /// Deletes the batches that the newest snapshot covers, and returns the new log start.
     pub(crate) fn trim(&mut self) -> Option<LogEnd> {
         let snapshot = self.snapshot.as_ref()?;
         let id = snapshot.id;
         if id.offset <= self.first.id.offset {
             return None;
         }
-        let gone = self.entries.partition_point(|it| it.batch.next_offset <= id.offset);
-        self.entries.drain(..gone);
-        self.synced = self.synced.saturating_sub(gone);
+
+        let deleted = self.entries.partition_point(|entry| entry.batch.next_offset <= id.offset);
+        self.entries.drain(..deleted);
+        self.synced = self.synced.saturating_sub(deleted);
         self.first = snapshot.clone();
         Some(id)
     }
 
-    /// State at the end of the batch that ends at `offset`.
+    /// Returns the state after the batch that ends at `offset`.
     pub(crate) fn state_at(&self, offset: i64) -> Option<Snapshot> {
         let hash = self.hash_at(offset)?;
         let mut voters = self.first.voters.clone();
         let mut epoch = self.first.id.epoch;
-        for Entry { batch, .. } in self.entries.iter().filter(|it| it.batch.next_offset <= offset) {
+        for Entry { batch, .. } in
+            self.entries.iter().filter(|entry| entry.batch.next_offset <= offset)
+        {
             epoch = batch.epoch;
             for control in &batch.controls {
                 match control {
@@ -144,11 +150,11 @@ impl Disk {
         Epochs::new(self.first.id, starts, self.end())
     }
 
-    /// The batches behind `offset`, at most `count`.
+    /// Returns up to `count` batches from `offset` on.
     pub(crate) fn read(&self, offset: i64, count: usize) -> Vec<Batch> {
-        let at = self.entries.iter().position(|entry| entry.batch.base_offset == offset);
-        let behind = at.map_or(&[][..], |at| &self.entries[at..]);
-        behind.iter().take(count).map(|entry| entry.batch.clone()).collect()
+        let index = self.entries.iter().position(|entry| entry.batch.base_offset == offset);
+        let entries = index.map_or(&[][..], |index| &self.entries[index..]);
+        entries.iter().take(count).map(|entry| entry.batch.clone()).collect()
     }
 }
 

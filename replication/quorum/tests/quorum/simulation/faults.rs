@@ -6,48 +6,49 @@ use millrace_wire::Uuid;
 
 use crate::simulation::disk::Disk;
 use crate::simulation::node::voter;
-use crate::simulation::rules::Broken;
+use crate::simulation::rules::Violation;
 use crate::simulation::world::{Event, MS, World};
 
 /// How a process ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Death {
-    /// What it has written is still there.
+pub(crate) enum Crash {
+    /// Everything that the process has written remains.
     Kill,
-    /// What it has not synced may be gone.
+    /// Unsynced writes may be lost.
     Power,
 }
 
 impl World {
-    /// Something happens to a node, a link or the voters.
-    pub(crate) fn trouble(&mut self) -> Result<(), Broken> {
+    /// Injects a random fault or operator action, and schedules the next one.
+    pub(crate) fn inject_fault(&mut self) -> Result<(), Violation> {
         let next = self.below(1500) * MS;
-        self.schedule(next, Event::Trouble);
+        self.schedule(next, Event::InjectFault);
+
         let count = self.nodes.len();
         let node = self.pick(count);
         let other = self.pick(count);
-        let long = self.below(6000) * MS;
+        let duration = self.below(6000) * MS;
         match self.below(22) {
-            0..=2 => self.kill(node, Death::Kill, long),
-            3 | 4 => self.kill(node, Death::Power, long),
+            0..=2 => self.kill(node, Crash::Kill, duration),
+            3 | 4 => self.kill(node, Crash::Power, duration),
             5 if self.below(4) == 0 => {
                 for node in 0..count {
-                    let long = self.below(1000) * MS;
-                    self.kill(node, Death::Power, long);
+                    let duration = self.below(1000) * MS;
+                    self.kill(node, Crash::Power, duration);
                 }
             }
-            6 | 7 => self.partition_link(node, other, long),
+            6 | 7 => self.partition_link(node, other, duration),
             8 => {
-                self.partition_link(node, other, long);
-                self.partition_link(other, node, long);
+                self.partition_link(node, other, duration);
+                self.partition_link(other, node, duration);
             }
             9 | 10 => {
                 for other in 0..count {
-                    self.partition_link(node, other, long);
-                    self.partition_link(other, node, long);
+                    self.partition_link(node, other, duration);
+                    self.partition_link(other, node, duration);
                 }
             }
-            11 => self.nodes[node].paused_until = self.now + long,
+            11 => self.nodes[node].paused_until = self.now + duration,
             12 => return self.stop(node),
             13..=15 => self.make_snapshot(node),
             16 | 17 => return self.change_voters(),
@@ -58,39 +59,43 @@ impl World {
         Ok(())
     }
 
-    fn partition_link(&mut self, from: usize, to: usize, long: u64) {
-        let until = self.now + long;
-        let cut = self.links.entry((from, to)).or_default();
-        *cut = until.max(*cut);
+    fn partition_link(&mut self, from: usize, to: usize, duration: u64) {
+        let until = self.now + duration;
+        let partitioned_until = self.links.entry((from, to)).or_default();
+        *partitioned_until = until.max(*partitioned_until);
     }
 
-    /// Ends a process; another one starts a while later.
-    pub(crate) fn kill(&mut self, node: usize, death: Death, long: u64) {
+    /// Ends a node's process, and starts another after `downtime`.
+    pub(crate) fn kill(&mut self, node: usize, death: Crash, downtime: u64) {
         if self.nodes[node].quorum.take().is_none() {
             return;
         }
-        self.report(|| format!("{node} dies ({death:?}) for {} ms", long / MS));
-        if death == Death::Power {
+        self.report(|| format!("{node} dies ({death:?}) for {} ms", downtime / MS));
+
+        if death == Crash::Power {
             self.outcome.power += 1;
             let disk = &self.nodes[node].disk;
-            let (synced, all) = (disk.synced, disk.entries.len());
-            let kept = synced + self.pick(all - synced + 1);
+            let synced = disk.synced;
+            let written = disk.entries.len();
+            let kept = synced + self.pick(written - synced + 1);
             self.nodes[node].disk.entries.truncate(kept);
         }
+
         self.nodes[node].incarnation += 1;
-        if death == Death::Kill {
+        if death == Crash::Kill {
             // The kernel closes its connections.
-            let all: Vec<_> = self.calls.iter().filter(|(_, to)| **to == node).collect();
-            let broken: Vec<_> = all.into_iter().map(|(call, _)| *call).collect();
-            for (from, incarnation, call) in broken {
-                self.lose(node, (from, incarnation, call));
+            let calls = self.calls.iter().filter(|(_, to)| **to == node);
+            let broken: Vec<_> = calls.map(|(call, _)| *call).collect();
+            for call in broken {
+                self.close_connection(node, call);
             }
         }
-        self.schedule(long, Event::Start { node });
+
+        self.schedule(downtime, Event::Start { node });
     }
 
-    fn stop(&mut self, node: usize) -> Result<(), Broken> {
-        let now = self.nodes[node].local(self.now);
+    fn stop(&mut self, node: usize) -> Result<(), Violation> {
+        let now = self.nodes[node].local_time(self.now);
         if let Some(quorum) = &mut self.nodes[node].quorum {
             quorum.stop(now);
             self.nodes[node].is_stopping = true;
@@ -98,22 +103,24 @@ impl World {
             let incarnation = self.nodes[node].incarnation;
             self.schedule(2000 * MS, Event::Stopped { node, incarnation });
         }
-        self.carry_out(node)
+        self.execute_actions(node)
     }
 
-    /// Writes state down up to the high watermark, or to a batch before that.
+    /// Writes a snapshot at the high watermark, or at an earlier batch.
     fn make_snapshot(&mut self, node: usize) {
         let trims = self.below(2) == 0;
-        let back = self.pick(3);
+        let skipped = self.pick(3);
         let node = &mut self.nodes[node];
         let Some(quorum) = &mut node.quorum else { return };
+
         let committed = quorum.high_watermark().unwrap_or(0).min(node.disk.synced_end());
         let ends = node.disk.entries.iter().rev().map(|entry| entry.batch.next_offset);
-        let Some(end) = ends.filter(|end| *end <= committed).nth(back) else { return };
-        let is_newer = node.disk.snapshot.as_ref().is_none_or(|it| it.id.offset < end);
+        let Some(end) = ends.filter(|end| *end <= committed).nth(skipped) else { return };
+        let is_newer = node.disk.snapshot.as_ref().is_none_or(|snapshot| snapshot.id.offset < end);
         if !is_newer || quorum.log().end().offset < node.disk.end() {
             return;
         }
+
         let Some(snapshot) = node.disk.state_at(end) else { return };
         quorum.on_snapshot_made(snapshot.id);
         self.snapshots.insert(snapshot.id, snapshot.clone());
@@ -123,30 +130,29 @@ impl World {
         }
     }
 
-    /// Who leads, as far as a client can tell.
+    /// Returns the node that claims to lead the highest epoch.
     pub(crate) fn leader(&self) -> Option<usize> {
         let leads = |node: &usize| self.nodes[*node].leads;
         (0..self.nodes.len()).filter(|node| leads(node).is_some()).max_by_key(leads)
     }
 
-    /// Voters whose disks are lost: they will never answer.
+    /// Returns the voters whose disks are lost, and which therefore never respond.
     fn dead_voters(&self, leader: usize) -> Vec<VoterKey> {
         let quorum = self.nodes[leader].quorum.as_ref();
         let voters = quorum.map(|quorum| quorum.voters().all.clone()).unwrap_or_default();
-        voters
-            .iter()
-            .map(key_of)
-            .filter(|key| {
-                key.directory_id != Uuid::ZERO && self.nodes.iter().all(|node| node.key != *key)
-            })
-            .collect()
+        voters.iter().map(key_of).filter(|key| self.is_disk_lost(*key)).collect()
     }
 
-    /// Somebody adds a voter, or removes one. Those whose disks are lost go first.
-    fn change_voters(&mut self) -> Result<(), Broken> {
+    fn is_disk_lost(&self, key: VoterKey) -> bool {
+        key.directory_id != Uuid::ZERO && self.nodes.iter().all(|node| node.key != key)
+    }
+
+    /// Adds or removes a voter, as an operator would. Voters with lost disks are removed first.
+    fn change_voters(&mut self) -> Result<(), Violation> {
         let Some(leader) = self.leader() else { return Ok(()) };
         let Some(quorum) = &self.nodes[leader].quorum else { return Ok(()) };
         let voters = quorum.voters().clone();
+
         let node = self.pick(self.nodes.len());
         let key = self.nodes[node].key;
         let request = if let Some(dead) = self.dead_voters(leader).first() {
@@ -159,20 +165,21 @@ impl World {
         } else {
             return Ok(());
         };
+
         self.report(|| format!("asks {leader}: {request:?}"));
         self.request_as_client(leader, request)
     }
 
-    fn request_as_client(&mut self, node: usize, request: Request) -> Result<(), Broken> {
-        let now = self.nodes[node].local(self.now);
+    fn request_as_client(&mut self, node: usize, request: Request) -> Result<(), Violation> {
+        let now = self.nodes[node].local_time(self.now);
         self.last_ticket += 1;
         if let Some(quorum) = &mut self.nodes[node].quorum {
             quorum.on_request(now, self.last_ticket, request);
         }
-        self.carry_out(node)
+        self.execute_actions(node)
     }
 
-    /// A node comes back with an empty disk: only while the others can do without it.
+    /// Restarts a node with an empty disk, provided that the other voters still form a majority.
     fn lose_disk(&mut self, node: usize) {
         let Some(leader) = self.leader().filter(|leader| *leader != node) else { return };
         let Some(quorum) = &self.nodes[leader].quorum else { return };
@@ -181,10 +188,12 @@ impl World {
         if !is_affordable || self.has_lost_disk() {
             return;
         }
-        let long = self.below(3000) * MS;
-        self.kill(node, Death::Kill, long);
+
+        let downtime = self.below(3000) * MS;
+        self.kill(node, Crash::Kill, downtime);
         self.outcome.disks_lost += 1;
         self.report(|| format!("{node} loses its disk"));
+
         let directories = self.outcome.disks_lost;
         let node = &mut self.nodes[node];
         let incarnation = node.disk.incarnation + 1;
@@ -196,26 +205,23 @@ impl World {
 
     /// Whether a voter by any node's log has lost its disk.
     fn has_lost_disk(&self) -> bool {
-        let is_lost = |key: &VoterKey| {
-            key.directory_id != Uuid::ZERO && self.nodes.iter().all(|node| node.key != *key)
-        };
         self.nodes.iter().any(|node| {
             let state = node.disk.state_at(node.disk.end()).unwrap_or_default();
-            state.voters.all.iter().map(key_of).any(|key| is_lost(&key))
+            state.voters.all.iter().any(|voter| self.is_disk_lost(key_of(voter)))
         })
     }
 
-    /// Somebody moves the voters into the log.
-    fn raise_version(&mut self) -> Result<(), Broken> {
+    /// Upgrades `kraft.version`, which moves the voters into the log.
+    fn raise_version(&mut self) -> Result<(), Violation> {
         let Some(leader) = self.leader() else { return Ok(()) };
-        let now = self.nodes[leader].local(self.now);
+        let now = self.nodes[leader].local_time(self.now);
         if let Some(quorum) = &mut self.nodes[leader].quorum
             && quorum.raise_kraft_version(now).is_ok()
         {
             self.outcome.raised += 1;
             self.report(|| format!("{leader} raises kraft.version"));
         }
-        self.carry_out(leader)
+        self.execute_actions(leader)
     }
 }
 

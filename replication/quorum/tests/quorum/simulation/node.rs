@@ -2,7 +2,8 @@
 
 use millrace_io::Mono;
 use millrace_quorum::{
-    Address, Config, ElectionState, Epochs, Found, History, Joining, Quorum, VoterKey, Voters,
+    Address, Config, ElectionState, Epochs, History, Joining, Quorum, StartupState, VoterKey,
+    Voters,
 };
 use millrace_replication::BrokerId;
 use millrace_replication::control::Voter;
@@ -11,7 +12,7 @@ use millrace_wire::Uuid;
 use crate::simulation::disk::Disk;
 use crate::simulation::plant::Plant;
 
-/// See the file's head.
+/// One simulated node.
 #[derive(Debug)]
 pub(crate) struct Node {
     pub key: VoterKey,
@@ -20,15 +21,17 @@ pub(crate) struct Node {
     pub configured: Voters,
     /// `None` while the process is dead.
     pub quorum: Option<Quorum>,
-    /// Counts processes: what belongs to another one is not delivered.
+    /// Counts the node's processes. Events for an earlier process are dropped.
     pub incarnation: u64,
-    /// When its next timer rings, by the world's time.
+    /// When the next timer expires, in the world's time.
     pub wake: u64,
-    /// Its clock: so many nanoseconds for a thousand of the world's, and how far it is ahead.
-    pub clock: (u64, u64),
-    /// It stands still until then.
+    /// The nanoseconds that pass on the node's clock in 1,000 of the world's.
+    pub clock_rate: u64,
+    /// The value of the node's clock at the world's time zero.
+    pub clock_offset: u64,
+    /// The process handles no events before this time.
     pub paused_until: u64,
-    /// The epoch that it was told to lead.
+    /// The epoch that the node leads, according to its last action.
     pub leads: Option<i32>,
     pub joining: Joining,
     pub is_stopping: bool,
@@ -47,37 +50,42 @@ pub(crate) fn voter(id: i32, directory_id: Uuid) -> Voter {
 }
 
 impl Node {
-    pub(crate) fn local(&self, now: u64) -> Mono {
-        Mono(self.clock.1 + now / 1000 * self.clock.0)
+    pub(crate) fn local_time(&self, now: u64) -> Mono {
+        Mono(self.clock_offset + now / 1000 * self.clock_rate)
     }
 
     /// The world's time at which this node's clock shows `at` or later.
-    pub(crate) fn global(&self, at: Mono) -> u64 {
-        (at.0.saturating_sub(self.clock.1) / self.clock.0 + 1) * 1000
+    pub(crate) fn world_time(&self, at: Mono) -> u64 {
+        (at.0.saturating_sub(self.clock_offset) / self.clock_rate + 1) * 1000
     }
 
-    /// A process starts from what is on the disk.
+    /// Starts a process from the state on the disk.
     pub(crate) fn start(&mut self, now: u64, seed: u64, plant: Plant, servers: &[i32]) {
         if plant == Plant::TruncatedToMark {
-            self.disk.cut(self.disk.high_watermark.max(self.disk.first.id.offset));
+            self.disk.truncate(self.disk.high_watermark.max(self.disk.first.id.offset));
         }
         self.disk.synced = self.disk.entries.len();
+
         let election = self.disk.election.as_ref();
         let election = election.map(|text| ElectionState::from_json(text).expect("this wrote it"));
         let voters = self.history();
+
         let mut config = Config::new(voter(self.key.id.0, self.key.directory_id));
         config.joining = self.joining;
         config.bootstrap_servers =
             servers.iter().filter(|id| **id != self.key.id.0).map(|id| address(*id)).collect();
+
         let mut log = self.disk.epochs();
         if plant == Plant::ForgottenEpoch {
             log = without_last_epoch(&self.disk);
         }
         let snapshot = self.disk.snapshot.as_ref().map(|snapshot| snapshot.id);
-        let found = Found { election, log, snapshot, voters };
+        let state = StartupState { election, log, snapshot, voters };
+
         self.incarnation += 1;
-        (self.leads, self.is_stopping) = (None, false);
-        self.quorum = Some(Quorum::start(self.local(now), config, seed, found));
+        self.leads = None;
+        self.is_stopping = false;
+        self.quorum = Some(Quorum::start(self.local_time(now), config, seed, state));
     }
 
     fn history(&self) -> History {
@@ -92,7 +100,7 @@ impl Node {
     }
 }
 
-/// The epochs of a log whose newest one is taken for a part of the one before.
+/// Returns a log's epochs with the last one merged into its predecessor.
 fn without_last_epoch(disk: &Disk) -> Epochs {
     let mut older = disk.clone();
     let last = older.entries.last().map_or(0, |entry| entry.batch.epoch);

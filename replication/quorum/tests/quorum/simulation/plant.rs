@@ -1,31 +1,30 @@
 //! Planted bugs at the boundary between the quorum and its log and network.
 
-/// A bug.
+/// A planted bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Plant {
-    /// None.
+    /// The simulation runs without a bug.
     None,
     /// `quorum-state` does not remember whom a node voted for.
     LostVote,
-    /// The log says that it is synced when it is only written: followers fetch on before the sync, and leaders
-    /// count themselves.
+    /// The log reports written records as synced, so followers and leaders confirm them too early.
     EarlySync,
-    /// A log is cut to the high watermark at a start (KIP-101).
+    /// The log is truncated to the high watermark at startup (KIP-101).
     TruncatedToMark,
-    /// What a majority has counts though no record of the leader's own epoch is behind it (Raft, 5.4.2).
+    /// Records commit without a later record of the leader's own epoch (Raft, 5.4.2).
     OldEpochCounted,
-    /// A Fetch counts though the follower's log is another one (KAFKA-13141).
+    /// A Fetch counts although the follower's log diverges (KAFKA-13141).
     DivergingCounted,
-    /// A node that has lost its disk is taken for the one that it was (KAFKA-16526).
+    /// A node keeps its directory id after losing its disk (KAFKA-16526).
     SameDirectory,
     /// The last epoch of a log is forgotten at a start (KAFKA-15510).
     ForgottenEpoch,
-    /// A candidate tells the end of its log, and not of what is synced.
+    /// A candidate advertises its log end offset instead of its synced offset.
     UnsyncedClaim,
 }
 
 impl Plant {
-    /// All of them.
+    /// All planted bugs.
     pub(crate) const ALL: [Self; 8] = [
         Self::LostVote,
         Self::EarlySync,

@@ -13,7 +13,7 @@ use millrace_quorum::{VoterKey, Voters};
 
 use crate::simulation::disk::Disk;
 
-/// What is known of a run, to judge the next step by.
+/// The history of a run, against which each step is checked.
 #[derive(Debug, Default)]
 pub(crate) struct Rules {
     pub leaders: BTreeMap<i32, i32>,
@@ -26,14 +26,15 @@ pub(crate) struct Rules {
 }
 
 /// Which rule is broken, and how.
-pub(crate) type Broken = String;
+pub(crate) type Violation = String;
 
 impl Rules {
-    pub(crate) fn on_leader(&mut self, epoch: i32, id: i32, disk: &Disk) -> Result<(), Broken> {
+    pub(crate) fn on_leader(&mut self, epoch: i32, id: i32, disk: &Disk) -> Result<(), Violation> {
         let leader = *self.leaders.entry(epoch).or_insert(id);
         if leader != id {
             return Err(format!("epoch {epoch} has two leaders, {leader} and {id}"));
         }
+
         let Some((&offset, &hash)) = self.committed.last_key_value() else { return Ok(()) };
         if disk.first.id.offset < offset && disk.hash_at(offset) != Some(hash) {
             return Err(format!(
@@ -48,7 +49,7 @@ impl Rules {
         from: VoterKey,
         epoch: i32,
         to: VoterKey,
-    ) -> Result<(), Broken> {
+    ) -> Result<(), Violation> {
         let first = *self.votes.entry((from, epoch)).or_insert(to);
         if first == to {
             return Ok(());
@@ -56,7 +57,7 @@ impl Rules {
         Err(format!("{from:?} votes twice in epoch {epoch}, for {first:?} and {to:?}"))
     }
 
-    pub(crate) fn on_epoch(&mut self, node: VoterKey, epoch: i32) -> Result<(), Broken> {
+    pub(crate) fn on_epoch(&mut self, node: VoterKey, epoch: i32) -> Result<(), Violation> {
         let last = self.epochs.insert(node, epoch).unwrap_or(0);
         if last <= epoch {
             Ok(())
@@ -65,40 +66,42 @@ impl Rules {
         }
     }
 
-    pub(crate) fn on_batch(&mut self, disk: &Disk) -> Result<(), Broken> {
+    pub(crate) fn on_batch(&mut self, disk: &Disk) -> Result<(), Violation> {
         let Some(entry) = disk.entries.last() else { return Ok(()) };
-        let place = (entry.batch.epoch, entry.batch.next_offset);
-        if *self.batches.entry(place).or_insert(entry.hash) == entry.hash {
+        let position = (entry.batch.epoch, entry.batch.next_offset);
+        if *self.batches.entry(position).or_insert(entry.hash) == entry.hash {
             return Ok(());
         }
-        Err(format!("two logs have other batches before {place:?}"))
+        Err(format!("two logs have other batches before {position:?}"))
     }
 
-    /// - `majority`: the disks of the voters by the committing node's log, if it leads.
+    /// Checks that a commit is consistent with earlier ones. If the committing node leads, `majority`
+    /// has its voters and their disks, most of which must hold the records.
     pub(crate) fn on_committed(
         &mut self,
         offset: i64,
         disk: &Disk,
         majority: Option<(&Voters, &[&Disk])>,
-    ) -> Result<(), Broken> {
+    ) -> Result<(), Violation> {
         let Some(hash) = disk.hash_at(offset) else {
             return Err(format!("{offset} is committed where no batch ends"));
         };
-        if let Some(known) = self.committed.get(&offset) {
-            return if *known == hash {
+        if let Some(expected) = self.committed.get(&offset) {
+            return if *expected == hash {
                 Ok(())
             } else {
                 Err(format!("what is committed below {offset} has changed"))
             };
         }
+
         if let Some((voters, disks)) = majority {
-            let has = |disk: &&&Disk| {
+            let has_records = |disk: &&&Disk| {
                 disk.first.id.offset > offset
                     || disk.hash_at(offset) == Some(hash) && disk.synced_end() >= offset
             };
-            // Whoever has lost its disk may have said that it had it.
+            // A voter may have confirmed the records before it lost its disk.
             let lost = voters.all.len() - disks.len();
-            let count = disks.iter().filter(has).count() + lost;
+            let count = disks.iter().filter(has_records).count() + lost;
             if count < voters.majority() {
                 return Err(format!(
                     "{offset} is committed on {count} of {} disks",
@@ -106,7 +109,8 @@ impl Rules {
                 ));
             }
         }
-        // What lies between was committed by the same step.
+
+        // The batches since the previous commit are committed too.
         let last = self.committed();
         for entry in &disk.entries {
             let end = entry.batch.next_offset;

@@ -2,7 +2,6 @@
 //! actions.
 
 use std::collections::BTreeMap;
-use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use millrace_quorum::{
@@ -14,25 +13,31 @@ use millrace_replication::random::Random;
 use millrace_wire::Uuid;
 
 use crate::simulation::disk::{Disk, Snapshot, payload};
+use crate::simulation::faults::Crash;
 use crate::simulation::node::{Node, voter};
 use crate::simulation::plant::Plant;
-use crate::simulation::rules::{Broken, Rules};
+use crate::simulation::rules::{Rules, Violation};
 
-/// Nanoseconds.
+/// The nanoseconds in a millisecond.
 pub(crate) const MS: u64 = 1_000_000;
-/// How long things go wrong.
-const TROUBLE_MS: u64 = 25_000;
-/// How long after that everything has to be well again.
-const CALM_MS: u64 = 30_000;
-/// A snapshot comes in so many pieces.
-const PIECES: u64 = 3;
-/// The same thing at the same moment so many times is a loop.
+/// How long faults are injected.
+const FAULTS_MS: u64 = 25_000;
+/// How long the quorum then has to recover.
+const RECOVERY_MS: u64 = 30_000;
+/// The number of chunks in a snapshot.
+const CHUNKS: u64 = 3;
+/// More events than this at one instant indicate an endless loop.
 const TURNS_MAX: u32 = 10_000;
 
-/// A request under way: who asks, in which life, by which number.
-pub(crate) type Call = (usize, u64, u64);
+/// Identifies a request by its sending process and that process's number for it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Call {
+    node: usize,
+    incarnation: u64,
+    number: u64,
+}
 
-/// What happens.
+/// A scheduled event.
 #[derive(Debug)]
 pub(crate) enum Event {
     Time {
@@ -45,11 +50,11 @@ pub(crate) enum Event {
         node: usize,
         incarnation: u64,
     },
-    /// A process ends at once, and the next one starts after that time.
+    /// The process is killed, and the next one starts after `downtime`.
     Die {
         node: usize,
         incarnation: u64,
-        long: u64,
+        downtime: u64,
     },
     Request {
         to: usize,
@@ -58,7 +63,7 @@ pub(crate) enum Event {
     },
     Response {
         call: Call,
-        known: Known,
+        status: Known,
         response: ResponseBody,
     },
     Lost {
@@ -76,14 +81,14 @@ pub(crate) enum Event {
         count: usize,
     },
     Propose,
-    Trouble,
+    InjectFault,
 }
 
-/// What is on disk now.
+/// A disk operation that is a barrier for the quorum.
 #[derive(Clone, Debug)]
 pub(crate) enum Done {
     Stored(ElectionState, Voters),
-    Cut(i64),
+    Truncated(i64),
     Loaded(Option<Snapshot>),
 }
 
@@ -115,16 +120,17 @@ impl Outcome {
     }
 }
 
-/// Who waits for an answer, and what a vote was asked for.
+/// A request that awaits its response.
 #[derive(Clone, Copy, Debug)]
 struct Outstanding {
     call: Call,
+    /// The candidate and the epoch, if the request is for a binding vote.
     vote: Option<(VoterKey, i32)>,
-    /// The answer does not say who leads.
-    is_terse: bool,
+    /// Whether the response's API has no fields for the leader.
+    omits_leader: bool,
 }
 
-/// See the file's head.
+/// The nodes, their network and the event queue.
 #[derive(Debug)]
 pub(crate) struct World {
     pub plant: Plant,
@@ -133,26 +139,26 @@ pub(crate) struct World {
     pub nodes: Vec<Node>,
     pub rules: Rules,
     pub outcome: Outcome,
-    /// By when they happen, and in which order they were thought of.
+    /// The pending events, by time and then in the order of their scheduling.
     events: BTreeMap<(u64, u64), Event>,
     event_count: u64,
-    /// Until when nothing gets from one node to another.
+    /// When the partition of each directed link ends.
     pub links: BTreeMap<(usize, usize), u64>,
-    /// Requests under way, and to whom.
+    /// The destination of each request in flight.
     pub calls: BTreeMap<Call, usize>,
     requested: BTreeMap<u64, Outstanding>,
     pub last_ticket: u64,
-    /// Content of snapshots, which travel as numbers.
+    /// The content of each snapshot. Only its id travels over the network.
     pub snapshots: BTreeMap<LogEnd, Snapshot>,
     /// Where each replica's log ended by its last Fetch, for a planted bug.
     claims: BTreeMap<VoterKey, i64>,
     delay_ms_max: u64,
-    is_calm: bool,
-    reports: bool,
+    is_recovering: bool,
+    is_verbose: bool,
 }
 
 impl World {
-    pub(crate) fn new(seed: u64, plant: Plant, reports: bool) -> Self {
+    pub(crate) fn new(seed: u64, plant: Plant, is_verbose: bool) -> Self {
         let mut random = Random::new(seed.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(1));
         let mut below = |limit: u64| random.u64() % limit;
         let voter_count = match below(5) {
@@ -168,15 +174,17 @@ impl World {
             1 => 20,
             _ => 100,
         };
+
         let directory = |id: i32| Uuid(100 + id as u128);
         let all = (1..=voter_count)
             .map(|id| voter(id, if kraft_version == 0 { Uuid::ZERO } else { directory(id) }));
         let voters = Voters { kraft_version, all: all.collect() };
+
         let nodes = (1..=voter_count + observer_count).map(|id| {
             let is_voter = id <= voter_count;
             // An observer knows configured voters, too.
-            let knows = is_voter || kraft_version == 0;
-            let first = if knows { voters.clone() } else { Voters::default() };
+            let knows_voters = is_voter || kraft_version == 0;
+            let first = if knows_voters { voters.clone() } else { Voters::default() };
             let first = Snapshot { voters: first, ..Snapshot::default() };
             Node {
                 key: VoterKey { id: BrokerId(id), directory_id: directory(id) },
@@ -185,13 +193,15 @@ impl World {
                 quorum: None,
                 incarnation: 0,
                 wake: 0,
-                clock: (950 + below(100), below(1 << 40)),
+                clock_rate: 950 + below(100),
+                clock_offset: below(1 << 40),
                 paused_until: 0,
                 leads: None,
                 joining: if joins { Joining::ByItself } else { Joining::WhenAdded },
                 is_stopping: false,
             }
         });
+
         Self {
             nodes: nodes.collect(),
             plant,
@@ -208,8 +218,8 @@ impl World {
             snapshots: BTreeMap::new(),
             claims: BTreeMap::new(),
             delay_ms_max,
-            is_calm: false,
-            reports,
+            is_recovering: false,
+            is_verbose,
         }
     }
 
@@ -221,9 +231,9 @@ impl World {
         usize::try_from(self.below(count as u64)).expect("it is below a usize")
     }
 
-    pub(crate) fn report(&self, what: impl FnOnce() -> String) {
-        if self.reports {
-            println!("{:>6} ms {}", self.now / MS, what());
+    pub(crate) fn report(&self, message: impl FnOnce() -> String) {
+        if self.is_verbose {
+            println!("{:>6} ms {}", self.now / MS, message());
         }
     }
 
@@ -232,47 +242,53 @@ impl World {
         self.events.insert((self.now + after, self.event_count), event);
     }
 
-    /// How long something takes: mostly little, at times a lot.
+    /// Returns a random latency, which is occasionally long.
     fn delay(&mut self) -> u64 {
-        let most = if self.below(100) == 0 { 600 } else { self.delay_ms_max };
-        self.below(most * MS)
+        let max_ms = if self.below(100) == 0 { 600 } else { self.delay_ms_max };
+        self.below(max_ms * MS)
     }
 
-    /// Plays the whole run.
-    pub(crate) fn play(mut self) -> Result<Outcome, Broken> {
+    /// Runs the simulation with faults and then without, and checks that the quorum has recovered.
+    pub(crate) fn run(mut self) -> Result<Outcome, Violation> {
         for node in 0..self.nodes.len() {
             let after = self.below(500 * MS);
             self.schedule(after, Event::Start { node });
         }
         self.schedule(0, Event::Propose);
-        self.schedule(2000 * MS, Event::Trouble);
-        self.play_until(TROUBLE_MS * MS)?;
-        self.is_calm = true;
+        self.schedule(2000 * MS, Event::InjectFault);
+        self.run_until(FAULTS_MS * MS)?;
+
+        self.is_recovering = true;
         self.links.clear();
         for node in &mut self.nodes {
             node.paused_until = 0;
         }
         self.report(|| "all is well again".to_owned());
-        self.play_until((TROUBLE_MS + CALM_MS) * MS)?;
-        self.judge_end()?;
+        self.run_until((FAULTS_MS + RECOVERY_MS) * MS)?;
+
+        self.check_recovery()?;
         self.outcome.elections = self.rules.leaders.len() as u64;
         self.outcome.committed = self.rules.committed();
         Ok(self.outcome)
     }
 
-    fn play_until(&mut self, end: u64) -> Result<(), Broken> {
-        let (mut moment, mut turns) = (0, 0);
+    fn run_until(&mut self, end: u64) -> Result<(), Violation> {
+        let mut moment = 0;
+        let mut turns = 0;
         while let Some(((at, _), event)) = self.events.pop_first() {
             if at > end {
                 self.event_count += 1;
                 self.events.insert((at, self.event_count), event);
                 break;
             }
+
             turns = if at == moment { turns + 1 } else { 0 };
-            (moment, self.now) = (at, at);
+            moment = at;
+            self.now = at;
             if turns > TURNS_MAX {
                 return Err(format!("time stands still at {event:?}"));
             }
+
             self.outcome.events += 1;
             self.step(event)?;
         }
@@ -280,22 +296,22 @@ impl World {
         Ok(())
     }
 
-    /// A process that stands still finds everything later.
+    /// Returns the end of the pause, if the event is for a paused process.
     fn paused(&self, event: &Event) -> Option<u64> {
         let node = match event {
             Event::Time { node } | Event::Done { node, .. } | Event::Synced { node, .. } => *node,
             Event::Request { to, .. } => *to,
-            Event::Response { call, .. } | Event::Lost { call } => call.0,
+            Event::Response { call, .. } | Event::Lost { call } => call.node,
             Event::Start { .. }
             | Event::Stopped { .. }
             | Event::Die { .. }
             | Event::Propose
-            | Event::Trouble => return None,
+            | Event::InjectFault => return None,
         };
         Some(self.nodes[node].paused_until).filter(|until| *until > self.now)
     }
 
-    fn step(&mut self, event: Event) -> Result<(), Broken> {
+    fn step(&mut self, event: Event) -> Result<(), Violation> {
         if let Some(until) = self.paused(&event) {
             if let Event::Time { node } = event
                 && self.nodes[node].wake == self.now
@@ -305,108 +321,109 @@ impl World {
             self.schedule(until - self.now, event);
             return Ok(());
         }
+
         match event {
             Event::Time { node } => {
                 if self.nodes[node].wake != self.now {
                     return Ok(());
                 }
-                let now = self.nodes[node].local(self.now);
+                let now = self.nodes[node].local_time(self.now);
                 if let Some(quorum) = &mut self.nodes[node].quorum {
                     quorum.on_time(now);
                 }
-                self.carry_out(node)
+                self.execute_actions(node)
             }
             Event::Start { node } => {
                 if self.nodes[node].quorum.is_some() {
                     return Ok(());
                 }
-                let (seed, now, plant) = (self.random.u64(), self.now, self.plant);
+                let seed = self.random.u64();
                 let servers = [1, 2, 3];
-                self.nodes[node].start(now, seed, plant, &servers);
+                self.nodes[node].start(self.now, seed, self.plant, &servers);
                 self.report(|| format!("{node} starts"));
-                self.carry_out(node)
+                self.execute_actions(node)
             }
             Event::Stopped { node, incarnation } => {
                 if self.nodes[node].incarnation == incarnation {
-                    self.kill(node, crate::simulation::faults::Death::Kill, 500 * MS);
+                    self.kill(node, Crash::Kill, 500 * MS);
                 }
                 Ok(())
             }
-            Event::Die { node, incarnation, long } => {
+            Event::Die { node, incarnation, downtime } => {
                 if self.nodes[node].incarnation == incarnation {
-                    self.kill(node, crate::simulation::faults::Death::Kill, long);
+                    self.kill(node, Crash::Kill, downtime);
                 }
                 Ok(())
             }
             Event::Request { to, ticket, request } => self.deliver(to, ticket, request),
-            Event::Response { call, known, response } => {
+            Event::Response { call, status, response } => {
                 self.calls.remove(&call);
-                let (node, incarnation, number) = call;
-                let now = self.nodes[node].local(self.now);
-                let node_ = &mut self.nodes[node];
-                if let Some(quorum) =
-                    node_.quorum.as_mut().filter(|_| node_.incarnation == incarnation)
-                {
-                    quorum.on_response(now, number, known, response);
+                let now = self.nodes[call.node].local_time(self.now);
+                if let Some(quorum) = self.sender_of(call) {
+                    quorum.on_response(now, call.number, status, response);
                 }
-                self.carry_out(node)
+                self.execute_actions(call.node)
             }
             Event::Lost { call } => {
-                let (node, incarnation, number) = call;
-                let now = self.nodes[node].local(self.now);
-                let node_ = &mut self.nodes[node];
-                if let Some(quorum) =
-                    node_.quorum.as_mut().filter(|_| node_.incarnation == incarnation)
-                {
-                    quorum.on_lost(now, number);
+                let now = self.nodes[call.node].local_time(self.now);
+                if let Some(quorum) = self.sender_of(call) {
+                    quorum.on_lost(now, call.number);
                 }
-                self.carry_out(node)
+                self.execute_actions(call.node)
             }
             Event::Done { node, incarnation, done } => self.finish(node, incarnation, done),
             Event::Synced { node, incarnation, log_incarnation, count } => {
-                self.sync(node, (incarnation, log_incarnation), count);
-                self.carry_out(node)
+                self.sync(node, incarnation, log_incarnation, count);
+                self.execute_actions(node)
             }
             Event::Propose => self.propose(),
-            Event::Trouble if self.is_calm => Ok(()),
-            Event::Trouble => self.trouble(),
+            Event::InjectFault if self.is_recovering => Ok(()),
+            Event::InjectFault => self.inject_fault(),
         }
     }
 
-    fn deliver(&mut self, to: usize, ticket: u64, request: Request) -> Result<(), Broken> {
-        let now = self.nodes[to].local(self.now);
+    /// Returns the quorum that sent a request, unless its process has ended.
+    fn sender_of(&mut self, call: Call) -> Option<&mut Quorum> {
+        let node = &mut self.nodes[call.node];
+        if node.incarnation == call.incarnation { node.quorum.as_mut() } else { None }
+    }
+
+    fn deliver(&mut self, to: usize, ticket: u64, request: Request) -> Result<(), Violation> {
+        let now = self.nodes[to].local_time(self.now);
         let Some(quorum) = &mut self.nodes[to].quorum else {
             if let Some(requested) = self.requested.remove(&ticket) {
-                self.lose(to, requested.call);
+                self.close_connection(to, requested.call);
             }
             return Ok(());
         };
+
         if let Request::Fetch(Fetch { replica, last, .. }) = &request {
             self.claims.insert(*replica, last.offset);
         }
         quorum.on_request(now, ticket, request);
-        self.carry_out(to)
+        self.execute_actions(to)
     }
 
-    /// Whoever waits for an answer finds its connection closed, unless nothing gets through to it.
-    pub(crate) fn lose(&mut self, by: usize, call: Call) {
+    /// Closes a request's connection at the node `by`. A network partition hides that from the sender.
+    pub(crate) fn close_connection(&mut self, by: usize, call: Call) {
         self.calls.remove(&call);
-        if !self.is_cut(by, call.0) {
+        if !self.is_partitioned(by, call.node) {
             let after = self.delay();
             self.schedule(after, Event::Lost { call });
         }
     }
 
-    fn is_cut(&self, from: usize, to: usize) -> bool {
+    fn is_partitioned(&self, from: usize, to: usize) -> bool {
         from != to && self.links.get(&(from, to)).is_some_and(|until| *until > self.now)
     }
 
-    fn sync(&mut self, node: usize, (incarnation, log_incarnation): (u64, u64), count: usize) {
-        let now = self.nodes[node].local(self.now);
+    fn sync(&mut self, node: usize, incarnation: u64, log_incarnation: u64, count: usize) {
+        let now = self.nodes[node].local_time(self.now);
         let node = &mut self.nodes[node];
         if node.incarnation != incarnation || node.disk.incarnation != log_incarnation {
             return;
         }
+
         node.disk.synced = node.disk.synced.max(count.min(node.disk.entries.len()));
         let end = node.disk.synced_end();
         if let Some(quorum) = &mut node.quorum {
@@ -414,16 +431,17 @@ impl World {
         }
     }
 
-    fn finish(&mut self, node: usize, incarnation: u64, done: Done) -> Result<(), Broken> {
+    fn finish(&mut self, node: usize, incarnation: u64, done: Done) -> Result<(), Violation> {
         if self.nodes[node].incarnation != incarnation {
             return Ok(());
         }
+
         self.persist(node, &done);
-        let now = self.nodes[node].local(self.now);
+        let now = self.nodes[node].local_time(self.now);
         let Some(quorum) = &mut self.nodes[node].quorum else { return Ok(()) };
         match &done {
             Done::Stored(..) => quorum.on_done(now),
-            Done::Cut(_) => {
+            Done::Truncated(_) => {
                 quorum.on_done(now);
                 self.begin_sync(node);
             }
@@ -433,7 +451,7 @@ impl World {
                 self.outcome.snapshots_loaded += 1;
             }
         }
-        self.carry_out(node)
+        self.execute_actions(node)
     }
 
     fn persist(&mut self, node: usize, done: &Done) {
@@ -446,15 +464,15 @@ impl World {
                 }
                 disk.election = Some(election.to_json(voters));
             }
-            Done::Cut(end) if disk.end() > *end => disk.cut(*end),
+            Done::Truncated(end) if disk.end() > *end => disk.truncate(*end),
             Done::Loaded(Some(snapshot)) if disk.first != *snapshot => {
                 disk.begin_at(snapshot.clone());
             }
-            Done::Cut(_) | Done::Loaded(_) => {}
+            Done::Truncated(_) | Done::Loaded(_) => {}
         }
     }
 
-    /// Something goes to disk: a crash before it is done may find it there or not.
+    /// Starts a disk operation. It may or may not survive a crash before its completion.
     fn begin(&mut self, node: usize, done: Done) {
         if self.below(2) == 0 {
             self.persist(node, &done);
@@ -466,32 +484,36 @@ impl World {
 
     fn begin_sync(&mut self, node: usize) {
         let Node { disk, incarnation, .. } = &self.nodes[node];
-        let (incarnation, log_incarnation, count) =
-            (*incarnation, disk.incarnation, disk.entries.len());
+        let incarnation = *incarnation;
+        let log_incarnation = disk.incarnation;
+        let count = disk.entries.len();
         let after = self.delay();
         self.schedule(after, Event::Synced { node, incarnation, log_incarnation, count });
     }
 
-    /// Does what a node wants done, and sets its timer.
-    pub(crate) fn carry_out(&mut self, node: usize) -> Result<(), Broken> {
+    /// Executes a node's pending actions, and sets its timer.
+    pub(crate) fn execute_actions(&mut self, node: usize) -> Result<(), Violation> {
         while let Some(action) = self.nodes[node].quorum.as_mut().and_then(Quorum::next_action) {
-            if let ControlFlow::Break(broken) = self.act(node, action)? {
-                return Err(broken);
-            }
+            self.execute(node, action)?;
+        }
+
+        if let Some(quorum) = &self.nodes[node].quorum {
+            quorum.check_invariants();
         }
         self.commit_by_mistake(node)?;
-        let node_ = &mut self.nodes[node];
-        if let Some(at) = node_.quorum.as_ref().and_then(Quorum::next_deadline) {
-            let wake = node_.global(at).max(self.now + 1000);
-            if node_.wake != wake {
-                node_.wake = wake;
+
+        let state = &mut self.nodes[node];
+        if let Some(at) = state.quorum.as_ref().and_then(Quorum::next_deadline) {
+            let wake = state.world_time(at).max(self.now + 1000);
+            if state.wake != wake {
+                state.wake = wake;
                 self.schedule(wake - self.now, Event::Time { node });
             }
         }
         Ok(())
     }
 
-    fn act(&mut self, node: usize, action: Action) -> Result<ControlFlow<Broken>, Broken> {
+    fn execute(&mut self, node: usize, action: Action) -> Result<(), Violation> {
         match action {
             Action::Store(election) => {
                 let quorum = self.nodes[node].quorum.as_ref();
@@ -501,18 +523,19 @@ impl World {
             Action::TruncateTo(end) => {
                 self.outcome.cuts += 1;
                 self.report(|| format!("{node} cuts its log to {end}"));
-                self.begin(node, Done::Cut(end));
+                self.begin(node, Done::Truncated(end));
             }
             Action::LoadSnapshot(id) => {
                 self.report(|| format!("{node} loads snapshot {id:?}"));
-                let is_whole = self.below(10) > 0;
-                let snapshot = self.snapshots.get(&id).cloned().filter(|_| is_whole);
+                let is_complete = self.below(10) > 0;
+                let snapshot = if is_complete { self.snapshots.get(&id).cloned() } else { None };
                 self.begin(node, Done::Loaded(snapshot));
             }
-            Action::KeepPiece { .. } => {}
+            Action::StoreChunk { .. } => {}
             Action::Append(batch) => self.append(node, batch)?,
             Action::AppendControls { base_offset, epoch, controls } => {
-                let is_change = controls.iter().any(|it| matches!(it, Control::Voters(_)));
+                let is_change =
+                    controls.iter().any(|control| matches!(control, Control::Voters(_)));
                 self.outcome.voters_changed += u64::from(is_change);
                 let next_offset = base_offset + controls.len() as i64;
                 let bytes = Bytes::from(format!("{controls:?}"));
@@ -521,8 +544,8 @@ impl World {
             Action::Send { call, address, request, .. } => {
                 self.send(node, call, &address.host, request)?;
             }
-            Action::Reply { ticket, known, response } => {
-                self.reply(node, ticket, known, response)?;
+            Action::Reply { ticket, status, response } => {
+                self.reply(node, ticket, status, response)?;
             }
             Action::Committed(offset) => self.commit(node, offset)?,
             Action::Lead { epoch, .. } => {
@@ -535,42 +558,44 @@ impl World {
                 self.report(|| format!("{node} is in epoch {epoch} of {leader:?}"));
                 self.nodes[node].leads = None;
             }
-            Action::End(reason) => return Ok(ControlFlow::Break(format!("{node} ends: {reason}"))),
+            Action::End(reason) => return Err(format!("{node} ends: {reason}")),
         }
-        Ok(ControlFlow::Continue(()))
+
+        Ok(())
     }
 
-    fn append(&mut self, node: usize, batch: Batch) -> Result<(), Broken> {
+    fn append(&mut self, node: usize, batch: Batch) -> Result<(), Violation> {
         let disk = &mut self.nodes[node].disk;
-        let (at, end) = (batch.base_offset, disk.end());
+        let at = batch.base_offset;
+        let end = disk.end();
         if !disk.append(batch) {
             return Err(format!("{node} appends at {at} to a log that ends at {end}"));
         }
         self.rules.on_batch(disk)?;
+
         if self.plant == Plant::EarlySync {
-            let Node { disk, incarnation, .. } = &self.nodes[node];
-            let (incarnation, log_incarnation, count) =
-                (*incarnation, disk.incarnation, disk.entries.len());
-            let (synced, end) = (disk.synced, disk.end());
-            let now = self.nodes[node].local(self.now);
+            let end = self.nodes[node].disk.end();
+            let now = self.nodes[node].local_time(self.now);
             if let Some(quorum) = &mut self.nodes[node].quorum {
                 quorum.on_synced(now, end);
             }
-            self.nodes[node].disk.synced = synced;
-            let after = self.delay();
-            self.schedule(after, Event::Synced { node, incarnation, log_incarnation, count });
-        } else {
-            self.begin_sync(node);
         }
+        self.begin_sync(node);
         Ok(())
     }
 
-    fn send(&mut self, from: usize, call: u64, host: &str, request: Request) -> Result<(), Broken> {
+    fn send(
+        &mut self,
+        from: usize,
+        number: u64,
+        host: &str,
+        mut request: Request,
+    ) -> Result<(), Violation> {
         let to = host.trim_start_matches('n').parse::<usize>();
         let to = to.expect("nodes have such names") - 1;
-        let mut request = request;
         let node = &self.nodes[from];
-        let call = (from, node.incarnation, call);
+        let call = Call { node: from, incarnation: node.incarnation, number };
+
         let mut vote = None;
         match &mut request {
             Request::Vote { candidate, epoch, last, kind, .. } => {
@@ -580,7 +605,9 @@ impl World {
                     *last = quorum.log().end();
                 }
                 self.rules.on_epoch(node.key, *epoch)?;
-                vote = Some((*candidate, *epoch)).filter(|_| *kind == VoteKind::Standard);
+                if *kind == VoteKind::Standard {
+                    vote = Some((*candidate, *epoch));
+                }
             }
             Request::Fetch(fetch) => self.rules.on_epoch(node.key, fetch.epoch)?,
             Request::BeginEpoch { epoch, .. } | Request::EndEpoch { epoch, .. } => {
@@ -592,21 +619,24 @@ impl World {
             | Request::UpdateVoter { .. }
             | Request::Versions => {}
         }
+
         self.calls.insert(call, to);
-        if self.is_cut(from, to) {
+        if self.is_partitioned(from, to) {
             return Ok(());
         }
+
         let after = self.delay();
         if request == Request::Versions {
-            let known = Known { fault: None, epoch: -1, leader: None, address: None };
+            let status = Known { fault: None, epoch: -1, leader: None, address: None };
             let response = ResponseBody::Versions(Some((0, 1)));
-            self.schedule(after, Event::Response { call, known, response });
+            self.schedule(after, Event::Response { call, status, response });
             return Ok(());
         }
+
         self.last_ticket += 1;
         let ticket = self.last_ticket;
-        let is_terse = matches!(request, Request::AddVoter { .. } | Request::RemoveVoter(_));
-        self.requested.insert(ticket, Outstanding { call, vote, is_terse });
+        let omits_leader = matches!(request, Request::AddVoter { .. } | Request::RemoveVoter(_));
+        self.requested.insert(ticket, Outstanding { call, vote, omits_leader });
         self.schedule(after, Event::Request { to, ticket, request });
         Ok(())
     }
@@ -615,27 +645,29 @@ impl World {
         &mut self,
         node: usize,
         ticket: u64,
-        mut known: Known,
+        mut status: Known,
         response: Response,
-    ) -> Result<(), Broken> {
+    ) -> Result<(), Violation> {
         let key = self.nodes[node].key;
-        self.rules.on_epoch(key, known.epoch)?;
-        // Nobody waits for what a client was answered.
+        self.rules.on_epoch(key, status.epoch)?;
+
+        // The response to an operator's request is discarded.
         let requested = self.requested.remove(&ticket);
-        let Some(Outstanding { call, vote, is_terse }) = requested else { return Ok(()) };
-        if is_terse {
-            known = Known { epoch: -1, leader: None, address: None, ..known };
+        let Some(Outstanding { call, vote, omits_leader }) = requested else { return Ok(()) };
+        if omits_leader {
+            status = Known { epoch: -1, leader: None, address: None, ..status };
         }
+
         let count = 1 + self.pick(5);
         let random = self.random.u64();
-        // Somebody else may still ask for the vote that was given.
+        // A voter sometimes restarts right after its vote, while another candidate may still request it.
         let mut dies = false;
         let disk = &self.nodes[node].disk;
         let response = match response {
             Response::Vote { granted } => {
-                if let Some((candidate, epoch)) = vote.filter(|_| granted) {
+                if granted && let Some((candidate, epoch)) = vote {
                     self.rules.on_vote(key, epoch, candidate)?;
-                    dies = !self.is_calm && random.is_multiple_of(4);
+                    dies = !self.is_recovering && random.is_multiple_of(4);
                 }
                 ResponseBody::Vote { granted }
             }
@@ -644,49 +676,52 @@ impl World {
             Response::Records { from, high_watermark } => {
                 ResponseBody::Records { batches: disk.read(from, count), high_watermark }
             }
-            Response::Piece { snapshot, position, .. } => {
-                if disk.snapshot.as_ref().is_none_or(|it| it.id != snapshot) {
-                    known.fault = Some(Fault::SnapshotNotFound);
+            Response::Chunk { snapshot, position, .. } => {
+                if disk.snapshot.as_ref().is_none_or(|stored| stored.id != snapshot) {
+                    status.fault = Some(Fault::SnapshotNotFound);
                     ResponseBody::Nothing
                 } else {
-                    ResponseBody::Piece { size: PIECES, position, bytes: Bytes::from_static(b"x") }
+                    ResponseBody::Chunk { size: CHUNKS, position, bytes: Bytes::from_static(b"x") }
                 }
             }
             Response::Nothing => ResponseBody::Nothing,
         };
-        if !self.is_cut(node, call.0) {
+
+        if !self.is_partitioned(node, call.node) {
             let after = self.delay();
-            self.schedule(after, Event::Response { call, known, response });
+            self.schedule(after, Event::Response { call, status, response });
         }
         if dies {
-            let (long, incarnation) = (self.below(100) * MS, self.nodes[node].incarnation);
-            self.schedule(0, Event::Die { node, incarnation, long });
+            let downtime = self.below(100) * MS;
+            let incarnation = self.nodes[node].incarnation;
+            self.schedule(0, Event::Die { node, incarnation, downtime });
         }
         Ok(())
     }
 
-    fn commit(&mut self, node: usize, offset: i64) -> Result<(), Broken> {
+    fn commit(&mut self, node: usize, offset: i64) -> Result<(), Violation> {
         let Node { disk, quorum, leads, .. } = &mut self.nodes[node];
         disk.high_watermark = offset;
-        let voters = quorum.as_ref().filter(|_| leads.is_some()).map(|it| it.voters().clone());
-        let Some(voters) = voters else {
-            let disk = &self.nodes[node].disk;
+        let (Some(quorum), Some(_)) = (quorum, leads) else {
             return self.rules.on_committed(offset, disk, None);
         };
+
+        let voters = quorum.voters().clone();
         let voting = self.nodes.iter().filter(|node| voters.find(node.key).is_some());
         let disks: Vec<&Disk> = voting.map(|node| &node.disk).collect();
         self.rules.on_committed(offset, &self.nodes[node].disk, Some((&voters, &disks)))
     }
 
-    /// What a leader with a planted bug would take for committed.
-    fn commit_by_mistake(&mut self, node: usize) -> Result<(), Broken> {
+    /// Commits the offset that a leader with a planted bug would consider committed.
+    fn commit_by_mistake(&mut self, node: usize) -> Result<(), Violation> {
         let is_diverging = self.plant == Plant::DivergingCounted;
         if !is_diverging && self.plant != Plant::OldEpochCounted {
             return Ok(());
         }
         let Some(quorum) = &self.nodes[node].quorum else { return Ok(()) };
-        let now = self.nodes[node].local(self.now);
+        let now = self.nodes[node].local_time(self.now);
         let Ok(description) = quorum.describe(now) else { return Ok(()) };
+
         let own = self.nodes[node].key.id;
         let mut ends: Vec<i64> = Vec::new();
         for replica in &description.voters {
@@ -699,23 +734,28 @@ impl World {
         }
         ends.sort_unstable_by(|a, b| b.cmp(a));
         let committed = ends[ends.len() / 2];
+
         let disk = &self.nodes[node].disk;
         let epoch_start = quorum.log().end_of(quorum.epoch() - 1).offset;
-        let is_news = committed > description.high_watermark && disk.hash_at(committed).is_some();
-        if is_news && (!is_diverging || committed > epoch_start) {
+        let advances = committed > description.high_watermark && disk.hash_at(committed).is_some();
+        if advances && (!is_diverging || committed > epoch_start) {
             return self.rules.on_committed(committed, disk, None);
         }
         Ok(())
     }
 
-    /// Whoever believes to lead appends something.
-    fn propose(&mut self) -> Result<(), Broken> {
+    /// Appends a batch on each running node that considers itself the leader.
+    fn propose(&mut self) -> Result<(), Violation> {
         let next = self.below(400) * MS;
         self.schedule(next, Event::Propose);
+
         for node in 0..self.nodes.len() {
-            let now = self.nodes[node].local(self.now);
-            let is_paused = self.nodes[node].paused_until > self.now;
-            let Some(epoch) = self.nodes[node].leads.filter(|_| !is_paused) else { continue };
+            let now = self.nodes[node].local_time(self.now);
+            let Some(epoch) = self.nodes[node].leads else { continue };
+            if self.nodes[node].paused_until > self.now {
+                continue;
+            }
+
             let count = 1 + u32::from(self.below(2) == 0);
             let Some(quorum) = &mut self.nodes[node].quorum else { continue };
             if let Some(base_offset) = quorum.propose(now, epoch, count) {
@@ -724,13 +764,13 @@ impl World {
                 let batch = Batch { base_offset, next_offset, epoch, controls: Vec::new(), bytes };
                 self.append(node, batch)?;
             }
-            self.carry_out(node)?;
+            self.execute_actions(node)?;
         }
         Ok(())
     }
 
-    /// Everything has been well for a while: there is a leader, and whoever copies its log has all of it.
-    fn judge_end(&mut self) -> Result<(), Broken> {
+    /// Checks that the quorum has a leader, and that every node has nearly caught up with it.
+    fn check_recovery(&mut self) -> Result<(), Violation> {
         let Some(leader) = self.leader() else {
             self.report(|| format!("{:?}", self.nodes));
             return Err("nobody leads in the end".to_owned());
@@ -738,17 +778,19 @@ impl World {
         let Some(quorum) = &self.nodes[leader].quorum else {
             return Err(format!("{leader} leads and is dead"));
         };
+
         let committed = quorum.high_watermark().unwrap_or(0);
         if quorum.role() != RoleName::Leader || committed + 30 < quorum.log().end().offset {
             return Err(format!("{leader} has committed {committed} of {:?}", quorum.log().end()));
         }
+
         for (index, node) in self.nodes.iter().enumerate() {
             let Some(quorum) = &node.quorum else { return Err(format!("{index} is dead")) };
-            let behind = committed - quorum.high_watermark().unwrap_or(0);
-            if behind > 30 {
+            let lag = committed - quorum.high_watermark().unwrap_or(0);
+            if lag > 30 {
                 self.report(|| format!("{quorum:?}"));
                 return Err(format!(
-                    "{index}, {:?} of epoch {}, is {behind} offsets behind {leader}",
+                    "{index}, {:?} of epoch {}, is {lag} offsets behind {leader}",
                     quorum.role(),
                     quorum.epoch()
                 ));

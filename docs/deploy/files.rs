@@ -18,9 +18,10 @@ fn settings<'a>(file: &'a str, prefix: &str) -> Vec<(&'a str, &'a str)> {
 }
 
 #[test]
-fn a_commented_setting_is_what_holds_without_it() {
+fn commented_settings_show_their_defaults() {
     let defaults = settings(SERVER, "#");
     assert!(defaults.len() > 10, "only {defaults:?}");
+
     for (name, value) in defaults {
         let key = broker_key(name).unwrap_or_else(|| panic!("nobody knows {name}"));
         assert_eq!(key.default, Some(value), "{name}");
@@ -29,10 +30,11 @@ fn a_commented_setting_is_what_holds_without_it() {
 
 #[test]
 fn every_setting_is_known_and_has_an_effect() {
-    let all_of_it = settings(SERVER, "#   ").into_iter().chain(settings(SERVER, "#"));
-    let lines: Vec<String> = all_of_it.map(|(name, value)| format!("{name}={value}\n")).collect();
-    let shown = lines.concat();
-    for file in [SERVER, CONTAINER, &format!("{SERVER}\n{shown}")] {
+    let commented = settings(SERVER, "#   ").into_iter().chain(settings(SERVER, "#"));
+    let lines: Vec<String> = commented.map(|(name, value)| format!("{name}={value}\n")).collect();
+    let uncommented = lines.concat();
+
+    for file in [SERVER, CONTAINER, &format!("{SERVER}\n{uncommented}")] {
         let loaded = load(&Inputs { file: Some(file), ..Inputs::default() }).expect("accepted");
         assert_eq!(loaded.warnings, [""; 0]);
         assert_eq!(loaded.accepted, [""; 0]);

@@ -27,7 +27,7 @@ impl Grade {
 
 /// The role that can change a setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Who {
+pub enum Role {
     /// The user who starts the broker.
     User,
     /// The root user of this host.
@@ -38,7 +38,7 @@ pub enum Who {
     Machine,
 }
 
-impl Who {
+impl Role {
     /// Returns the text shown to users.
     pub const fn name(self) -> &'static str {
         match self {
@@ -80,7 +80,7 @@ impl Change {
 
     /// Records the sysctl that changes as a side effect.
     #[must_use]
-    pub fn beside(mut self, name: &str) -> Self {
+    pub fn with_twin(mut self, name: &str) -> Self {
         if let Self::Write { twin, .. } = &mut self {
             *twin = Some(sysctl_path(name));
         }
@@ -93,7 +93,7 @@ impl Change {
     }
 }
 
-fn sysctl_path(name: &str) -> String {
+pub(crate) fn sysctl_path(name: &str) -> String {
     format!("/proc/sys/{}", name.replace('.', "/"))
 }
 
@@ -111,39 +111,50 @@ pub struct Finding {
     /// The effect on a log broker.
     pub why: &'static str,
     /// The role that can make the change.
-    pub who: Who,
+    pub who: Role,
     /// The changes that fix the finding. The list is empty if manual action is required.
     pub changes: Vec<Change>,
 }
 
-/// What is wanted of something, and why: the part of a finding that does not depend on the host.
+/// The part of a [`Finding`] that does not depend on the host.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Recommendation {
     pub(crate) name: &'static str,
-    pub(crate) wanted: &'static str,
-    pub(crate) why: &'static str,
-    pub(crate) who: Who,
+    pub(crate) recommended: &'static str,
+    pub(crate) reason: &'static str,
+    pub(crate) role: Role,
 }
 
 impl Recommendation {
-    /// What was found, how severe it is, and what would fix it.
-    pub(crate) fn found(self, found: impl ToString, grade: Grade, changes: Vec<Change>) -> Finding {
-        let Self { name, wanted, why, who } = self;
-        // What is good needs no change.
-        let changes = if grade == Grade::Good { Vec::new() } else { changes };
-        let (found, wanted) = (found.to_string(), wanted.to_owned());
-        Finding { name, grade, found, wanted, why, who, changes }
+    /// Creates the finding for the `current` state. A good one has no changes.
+    pub(crate) fn finding(
+        self,
+        current: impl ToString,
+        grade: Grade,
+        changes: Vec<Change>,
+    ) -> Finding {
+        Finding {
+            name: self.name,
+            grade,
+            found: current.to_string(),
+            wanted: self.recommended.to_owned(),
+            why: self.reason,
+            who: self.role,
+            changes: if grade == Grade::Good { Vec::new() } else { changes },
+        }
     }
 }
 
-/// Bytes as people say them.
+/// Formats a size with a binary unit, such as 3.7 GiB.
 pub(crate) fn bytes_text(bytes: u64) -> String {
     const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
-    let (mut value, mut unit) = (bytes as f64, 0);
+    let mut value = bytes as f64;
+    let mut unit = 0;
     while value >= 1024.0 && unit + 1 < UNITS.len() {
         value /= 1024.0;
         unit += 1;
     }
+
     let digits = usize::from(unit > 0 && value < 10.0 && value.fract() > 0.05);
     format!("{value:.digits$} {}", UNITS[unit])
 }

@@ -9,7 +9,7 @@ use anyhow::Result;
 use millrace_bench::load::Noise;
 use millrace_bench::stats::{Estimate, estimate};
 
-use crate::search::{Found, Knob, combinations, settings, shuffle};
+use crate::search::{Knob, SearchResult, combinations, settings, shuffle};
 
 /// The comparison of a search with an exhaustive one.
 #[derive(Clone, Debug)]
@@ -27,38 +27,44 @@ pub struct Graded {
     pub over_defaults: Estimate,
 }
 
-/// Pairs of the last comparison.
+/// The final comparison has this many pairs of measurements.
 const PAIRS: usize = 60;
 
 /// Compares a search's result with the best of all combinations. `measure` is as for
 /// [`crate::search`].
 pub fn grade(
     knobs: &[Knob],
-    found: &Found,
+    result: &SearchResult,
     mut measure: impl FnMut(&[String]) -> Result<f64>,
 ) -> Result<Graded> {
-    // Each with the sum of the logarithms of its costs.
-    let mut left: Vec<_> =
-        combinations(knobs).iter().map(|it| (settings(knobs, it), 0.0)).collect();
-    let (combinations, mut measured, mut noise) = (left.len(), 0, Noise::new(2));
-    while left.len() > 1 {
-        shuffle(&mut left, &mut noise);
-        for (settings, sum) in &mut left {
+    // Each candidate has the sum of the logarithms of its costs.
+    let mut candidates: Vec<_> =
+        combinations(knobs).iter().map(|levels| (settings(knobs, levels), 0.0)).collect();
+    let combinations = candidates.len();
+    let mut measured = 0;
+    let mut noise = Noise::new(2);
+    while candidates.len() > 1 {
+        shuffle(&mut candidates, &mut noise);
+        for (settings, sum) in &mut candidates {
             *sum += measure(settings)?.ln();
         }
-        measured += left.len();
-        left.sort_by(|(_, one), (_, other)| f64::total_cmp(one, other));
-        left.truncate(left.len().div_ceil(2));
+        measured += candidates.len();
+        candidates.sort_by(|(_, one), (_, other)| f64::total_cmp(one, other));
+        candidates.truncate(candidates.len().div_ceil(2));
     }
-    let (best, _) = left.swap_remove(0);
+    let (best, _) = candidates.swap_remove(0);
+
     let mut cost =
         |settings: &[String]| if settings.is_empty() { Ok(1.0) } else { measure(settings) };
-    let (mut reached, mut over_defaults) = (Vec::new(), Vec::new());
+    let mut reached = Vec::new();
+    let mut over_defaults = Vec::new();
     for _ in 0..PAIRS {
-        let of_found = cost(&found.settings)?;
-        reached.push(if best == found.settings { 1.0 } else { cost(&best)? / of_found });
-        over_defaults.push(of_found);
+        let result_cost = cost(&result.settings)?;
+        reached.push(if best == result.settings { 1.0 } else { cost(&best)? / result_cost });
+        over_defaults.push(result_cost);
     }
-    let (reached, over_defaults) = (estimate(&reached), estimate(&over_defaults));
+
+    let reached = estimate(&reached);
+    let over_defaults = estimate(&over_defaults);
     Ok(Graded { best, combinations, measured, reached, over_defaults })
 }

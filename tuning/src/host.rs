@@ -56,14 +56,15 @@ impl Host {
         names
     }
 
-    /// How many processors there are.
+    /// Returns the number of CPUs.
     pub(crate) fn cpus(&self) -> usize {
-        let is_cpu =
-            |name: &String| name.strip_prefix("cpu").is_some_and(|it| it.parse::<u32>().is_ok());
+        let is_cpu = |name: &String| {
+            name.strip_prefix("cpu").is_some_and(|number| number.parse::<u32>().is_ok())
+        };
         self.names("/sys/devices/system/cpu").iter().filter(|name| is_cpu(name)).count()
     }
 
-    /// Writes a value as the kernel wants it: in one piece.
+    /// Writes a value with a single system call, as the kernel requires.
     pub(crate) fn write(&self, path: &str, value: &str) -> io::Result<()> {
         fs::write(self.path(path), value)
     }

@@ -4,7 +4,6 @@
 //! after a crash at any point. Changes last until the next reboot, after which the journal is
 //! obsolete and is removed.
 
-use std::fmt;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::Path;
@@ -14,30 +13,31 @@ use serde::{Deserialize, Serialize};
 use crate::finding::Change;
 use crate::host::{CONGESTION_CONTROL, Host};
 
-/// The kernel adds each default to these, and leaves it there.
+/// The kernel adds each new default to this list, and never removes it.
 const CONGESTION_CONTROLS_ALLOWED: &str = "/proc/sys/net/ipv4/tcp_allowed_congestion_control";
 
-/// What was in the kernel's files.
+/// The original values of the kernel's files.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Journal {
-    /// In the order of the changes.
+    /// The entries are in the order of the changes.
     before: Vec<Before>,
 }
 
 impl Journal {
-    /// Writes down what a file says, unless that is known from before another change.
-    fn note(&mut self, host: &Host, path: &str, twin: Option<&str>) {
+    /// Records the values of a file and its twin, unless an earlier change has recorded the file.
+    fn record(&mut self, host: &Host, path: &str, twin: Option<&str>) {
         let files = std::iter::once(path).chain(twin);
         let files = files.filter_map(|path| Some((path.to_owned(), host.choice(path)?)));
         let before = Before { files: files.collect() };
-        let is_known = self.before.iter().any(|it| it.files.iter().any(|(has, _)| has == path));
-        if !before.files.is_empty() && !is_known {
+        let mut recorded = self.before.iter().flat_map(|entry| &entry.files);
+        let is_recorded = recorded.any(|(other, _)| other == path);
+        if !before.files.is_empty() && !is_recorded {
             self.before.push(before);
         }
     }
 }
 
-/// One file, or two that change together.
+/// The path and the original value of one file, or of two that change together.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Before {
     files: Vec<(String, String)>,
@@ -55,29 +55,14 @@ pub struct Applied {
 }
 
 /// The journal cannot be read or written, so nothing was changed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum JournalError {
     /// The journal file or its directory is inaccessible.
-    Io(io::Error),
+    #[error(transparent)]
+    Io(#[from] io::Error),
     /// The journal's contents are invalid.
+    #[error("the journal is corrupt: {0}")]
     Damaged(String),
-}
-
-impl fmt::Display for JournalError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Io(error) => write!(f, "{error}"),
-            Self::Damaged(why) => write!(f, "the journal is corrupt: {why}"),
-        }
-    }
-}
-
-impl std::error::Error for JournalError {}
-
-impl From<io::Error> for JournalError {
-    fn from(error: io::Error) -> Self {
-        Self::Io(error)
-    }
 }
 
 /// Applies the changes to kernel files. Changes to systemd units are left to the operator.
@@ -88,17 +73,18 @@ pub fn apply(
     changes: &[Change],
     journal: &Path,
 ) -> Result<Vec<Applied>, JournalError> {
-    let mut known = read(journal)?;
+    let mut originals = read(journal)?;
     let mut writes = Vec::new();
     for change in changes {
         let Change::Write { path, value, twin } = change else { continue };
         if path == CONGESTION_CONTROL {
-            known.note(host, CONGESTION_CONTROLS_ALLOWED, None);
+            originals.record(host, CONGESTION_CONTROLS_ALLOWED, None);
         }
-        known.note(host, path, twin.as_deref());
+        originals.record(host, path, twin.as_deref());
         writes.push((path, value));
     }
-    write(journal, &known)?;
+
+    write(journal, &originals)?;
     let applied = writes.into_iter().map(|(path, value)| {
         let refused = host.write(path, value).err().map(|error| error.to_string());
         Applied { path: path.clone(), value: host.choice(path).unwrap_or_default(), refused }
@@ -108,23 +94,25 @@ pub fn apply(
 
 /// Restores the old values in reverse order, and removes the journal once all are restored.
 pub fn rollback(host: &Host, journal: &Path) -> Result<Vec<Applied>, JournalError> {
-    let known = read(journal)?;
+    let originals = read(journal)?;
     let mut undone: Vec<Applied> = Vec::new();
-    // Twice: what is put back last may have changed what was put back first.
-    for Before { files } in known.before.iter().rev().chain(known.before.iter().rev()) {
+
+    // There are two passes, because restoring one value may change another that was restored before.
+    for Before { files } in originals.before.iter().rev().chain(originals.before.iter().rev()) {
         for (path, before) in files {
-            // Of two that say the same, the one that counts clears the other.
+            // If two files hold one setting in different units, writing the active one clears the other.
             let is_cleared = files.len() > 1 && before == "0";
-            // A disk or an interrupt may have gone, with a restart above all.
+            // A disk or an interrupt may no longer exist, especially after a reboot.
             if is_cleared || !host.has(path) || host.choice(path).as_ref() == Some(before) {
                 continue;
             }
             let refused = host.write(path, before).err().map(|error| error.to_string());
-            undone.retain(|it| it.path != *path);
+            undone.retain(|applied| applied.path != *path);
             undone.push(Applied { path: path.clone(), value: before.clone(), refused });
         }
     }
-    if undone.iter().all(|it| it.refused.is_none()) && journal.exists() {
+
+    if undone.iter().all(|applied| applied.refused.is_none()) && journal.exists() {
         fs::remove_file(journal)?;
     }
     Ok(undone)
@@ -140,17 +128,19 @@ fn read(path: &Path) -> Result<Journal, JournalError> {
     }
 }
 
-/// Whole or not at all, and on the disk when this returns.
+/// Replaces the journal atomically and durably.
 fn write(path: &Path, journal: &Journal) -> Result<(), JournalError> {
     let directory = path.parent().filter(|directory| !directory.as_os_str().is_empty());
     let directory = directory.unwrap_or(Path::new("."));
     fs::create_dir_all(directory)?;
-    let new = path.with_extension("new");
-    let mut file = File::create(&new)?;
+
+    let temporary = path.with_extension("new");
+    let mut file = File::create(&temporary)?;
     let text = serde_json::to_vec_pretty(journal);
     file.write_all(&text.map_err(|error| JournalError::Damaged(error.to_string()))?)?;
     file.sync_all()?;
-    fs::rename(&new, path)?;
+
+    fs::rename(&temporary, path)?;
     File::open(directory)?.sync_all()?;
     Ok(())
 }

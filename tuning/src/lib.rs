@@ -29,15 +29,15 @@ mod trial;
 mod verify;
 mod workload;
 
-pub use check::{Kernel, Space, check, check_here, existing};
-pub use finding::{Change, Finding, Grade, Who};
+pub use check::{Kernel, Space, check, check_here, existing_ancestor};
+pub use finding::{Change, Finding, Grade, Role};
 pub use grid::{Graded, grade};
 pub use host::Host;
 pub use journal::{Applied, JournalError, apply, rollback};
 pub use millrace_bench::stats::Estimate;
 pub use plan::{Form, Plan};
 pub use probe::{DiskSpeed, MachineSpeed, PROBE_FILE, PROBE_STEPS, Probe};
-pub use search::{Found, Knob, Step, search};
+pub use search::{Knob, SearchResult, Step, search};
 pub use shards::shard_count;
 pub use trial::{broker_cost, cost_over_defaults};
 pub use verify::{Cost, Verdict, Verified, verify};

@@ -42,18 +42,19 @@ impl Plan {
     }
 
     /// Returns the changes that `form` can express, each preceded by its reason.
-    pub fn written(&self, form: Form) -> String {
+    pub fn render(&self, form: Form) -> String {
         let mut text = match form {
             Form::Script => "#!/bin/sh\nset -e\n".to_owned(),
             Form::Systemd => "[Service]\n".to_owned(),
             Form::Sysctl | Form::Tmpfiles => String::new(),
         };
-        let mut last = "";
-        for (change, why) in &self.changes {
+
+        let mut last_reason = "";
+        for (change, reason) in &self.changes {
             let Some(line) = line(change, form) else { continue };
-            if last != *why {
-                let _ = writeln!(text, "# {why}");
-                last = why;
+            if last_reason != *reason {
+                let _ = writeln!(text, "# {reason}");
+                last_reason = reason;
             }
             let _ = writeln!(text, "{line}");
         }
@@ -70,9 +71,10 @@ fn line(change: &Change, form: Form) -> Option<String> {
         (Change::Write { path, value, .. }, Form::Sysctl) => {
             parameter(path).map(|name| format!("{name} = {value}"))
         }
-        (Change::Write { path, value, .. }, Form::Tmpfiles) => {
-            parameter(path).is_none().then(|| format!("w {path} - - - - {value}"))
-        }
+        (Change::Write { path, value, .. }, Form::Tmpfiles) => match parameter(path) {
+            Some(_) => None,
+            None => Some(format!("w {path} - - - - {value}")),
+        },
         (Change::Unit { key, value }, Form::Systemd) => Some(format!("{key}={value}")),
         (Change::Write { .. }, Form::Systemd) | (Change::Unit { .. }, _) => None,
     }

@@ -2,7 +2,7 @@
 //!
 //! A broker takes its append path ([`Probe::appends`]) from the result if the device and the kernel
 //! are unchanged. Otherwise it runs a shorter and noisier measurement itself. `millrace tune check`
-//! uses the result to judge fsync times.
+//! uses the result to evaluate fsync times.
 
 mod disk;
 mod machine;
@@ -26,7 +26,7 @@ use crate::host::Host;
 pub const PROBE_FILE: &str = "millrace-probe.json";
 /// The number of progress calls that [`Probe::take`] makes.
 pub const PROBE_STEPS: u64 = disk::STEPS + 2;
-/// How often the ways to append are compared: one comparison may meet a busy moment.
+/// The append paths are compared this many times, because other load can distort one comparison.
 const APPENDS_COMPARED: usize = 7;
 
 /// The measured performance of a machine.
@@ -49,14 +49,15 @@ pub struct Probe {
 impl Probe {
     /// Measures the machine for about `time`. Other load on the machine affects the result.
     ///
-    /// It writes a temporary file of up to 512 MiB in `directory`, and calls `reported` after each
+    /// It writes a temporary file of up to 512 MiB in `directory`, and calls `on_progress` after each
     /// of the [`PROBE_STEPS`] steps.
-    pub fn take(directory: &Path, time: Duration, mut reported: impl FnMut()) -> Result<Self> {
-        let disk = disk::measure(directory, time, &mut reported)?;
+    pub fn take(directory: &Path, time: Duration, mut on_progress: impl FnMut()) -> Result<Self> {
+        let disk = disk::measure(directory, time, &mut on_progress)?;
         let machine = machine::measure();
-        reported();
+        on_progress();
         let appends = best_way(directory).context("cannot measure appends")?;
-        reported();
+        on_progress();
+
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         Ok(Self {
             taken_at: since.as_secs(),
@@ -75,19 +76,20 @@ impl Probe {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             text => text?,
         };
+
         let probe: Self = serde_json::from_slice(&text)?;
-        let is_here = probe.kernel == kernel() && probe.device == fs::metadata(directory)?.dev();
-        Ok(is_here.then_some(probe))
+        let is_current = probe.kernel == kernel() && probe.device == fs::metadata(directory)?.dev();
+        Ok(is_current.then_some(probe))
     }
 
     /// Stores the result atomically for [`Self::read`].
     pub fn write(&self, directory: &Path) -> io::Result<()> {
-        let new = directory.join(format!("{PROBE_FILE}.new"));
-        let mut file = fs::File::create(&new)?;
+        let temporary = directory.join(format!("{PROBE_FILE}.new"));
+        let mut file = fs::File::create(&temporary)?;
         file.write_all(&serde_json::to_vec_pretty(self)?)?;
         file.write_all(b"\n")?;
         file.sync_all()?;
-        fs::rename(&new, directory.join(PROBE_FILE))
+        fs::rename(&temporary, directory.join(PROBE_FILE))
     }
 
     /// Returns the cheapest append path.
@@ -96,14 +98,14 @@ impl Probe {
     }
 }
 
-/// The way that most comparisons find.
+/// Returns the append path that wins the most comparisons.
 fn best_way(directory: &Path) -> io::Result<Option<AppendWay>> {
-    let mut found = Vec::new();
+    let mut winners = Vec::new();
     for _ in 0..APPENDS_COMPARED {
-        found.push(probe_append(directory)?.way());
+        winners.push(probe_append(directory)?.way());
     }
-    let count = |way: &Option<AppendWay>| found.iter().filter(|it| *it == way).count();
-    Ok(found.iter().max_by_key(|way| count(way)).copied().flatten())
+    let count = |way: &Option<AppendWay>| winners.iter().filter(|winner| *winner == way).count();
+    Ok(winners.iter().max_by_key(|way| count(way)).copied().flatten())
 }
 
 fn kernel() -> String {

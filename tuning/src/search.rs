@@ -9,7 +9,7 @@ use anyhow::Result;
 use millrace_bench::load::Noise;
 use millrace_bench::stats::{Estimate, estimate};
 
-use crate::surface::{Belief, Levels, Surface};
+use crate::surface::{Levels, Prediction, Surface};
 
 /// A setting and its candidate values.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,7 +35,7 @@ pub struct Step {
 
 /// The result of a search.
 #[derive(Clone, Debug)]
-pub struct Found {
+pub struct SearchResult {
     /// The settings that help, as `name=value`. The list is empty if the defaults are as good.
     pub settings: Vec<String>,
     /// The result for each setting.
@@ -46,68 +46,81 @@ pub struct Found {
     pub measured: usize,
 }
 
-/// Measurements by chance: a multiple of two and three, as most settings have so many values.
-const SCATTERED: usize = 18;
-/// Measurements of what may be the best.
-const AIMED: usize = 70;
-/// Measurements of the choice.
-const CONFIRMING: usize = 8;
-/// A combination may be so many standard errors better than it looks.
-const HOPE_ERRORS: f64 = 2.0;
-/// A value has to bring so much to be worth a line in a file.
+/// The number of random combinations. It is a multiple of 2 and 3, the usual numbers of values.
+const RANDOM_RUNS: usize = 18;
+/// The number of measurements that the model chooses.
+const GUIDED_RUNS: usize = 70;
+/// The number of measurements of the final choice.
+const CONFIRMING_RUNS: usize = 8;
+/// The search assumes that a combination may be this many standard errors better than predicted.
+const OPTIMISM_ERRORS: f64 = 2.0;
+/// A value must save this share of the cost to be worth setting.
 const SHARE_MIN: f64 = 0.005;
 
 /// Searches for the cheapest settings. `measure` runs the workload once with the given `name=value`
 /// settings and returns its cost relative to the defaults.
-pub fn search(knobs: &[Knob], mut measure: impl FnMut(&[String]) -> Result<f64>) -> Result<Found> {
+pub fn search(
+    knobs: &[Knob],
+    mut measure: impl FnMut(&[String]) -> Result<f64>,
+) -> Result<SearchResult> {
     let counts: Vec<usize> = knobs.iter().map(|knob| knob.values.len()).collect();
-    let (mut surface, all) = (Surface::new(&counts), combinations(knobs));
-    for levels in scattered(&counts) {
+    let mut surface = Surface::new(&counts);
+    let candidates = combinations(knobs);
+    for levels in random_combinations(&counts) {
         surface.add(&levels, measure(&settings(knobs, &levels))?);
     }
-    for turn in 0..AIMED {
-        // What is unknown is its distance from the best so far, so that one has its turns too.
-        let best = choice(&surface, &all);
-        let hope = |levels: &Levels| {
-            let Belief { mean, error } = surface.belief(levels, best);
-            mean - HOPE_ERRORS * error
+
+    for round in 0..GUIDED_RUNS {
+        // The uncertainty is relative to the best combination so far, so that is measured too.
+        let best = predicted_best(&surface, &candidates);
+        let optimistic_cost = |levels: &Levels| {
+            let Prediction { mean, error } = surface.predict(levels, best);
+            mean - OPTIMISM_ERRORS * error
         };
-        let levels = if turn % 4 == 3 { best } else { least(&all, hope) };
+        let levels = if round % 4 == 3 { best } else { min_by_score(&candidates, optimistic_cost) };
         surface.add(levels, measure(&settings(knobs, levels))?);
     }
-    let best = choice(&surface, &all);
-    let steps = knobs.iter().enumerate().filter_map(|(at, knob)| step(&surface, best, at, knob));
-    let mut found = Found {
+
+    let best = predicted_best(&surface, &candidates);
+    let steps =
+        knobs.iter().enumerate().filter_map(|(index, knob)| step(&surface, best, index, knob));
+    let mut result = SearchResult {
         settings: settings(knobs, best),
         steps: steps.collect(),
         ratio: Estimate { median: 1.0, low: 1.0, high: 1.0 },
-        measured: SCATTERED + AIMED,
+        measured: RANDOM_RUNS + GUIDED_RUNS,
     };
-    if !found.settings.is_empty() {
-        let ratios = (0..CONFIRMING).map(|_| measure(&found.settings));
-        found.ratio = estimate(&ratios.collect::<Result<Vec<f64>>>()?);
-        found.measured += CONFIRMING;
-        // It has shown its gain already. Asking these few for a proof would throw small gains away.
-        if found.ratio.median >= 1.0 {
-            found.settings.clear();
+
+    if !result.settings.is_empty() {
+        let ratios = (0..CONFIRMING_RUNS).map(|_| measure(&result.settings));
+        result.ratio = estimate(&ratios.collect::<Result<Vec<f64>>>()?);
+        result.measured += CONFIRMING_RUNS;
+        // The search has already shown a gain. Requiring significance from these few
+        // measurements would discard small gains.
+        if result.ratio.median >= 1.0 {
+            result.settings.clear();
         }
     }
-    Ok(found)
+    Ok(result)
 }
 
-/// All that there are, the defaults first.
+/// Returns all combinations, starting with the defaults.
 pub(crate) fn combinations(knobs: &[Knob]) -> Vec<Levels> {
-    knobs.iter().fold(vec![Vec::new()], |all, knob| {
-        let with = |levels: Levels| {
-            (0..=knob.values.len()).map(move |level| [&levels[..], &[level]].concat())
-        };
-        all.into_iter().flat_map(with).collect()
-    })
+    let mut prefixes: Vec<Levels> = vec![Vec::new()];
+    for knob in knobs {
+        let mut longer = Vec::new();
+        for prefix in &prefixes {
+            longer.extend((0..=knob.values.len()).map(|level| [&prefix[..], &[level]].concat()));
+        }
+        prefixes = longer;
+    }
+    prefixes
 }
 
-/// Combinations by chance, among which each value of a setting comes equally often.
-fn scattered(counts: &[usize]) -> Vec<Levels> {
-    let (mut rows, mut noise) = (vec![Vec::new(); SCATTERED], Noise::new(1));
+/// Returns random combinations in which each value of a setting occurs equally often.
+fn random_combinations(counts: &[usize]) -> Vec<Levels> {
+    let mut rows = vec![Vec::new(); RANDOM_RUNS];
+    let mut noise = Noise::new(1);
     for count in counts {
         for (row, level) in rows.iter_mut().zip((0..=*count).cycle()) {
             row.push(level);
@@ -117,32 +130,36 @@ fn scattered(counts: &[usize]) -> Vec<Levels> {
     rows
 }
 
-/// The best by what is known.
-fn choice<'a>(surface: &Surface, all: &'a [Levels]) -> &'a Levels {
-    least(all, |levels| {
-        let lines = levels.iter().filter(|level| **level > 0).count();
-        surface.belief(levels, &[]).mean + SHARE_MIN * lines as f64
+/// Returns the best combination according to the model, with a penalty for each changed setting.
+fn predicted_best<'a>(surface: &Surface, candidates: &'a [Levels]) -> &'a Levels {
+    min_by_score(candidates, |levels| {
+        let changed = levels.iter().filter(|level| **level > 0).count();
+        surface.predict(levels, &[]).mean + SHARE_MIN * changed as f64
     })
 }
 
-fn least(all: &[Levels], figure: impl Fn(&Levels) -> f64) -> &Levels {
-    let figures = all.iter().map(|levels| (figure(levels), levels));
-    figures.min_by(|(one, _), (other, _)| one.total_cmp(other)).expect("there are the defaults").1
+fn min_by_score(candidates: &[Levels], score: impl Fn(&Levels) -> f64) -> &Levels {
+    let scores = candidates.iter().map(|levels| (score(levels), levels));
+    let lowest = scores.min_by(|(a, _), (b, _)| a.total_cmp(b));
+    lowest.expect("there are the defaults").1
 }
 
-/// What setting number `at` brings beside the others of `chosen`.
-fn step(surface: &Surface, chosen: &[usize], at: usize, knob: &Knob) -> Option<Step> {
-    let with = |level: usize| [&chosen[..at], &[level], &chosen[at + 1..]].concat();
-    let beliefs = (1..).map(|level| surface.belief(&with(level), &with(0)));
+/// Estimates the effect of the best value of the knob at `index`, with the other knobs as `chosen`.
+fn step(surface: &Surface, chosen: &[usize], index: usize, knob: &Knob) -> Option<Step> {
+    let with = |level: usize| [&chosen[..index], &[level], &chosen[index + 1..]].concat();
+    let beliefs = (1..).map(|level| surface.predict(&with(level), &with(0)));
     let values = knob.values.iter().zip(beliefs);
-    let (value, Belief { mean, error }) =
+    let (value, Prediction { mean, error }) =
         values.min_by(|(_, a), (_, b)| a.mean.total_cmp(&b.mean))?;
-    let [low, median, high] = [-1.96, 0.0, 1.96].map(|errors| (mean + errors * error).exp());
-    let ratio = Estimate { median, low, high };
-    Some(Step { name: knob.name, value: value.clone(), ratio, is_kept: chosen[at] > 0 })
+
+    // These are the bounds of the 95 % confidence interval.
+    let margin = 1.96 * error;
+    let ratio =
+        Estimate { median: mean.exp(), low: (mean - margin).exp(), high: (mean + margin).exp() };
+    Some(Step { name: knob.name, value: value.clone(), ratio, is_kept: chosen[index] > 0 })
 }
 
-/// `name=value` of each knob that is not at its default.
+/// Returns `name=value` for each knob that is not at its default.
 pub(crate) fn settings(knobs: &[Knob], levels: &[usize]) -> Vec<String> {
     let set = |(knob, level): (&Knob, &usize)| {
         Some(format!("{}={}", knob.name, knob.values[level.checked_sub(1)?]))
@@ -150,10 +167,10 @@ pub(crate) fn settings(knobs: &[Knob], levels: &[usize]) -> Vec<String> {
     knobs.iter().zip(levels).filter_map(set).collect()
 }
 
-/// Puts things into an order by chance.
-pub(crate) fn shuffle<T>(things: &mut [T], noise: &mut Noise) {
-    for at in (1..things.len()).rev() {
-        let other = usize::try_from(noise.below(at as u64 + 1)).expect("below a length");
-        things.swap(at, other);
+/// Shuffles with the Fisher-Yates algorithm.
+pub(crate) fn shuffle<T>(items: &mut [T], noise: &mut Noise) {
+    for index in (1..items.len()).rev() {
+        let other = usize::try_from(noise.below(index as u64 + 1)).expect("below a length");
+        items.swap(index, other);
     }
 }

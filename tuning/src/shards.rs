@@ -16,7 +16,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn without_a_number_one_cpu_is_left_to_others() {
+    fn default_count_leaves_one_cpu_free() {
         let counts = [1, 2, 3, 16].map(|cpus| shard_count(None, cpus));
         assert_eq!(counts, [1, 1, 2, 15]);
         assert_eq!(shard_count(Some(4), 2), 4, "as many as were asked for");

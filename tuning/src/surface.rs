@@ -10,22 +10,39 @@
 
 use millrace_bench::stats::median;
 
-/// Of each setting: 0 for the default, else the number of a value from 1.
+/// The prior standard deviation of a value's effect.
+const VALUE_SPREAD: f64 = 0.2;
+/// The prior standard deviation of the interaction of two values that have no effect alone.
+const PAIR_SPREAD: f64 = 0.015;
+/// This share of the larger individual effect widens the prior of an interaction.
+const PAIR_SHARE: f64 = 0.25;
+/// The initial estimate of the noise, and its lower bound.
+const NOISE: f64 = 0.04;
+const NOISE_MIN: f64 = 0.01;
+/// Estimating the noise takes this many residuals.
+const RESIDUALS_MIN: usize = 8;
+/// An outlier has no more influence than a measurement that is this many standard errors off.
+const OUTLIER_ERRORS: f64 = 2.0;
+/// This share of a bad combination's extra cost counts as noise, so that fitting it does not
+/// distort the predictions for good ones.
+const MISFIT: f64 = 0.15;
+
+/// A combination. For each setting, it has 0 for the default or the 1-based number of a value.
 pub(crate) type Levels = Vec<usize>;
 
 /// A logarithm of a ratio of costs, and its standard error.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Belief {
+pub(crate) struct Prediction {
     pub(crate) mean: f64,
     pub(crate) error: f64,
 }
 
-/// See the file's head.
+/// The measurements and the posterior distribution of the model's terms.
 pub(crate) struct Surface {
-    /// Where each setting's values begin among all values.
-    firsts: Vec<usize>,
+    /// The index of each setting's first value among all values.
+    first_values: Vec<usize>,
     values: usize,
-    /// The terms of each measurement, and the logarithm of what it gave.
+    /// The terms of each measurement, and the logarithm of its result.
     measured: Vec<(Vec<usize>, f64)>,
     means: Vec<f64>,
     covariances: Vec<Vec<f64>>,
@@ -34,79 +51,92 @@ pub(crate) struct Surface {
 }
 
 impl Surface {
-    /// - `counts`: of each setting, how many values it has beside the default.
+    /// Creates the model. `counts` has the number of non-default values of each setting.
     pub(crate) fn new(counts: &[usize]) -> Self {
-        let firsts = (0..counts.len()).map(|at| counts[..at].iter().sum()).collect();
+        let first_values = (0..counts.len()).map(|index| counts[..index].iter().sum()).collect();
         let values: usize = counts.iter().sum();
         let means = vec![0.0; term(values, 0)];
-        let (measured, covariances) = (Vec::new(), Vec::new());
-        let mut surface = Self { firsts, values, measured, means, covariances, noise: NOISE };
+        let measured = Vec::new();
+        let covariances = Vec::new();
+        let mut surface = Self { first_values, values, measured, means, covariances, noise: NOISE };
         surface.fit();
         surface
     }
 
-    /// Takes a measurement: the cost with these settings over that without.
+    /// Adds a measured cost, relative to that of the defaults.
     pub(crate) fn add(&mut self, levels: &[usize], ratio: f64) {
         self.measured.push((self.terms(levels), ratio.ln()));
         self.fit();
     }
 
-    /// Of one combination over another.
-    pub(crate) fn belief(&self, with: &[usize], over: &[usize]) -> Belief {
-        let (with, over) = (self.terms(with), self.terms(over));
-        let together = |one: &[usize], other: &[usize]| -> f64 {
+    /// Predicts the cost of the combination `with`, relative to the combination `over`.
+    pub(crate) fn predict(&self, with: &[usize], over: &[usize]) -> Prediction {
+        let with = self.terms(with);
+        let over = self.terms(over);
+        let covariance = |one: &[usize], other: &[usize]| -> f64 {
             one.iter().map(|row| sum(&self.covariances[*row], other)).sum()
         };
+
         let variance =
-            together(&with, &with) + together(&over, &over) - 2.0 * together(&with, &over);
+            covariance(&with, &with) + covariance(&over, &over) - 2.0 * covariance(&with, &over);
         let mean = sum(&self.means, &with) - sum(&self.means, &over);
-        Belief { mean, error: variance.max(0.0).sqrt() }
+        Prediction { mean, error: variance.max(0.0).sqrt() }
     }
 
+    /// Returns the terms of a combination: one for each non-default value and each pair of them.
     fn terms(&self, levels: &[usize]) -> Vec<usize> {
         let value = |(first, level): (&usize, &usize)| Some(first + level.checked_sub(1)?);
-        let set: Vec<usize> = self.firsts.iter().zip(levels).filter_map(value).collect();
+        let set: Vec<usize> = self.first_values.iter().zip(levels).filter_map(value).collect();
         let pairs = (0..set.len()).flat_map(|one| (0..=one).map(move |other| (one, other)));
         pairs.map(|(one, other)| term(set[one], set[other])).collect()
     }
 
-    /// Goes over all measurements again: what is expected of pairs, the noise, and which measurements the machine has
-    /// disturbed all follow from the last fit.
+    /// Replays all measurements, because the priors of the pairs, the noise and the outliers all
+    /// depend on the previous fit.
     fn fit(&mut self) {
-        let (last, spreads) = (self.means.clone(), self.spreads());
+        let previous_means = self.means.clone();
+        let spreads = self.spreads();
         self.means.fill(0.0);
         self.covariances = vec![vec![0.0; spreads.len()]; spreads.len()];
-        for (at, spread) in spreads.into_iter().enumerate() {
-            self.covariances[at][at] = spread * spread;
+        for (index, spread) in spreads.into_iter().enumerate() {
+            self.covariances[index][index] = spread * spread;
         }
-        let mut surprises = Vec::new();
-        for (at, (terms, found)) in self.measured.iter().enumerate() {
-            let is_new = at + 1 == self.measured.len();
-            let off = if is_new { 0.0 } else { (found - sum(&last, terms)).abs() };
-            let noise = self.noise.max(off / CORRUPTED_ERRORS).hypot(MISFIT * found.max(0.0));
+
+        let mut residuals = Vec::new();
+        for (index, (terms, observed)) in self.measured.iter().enumerate() {
+            let is_new = index + 1 == self.measured.len();
+            let deviation =
+                if is_new { 0.0 } else { (observed - sum(&previous_means, terms)).abs() };
+            let noise =
+                self.noise.max(deviation / OUTLIER_ERRORS).hypot(MISFIT * observed.max(0.0));
+
+            // This is the update step of the Kalman filter.
             let gains: Vec<f64> = self.covariances.iter().map(|row| sum(row, terms)).collect();
             let variance = sum(&gains, terms) + noise * noise;
-            let surprise = found - sum(&self.means, terms);
-            // Where little else is unknown, a surprise tells of the noise.
+            let residual = observed - sum(&self.means, terms);
+            // If the prediction is fairly certain, the residual is a sample of the noise.
             if variance < 3.0 * noise * noise {
-                surprises.push(surprise.abs() / variance.sqrt());
+                residuals.push(residual.abs() / variance.sqrt());
             }
+
             for ((mean, row), gain) in self.means.iter_mut().zip(&mut self.covariances).zip(&gains)
             {
                 let share = gain / variance;
-                *mean += share * surprise;
+                *mean += share * residual;
                 for (covariance, other) in row.iter_mut().zip(&gains) {
                     *covariance -= share * other;
                 }
             }
         }
-        if surprises.len() >= SURPRISES_MIN {
-            // Of a normal distribution this is the standard deviation; half the step keeps it from swinging.
-            self.noise = (self.noise * (1.48 * median(&surprises)).sqrt()).max(NOISE_MIN);
+
+        if residuals.len() >= RESIDUALS_MIN {
+            // For a normal distribution, 1.48 times the median is the standard deviation. The
+            // square root halves the correction, which prevents oscillation.
+            self.noise = (self.noise * (1.48 * median(&residuals)).sqrt()).max(NOISE_MIN);
         }
     }
 
-    /// The standard deviation of each term before any measurement.
+    /// Returns the standard deviation of each term before any measurement.
     fn spreads(&self) -> Vec<f64> {
         let alone = |value: usize| self.means[term(value, value)].abs();
         let spread = |one: usize, other: usize| {
@@ -117,7 +147,8 @@ impl Surface {
     }
 }
 
-/// The number of the term of two values, the later one first; of one value if they are the same.
+/// Returns the index of the term for two values, with `one >= other`. Equal arguments give the term
+/// of that value alone.
 const fn term(one: usize, other: usize) -> usize {
     one * (one + 1) / 2 + other
 }
@@ -125,17 +156,3 @@ const fn term(one: usize, other: usize) -> usize {
 fn sum(numbers: &[f64], terms: &[usize]) -> f64 {
     terms.iter().map(|term| numbers[*term]).sum()
 }
-
-/// What a value is expected to bring or to cost, as a standard deviation; what two are that do nothing alone; and how
-/// much of what one of them does alone comes on top.
-const VALUE_SPREAD: f64 = 0.2;
-const PAIR_SPREAD: f64 = 0.015;
-const PAIR_SHARE: f64 = 0.25;
-/// The noise until it is known, the least that is believed, and how many measurements it takes to know it.
-const NOISE: f64 = 0.04;
-const NOISE_MIN: f64 = 0.01;
-const SURPRISES_MIN: usize = 8;
-/// A measurement that is further off counts no more than one at so many standard errors.
-const CORRUPTED_ERRORS: f64 = 2.0;
-/// So much of what a bad combination costs more is not believed: its sum of terms must not bend those of the good ones.
-const MISFIT: f64 = 0.15;

@@ -25,7 +25,7 @@ pub struct Cost {
 
 impl Cost {
     /// Combines both times into one figure that gives their relative changes equal weight.
-    pub fn of_both(self) -> f64 {
+    pub fn combined(self) -> f64 {
         (self.cpu * self.wall).sqrt()
     }
 }
@@ -69,9 +69,9 @@ pub struct Verified {
     pub verdict: Verdict,
 }
 
-/// A change counts from this share on: what is smaller is not worth a setting of its own.
+/// A smaller relative effect is not worth changing a setting for.
 const SHARE_MIN: f64 = 0.03;
-/// Fewer pairs make no interval.
+/// Fewer pairs give no confidence interval.
 const PAIRS_MIN: usize = 5;
 
 /// Tests each change on top of the earlier ones that helped. It also returns the changes that the
@@ -80,71 +80,95 @@ const PAIRS_MIN: usize = 5;
 /// - `journal` is as for [`apply`]. [`crate::rollback`] reverts the kept changes, or all changes
 ///   after a crash.
 /// - `measure` runs the workload once.
-/// - `reported` is called after each run.
+/// - `on_progress` is called after each run.
 pub fn verify(
     host: &Host,
     changes: &[Change],
     journal: &Path,
     pairs: usize,
     mut measure: impl FnMut() -> Result<Cost>,
-    mut reported: impl FnMut(),
+    mut on_progress: impl FnMut(),
 ) -> Result<(Vec<Verified>, Vec<Applied>)> {
     ensure!(pairs >= PAIRS_MIN, "{pairs} pairs are too few: use at least {PAIRS_MIN}");
-    let (mut all, mut refused) = (Vec::new(), Vec::new());
+
+    let mut verified = Vec::new();
+    let mut refused = Vec::new();
     for change in changes {
         let Change::Write { path, value, twin } = change else { continue };
         let from = host.choice(path).ok_or_else(|| anyhow!("cannot read {path}"))?;
-        // One that says the same in another unit counts now, and has to count again.
-        let twin = twin.as_ref().filter(|_| from == "0");
-        let (back_path, back) = match twin.and_then(|twin| Some((twin, host.choice(twin)?))) {
-            Some((twin, value)) => (twin, value),
-            None => (path, from.clone()),
+        // If the file holds 0, the setting is active in its twin's unit, and is reverted there.
+        let (revert_path, revert_value) = if from == "0"
+            && let Some(twin) = twin
+            && let Some(twin_value) = host.choice(twin)
+        {
+            (twin, twin_value)
+        } else {
+            (path, from.clone())
         };
+
         let applied = apply(host, std::slice::from_ref(change), journal)?;
-        if applied.iter().any(|it| it.refused.is_some()) {
+        if applied.iter().any(|change| change.refused.is_some()) {
             refused.extend(applied);
             continue;
         }
-        // The first piece of work finds the machine as nobody else does.
+
+        // The first run warms up the machine and is discarded.
         measure()?;
-        reported();
-        let (mut cpu, mut wall) = (Vec::new(), Vec::new());
-        for pair in 0..2 * pairs {
-            if pair == pairs && median(&cpu).min(median(&wall)) >= 1.0 - SHARE_MIN {
-                break;
-            }
-            let mut costs = [Cost { cpu: 0.0, wall: 0.0 }; 2];
-            // The Thue-Morse sequence.
-            let order = if pair.count_ones() % 2 == 0 { [0, 1] } else { [1, 0] };
-            for side in order {
-                let (path, value) = if side == 1 { (path, value) } else { (back_path, &back) };
+        on_progress();
+        let (cpu, wall) = measure_pairs(pairs, |is_changed| {
+            if is_changed {
                 host.write(path, value)?;
-                costs[side] = measure()?;
-                reported();
+            } else {
+                host.write(revert_path, &revert_value)?;
             }
-            let [without, with] = costs;
-            cpu.push(with.cpu / without.cpu);
-            wall.push(with.wall / without.wall);
-        }
-        let (cpu, wall) = (estimate(&cpu), estimate(&wall));
-        let verdict = judge(cpu, wall);
+            let cost = measure()?;
+            on_progress();
+            Ok(cost)
+        })?;
+
+        let verdict = evaluate(cpu, wall);
         if verdict == Verdict::Helps {
             host.write(path, value)?;
         } else {
-            host.write(back_path, &back)?;
+            host.write(revert_path, &revert_value)?;
         }
-        let (path, to) = (path.clone(), value.clone());
-        all.push(Verified { path, from, to, cpu, wall, verdict });
+
+        verified.push(Verified { path: path.clone(), from, to: value.clone(), cpu, wall, verdict });
     }
-    Ok((all, refused))
+    Ok((verified, refused))
 }
 
-/// Harm in one does not pay for help in the other.
-fn judge(cpu: Estimate, wall: Estimate) -> Verdict {
+/// Returns the CPU time and the elapsed time with a change, relative to those without it.
+///
+/// `run(is_changed)` runs the workload once. The number of pairs is doubled for an apparent gain.
+fn measure_pairs(
+    pairs: usize,
+    mut run: impl FnMut(bool) -> Result<Cost>,
+) -> Result<(Estimate, Estimate)> {
+    let mut cpu = Vec::new();
+    let mut wall = Vec::new();
+    for pair in 0..2 * pairs {
+        if pair == pairs && median(&cpu).min(median(&wall)) >= 1.0 - SHARE_MIN {
+            break;
+        }
+
+        // The order follows the Thue-Morse sequence.
+        let is_changed_first = pair.count_ones() % 2 == 1;
+        let first = run(is_changed_first)?;
+        let second = run(!is_changed_first)?;
+        let (with, without) = if is_changed_first { (first, second) } else { (second, first) };
+        cpu.push(with.cpu / without.cpu);
+        wall.push(with.wall / without.wall);
+    }
+    Ok((estimate(&cpu), estimate(&wall)))
+}
+
+/// A regression in either time outweighs a gain in the other.
+fn evaluate(cpu: Estimate, wall: Estimate) -> Verdict {
     let both = [cpu, wall];
-    if both.iter().any(|it| it.low > 1.0 + SHARE_MIN) {
+    if both.iter().any(|ratio| ratio.low > 1.0 + SHARE_MIN) {
         Verdict::Harms
-    } else if both.iter().any(|it| it.high < 1.0 - SHARE_MIN) {
+    } else if both.iter().any(|ratio| ratio.high < 1.0 - SHARE_MIN) {
         Verdict::Helps
     } else {
         Verdict::Nothing

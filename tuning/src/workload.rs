@@ -52,17 +52,20 @@ impl Workload {
             setup::Pace::Open(steps) => steps.first()?.rate,
             setup::Pace::Closed | setup::Pace::Trace { .. } => f64::MAX,
         };
-        Some(Self::of(&plan, (rate, record_bytes)))
+        Some(Self::from_plan(&plan, rate, record_bytes))
     }
 
-    /// A plan at so many records a second of so many bytes: a batch is what gathers while a producer lingers.
-    #[allow(clippy::cast_possible_truncation, reason = "such casts end at the largest number")]
-    fn of(plan: &Plan, (rate, record_bytes): (f64, f64)) -> Self {
+    /// Derives the shape of a plan at `rate` records per second, where `f64::MAX` is unlimited. A
+    /// batch holds the records that accumulate while a producer lingers.
+    #[allow(clippy::cast_possible_truncation, reason = "casts from floats saturate")]
+    fn from_plan(plan: &Plan, rate: f64, record_bytes: f64) -> Self {
         let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         let partitions = plan.partitions.unsigned_abs().min(1000);
-        let lanes = count(plan.producers) * if plan.keys.count > 0 { partitions } else { 1 };
-        let gathered = (rate / f64::from(lanes) * plan.linger_ms / 1000.0 * record_bytes) as u32;
+        let open_batches = count(plan.producers) * if plan.keys.count > 0 { partitions } else { 1 };
+        let batch_rate = rate / f64::from(open_batches);
+        let gathered = (batch_rate * plan.linger_ms / 1000.0 * record_bytes) as u32;
         let record_bytes = (record_bytes as u32).max(16);
+
         Self {
             partitions,
             batch_bytes: gathered.min(count(plan.batch_bytes)).max(record_bytes),
@@ -70,7 +73,7 @@ impl Workload {
             consumers: count(plan.consumers * plan.groups),
             reads: count(plan.groups),
             acks_all: plan.acks == -1,
-            rate: (rate < f64::MAX).then(|| (rate / f64::from(lanes)).ceil() as u32),
+            rate: if rate < f64::MAX { Some(batch_rate.ceil() as u32) } else { None },
             ..Self::default()
         }
     }
@@ -90,8 +93,9 @@ impl Workload {
             let bytes: usize = trace.entries().iter().map(|entry| entry.bytes).sum();
             let mut plan = Plan::default();
             plan.keys.count = trace.entries().iter().any(|entry| entry.key != 0).into();
-            return Ok(Self::of(&plan, (records / trace.seconds(), bytes as f64 / records)));
+            return Ok(Self::from_plan(&plan, records / trace.seconds(), bytes as f64 / records));
         }
+
         let mut workload = Self::default();
         for (index, line) in text.lines().enumerate() {
             let line = line.split('#').next().unwrap_or_default().trim();
@@ -101,6 +105,7 @@ impl Workload {
             let set = workload.set(line);
             set.with_context(|| format!("line {} is invalid: `{line}`", index + 1))?;
         }
+
         ensure!(
             workload.record_bytes <= workload.batch_bytes / 2,
             "batch.bytes must be large enough for at least two records"
@@ -111,11 +116,13 @@ impl Workload {
     fn set(&mut self, line: &str) -> Result<()> {
         let (name, value) =
             line.split_once(['=', ':']).ok_or_else(|| anyhow!("expected `name = value`"))?;
-        let (name, value) = (name.trim(), value.trim());
-        let number = |least: u32, most: u32| {
-            let number = value.parse().ok().filter(|it| (least..=most).contains(it));
-            number.ok_or_else(|| anyhow!("{name} must be a number from {least} to {most}"))
+        let name = name.trim();
+        let value = value.trim();
+        let number = |min: u32, max: u32| {
+            let number = value.parse().ok().filter(|number| (min..=max).contains(number));
+            number.ok_or_else(|| anyhow!("{name} must be a number from {min} to {max}"))
         };
+
         match name {
             "partitions" => self.partitions = number(1, 1000)?,
             "batch.bytes" => self.batch_bytes = number(256, 8 << 20)?,
@@ -144,23 +151,27 @@ mod tests {
     use super::Workload;
 
     #[test]
-    fn loads_of_the_bench_give_the_batches_that_their_producers_would_make() {
-        let shape = |it: Workload| (it.partitions, it.batch_bytes, it.record_bytes, it.reads);
+    fn benchmark_workloads_have_their_producers_batch_sizes() {
+        let shape = |workload: Workload| {
+            (workload.partitions, workload.batch_bytes, workload.record_bytes, workload.reads)
+        };
         assert_eq!(Workload::named("paper-1", 2).map(shape), Some((1, 200, 200, 1)));
         assert_eq!(Workload::named("paper-50", 2).map(shape), Some((1, 10_650, 200, 1)));
         assert_eq!(Workload::named("fan-out", 2).map(shape), Some((6, 5_000, 1_000, 10)));
         assert_eq!(Workload::named("none", 2), None);
+
         let recorded = Workload::parse("millrace-bench trace 1\r\n0 100 0\r\n500000 300 0\r\n");
         assert_eq!(shape(recorded.expect("a trace")), (6, 200, 200, 1));
     }
 
     #[test]
-    fn a_workload_is_read_as_people_write_it_or_refused_with_its_line() {
+    fn parser_accepts_comments_and_names_invalid_lines() {
         let text = "# ours\r\n\r\npartitions = 12\r\nbatch.bytes: 16384 # small\r\nacks=all\r\n";
         let expected =
             Workload { partitions: 12, batch_bytes: 16384, acks_all: true, ..Workload::default() };
         assert_eq!(Workload::parse(text).expect("a workload"), expected);
-        for (text, reported) in [
+
+        for (text, message) in [
             ("partitions=4\nacks=2", "line 2 is invalid: `acks=2`"),
             ("speed", "expected `name = value`"),
             ("consumers=0", "from 1 to 200"),
@@ -168,7 +179,7 @@ mod tests {
             ("batch.bytes=1024", "two records"),
         ] {
             let error = format!("{:#}", Workload::parse(text).expect_err(text));
-            assert!(error.contains(reported), "{error}");
+            assert!(error.contains(message), "{error}");
         }
     }
 }

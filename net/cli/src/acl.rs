@@ -140,12 +140,11 @@ fn pattern(text: &str) -> (PatternType, &str) {
 
 fn operation(text: &str) -> Result<Operation, String> {
     let name = text.trim().replace(['-', '_'], "");
-    Operation::ALL.iter().copied().find(|it| it.name().eq_ignore_ascii_case(&name)).ok_or_else(
-        || {
-            let names: Vec<_> = Operation::ALL.iter().map(|it| it.name()).collect();
-            format!("the operations are {}", names.join(", "))
-        },
-    )
+    let mut operations = Operation::ALL.iter().copied();
+    operations.find(|operation| operation.name().eq_ignore_ascii_case(&name)).ok_or_else(|| {
+        let names: Vec<_> = Operation::ALL.iter().map(|operation| operation.name()).collect();
+        format!("the operations are {}", names.join(", "))
+    })
 }
 
 /// Whether any request needs this operation on this kind of resource.
@@ -170,8 +169,11 @@ impl Authorization {
     fn entries(&self, user: &str, permission: Permission) -> Result<Vec<AclCreation>, CliError> {
         use Operation::{All, Create, Describe, Read, Write};
         use ResourceKind::{Cluster, Group, Topic, TransactionalId};
-        let (any, cluster) = ([WILDCARD.to_owned()], [CLUSTER_NAME.to_owned()]);
-        let (is_allow, ids) = (permission == Permission::Allow, &self.transactional_id);
+
+        let any = [WILDCARD.to_owned()];
+        let cluster = [CLUSTER_NAME.to_owned()];
+        let is_allow = permission == Permission::Allow;
+        let ids = &self.transactional_id;
         let mut rules: Vec<(ResourceKind, &[String], &[Operation])> = if self.operation.is_empty() {
             let needs_groups = is_allow && !self.consume.is_empty() && self.group.is_empty();
             vec![
@@ -181,24 +183,25 @@ impl Authorization {
                 (TransactionalId, ids, &[Write, Describe]),
             ]
         } else {
-            let cluster = &cluster[..self.cluster.into()];
-            let all = [
+            let cluster: &[String] = if self.cluster { &cluster } else { &[] };
+            let resources = [
                 (Cluster, cluster),
                 (Topic, &self.topic),
                 (Group, &self.group),
                 (TransactionalId, ids),
             ];
-            all.map(|(kind, names)| (kind, names, &self.operation[..])).to_vec()
+            resources.map(|(kind, names)| (kind, names, &self.operation[..])).to_vec()
         };
         if self.admin {
             rules.push((Cluster, &cluster, &[All]));
             rules.extend([Topic, Group, TransactionalId].map(|kind| (kind, &any[..], &[All][..])));
         }
+
+        let includes_describe = is_allow || !self.operation.is_empty();
         let mut entries = Vec::new();
         for (kind, names, operations) in rules {
-            let operations = operations
-                .iter()
-                .filter(|it| is_allow || **it != Describe || !self.operation.is_empty());
+            let operations =
+                operations.iter().filter(|operation| includes_describe || **operation != Describe);
             for (pattern, name) in names.iter().map(|name| pattern(name)) {
                 entries.extend(operations.clone().map(|operation| AclCreation {
                     resource_type: kind.id(),
@@ -211,6 +214,7 @@ impl Authorization {
                 }));
             }
         }
+
         if entries.is_empty() {
             return Err(CliError::usage(
                 "no permission was given; use --produce TOPIC, --consume TOPIC, --group GROUP, \
@@ -226,6 +230,7 @@ fn validate(entry: &AclCreation) -> Result<(), CliError> {
     if entry.resource_name.is_empty() || entry.principal == principal("") {
         return Err(CliError::usage("a user or resource name is empty"));
     }
+
     let host = entry.host.split('/').next().unwrap_or_default();
     if entry.permission_type == Permission::Deny.id()
         && host != WILDCARD
@@ -235,6 +240,7 @@ fn validate(entry: &AclCreation) -> Result<(), CliError> {
             "--host must be an IP address; '{host}' would deny nothing"
         )));
     }
+
     match Operation::from_id(entry.operation).zip(ResourceKind::from_id(entry.resource_type)) {
         Some((operation, kind)) if !applies(operation, kind) => Err(CliError::usage(format!(
             "the operation {} does not apply to a {}",
@@ -249,29 +255,31 @@ impl Change {
     fn run(self, permission: Permission) -> Result<(), CliError> {
         let creations = self.authorization.entries(&self.user, permission)?;
         creations.iter().try_for_each(validate)?;
+
         let mut cluster = self.common.connect()?;
         let count = creations.len();
         let response = cluster.bootstrap.call(&CreateAclsRequest { creations })?;
         for result in response.results {
             check_acl_result(&self.user, result.error_code, result.error_message.as_deref())?;
         }
+
         let text =
             format!("created {count} ACL entries for {}; see `millrace acl list`", self.user);
         let value = json!({ "principal": principal(&self.user), "entries": count });
-        self.common.output().either(&value, &text)
+        self.common.output().json_or_text(&value, &text)
     }
 }
 
 impl Remove {
     fn run(self) -> Result<(), CliError> {
-        let filter = |it: AclCreation| DeleteAclsFilter {
-            resource_type_filter: it.resource_type,
-            resource_name_filter: Some(it.resource_name),
-            pattern_type_filter: it.resource_pattern_type,
-            principal_filter: Some(it.principal),
-            host_filter: Some(it.host),
-            operation: it.operation,
-            permission_type: it.permission_type,
+        let filter = |entry: AclCreation| DeleteAclsFilter {
+            resource_type_filter: entry.resource_type,
+            resource_name_filter: Some(entry.resource_name),
+            pattern_type_filter: entry.resource_pattern_type,
+            principal_filter: Some(entry.principal),
+            host_filter: Some(entry.host),
+            operation: entry.operation,
+            permission_type: entry.permission_type,
         };
         let permission = if self.deny { Permission::Deny } else { Permission::Allow };
         let filters = if self.all {
@@ -287,6 +295,7 @@ impl Remove {
         } else {
             self.authorization.entries(&self.user, permission)?.into_iter().map(filter).collect()
         };
+
         let mut cluster = self.common.connect()?;
         if self.all {
             crate::irreversible::list_acls(&cluster, &self.user, self.deny);
@@ -298,9 +307,10 @@ impl Remove {
             check_acl_result(&self.user, result.error_code, result.error_message.as_deref())?;
             count += result.matching_acls.len();
         }
+
         let text = format!("removed {count} ACL entries of {}", self.user);
         let value = json!({ "principal": principal(&self.user), "removed": count });
-        self.common.output().either(&value, &text)
+        self.common.output().json_or_text(&value, &text)
     }
 }
 
@@ -327,6 +337,7 @@ pub(crate) fn list(
     };
     let response = cluster.bootstrap.call(&request)?;
     check("ACLs", response.error_code, response.error_message.as_deref())?;
+
     let mut rows = Vec::new();
     for resource in response.resources {
         let is_prefix = resource.pattern_type == PatternType::Prefixed.id();
@@ -345,6 +356,7 @@ pub(crate) fn list(
             }));
         }
     }
+
     rows.sort_by_cached_key(Value::to_string);
     Ok(rows)
 }
@@ -358,24 +370,32 @@ mod tests {
         Authorization { produce: list(produce), consume: list(consume), ..Authorization::default() }
     }
 
-    fn reported(authorization: &Authorization) -> Vec<(i8, String, i8, i8)> {
+    /// Returns the resource type, name, pattern type and operation of each entry.
+    fn allowed(authorization: &Authorization) -> Vec<(i8, String, i8, i8)> {
         let entries = authorization.entries("a", Permission::Allow).unwrap().into_iter();
         entries
-            .map(|it| (it.resource_type, it.resource_name, it.resource_pattern_type, it.operation))
+            .map(|entry| {
+                (
+                    entry.resource_type,
+                    entry.resource_name,
+                    entry.resource_pattern_type,
+                    entry.operation,
+                )
+            })
             .collect()
     }
 
     #[test]
-    fn producers_and_consumers_get_what_kafkas_own_tool_gives_them() {
-        let named =
+    fn producer_and_consumer_entries_match_kafka_acls() {
+        let entry =
             |kind, name: &str, pattern, operation| (kind, name.to_owned(), pattern, operation);
         assert_eq!(
-            reported(&authorization("logs", "")),
-            [named(2, "logs", 3, 4), named(2, "logs", 3, 8), named(2, "logs", 3, 5)]
+            allowed(&authorization("logs", "")),
+            [entry(2, "logs", 3, 4), entry(2, "logs", 3, 8), entry(2, "logs", 3, 5)]
         );
         assert_eq!(
-            reported(&authorization("", "logs*")),
-            [named(2, "logs", 4, 3), named(2, "logs", 4, 8), named(3, "*", 3, 3)]
+            allowed(&authorization("", "logs*")),
+            [entry(2, "logs", 4, 3), entry(2, "logs", 4, 8), entry(3, "*", 3, 3)]
         );
         assert!(authorization("", "").entries("a", Permission::Allow).is_err());
         assert_eq!(principal("User:CN=a"), principal("CN=a"));

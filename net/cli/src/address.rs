@@ -18,36 +18,42 @@ impl std::str::FromStr for Addresses {
         let unquoted =
             ['"', '\''].iter().find_map(|quote| text.strip_prefix(*quote)?.strip_suffix(*quote));
         let text = unquoted.unwrap_or(text);
+
         let words = text.split([',', ';']).flat_map(str::split_whitespace);
-        let found = words.map(address).collect::<Result<Vec<_>, _>>()?;
-        if found.is_empty() { Err("no address was given".to_owned()) } else { Ok(Self(found)) }
+        let addresses = words.map(address).collect::<Result<Vec<_>, _>>()?;
+        if addresses.is_empty() {
+            Err("no address was given".to_owned())
+        } else {
+            Ok(Self(addresses))
+        }
     }
 }
 
 /// Parses the address of an admin port, which has no default port.
 pub(crate) fn admin_address(text: &str) -> Result<String, String> {
     let address = text.trim().trim_start_matches("http://").trim_end_matches('/');
-    let is_valid = address.parse::<Addresses>().is_ok_and(|it| it.0 == [address]);
+    let is_valid = address.parse::<Addresses>().is_ok_and(|parsed| parsed.0 == [address]);
     if is_valid { Ok(address.to_owned()) } else { Err(format!("'{text}' is not HOST:PORT")) }
 }
 
 fn address(word: &str) -> Result<String, String> {
-    let place = match word.split_once("://") {
+    let authority = match word.split_once("://") {
         Some((protocol, _)) if is_incompatible_scheme(protocol) => {
             return Err(format!(
                 "'{word}' is not HOST:PORT; to use TLS, set security.protocol in the file given \
                  with --command-config"
             ));
         }
-        Some((_, place)) => place.trim_end_matches('/'),
+        Some((_, authority)) => authority.trim_end_matches('/'),
         None => word,
     };
-    let (host, port) = host_and_port(place);
-    let right = match port {
+
+    let (host, port) = host_and_port(authority);
+    let port = match port {
         None => Some(PORT),
         Some(port) => port.parse::<u16>().ok().filter(|port| *port > 0),
     };
-    match right {
+    match port {
         Some(port) if may_be_host(&host) => Ok(format!("{host}:{port}")),
         Some(_) | None => Err(format!("'{word}' is not HOST:PORT")),
     }
@@ -66,13 +72,13 @@ fn is_incompatible_scheme(protocol: &str) -> bool {
 }
 
 /// Splits an address into its host, with brackets if it is IPv6, and its optional port.
-fn host_and_port(place: &str) -> (String, Option<&str>) {
-    if place.matches(':').count() > 1 && !place.contains(']') {
-        return (format!("[{place}]"), None);
+fn host_and_port(authority: &str) -> (String, Option<&str>) {
+    if authority.matches(':').count() > 1 && !authority.contains(']') {
+        return (format!("[{authority}]"), None);
     }
-    match place.rsplit_once(':') {
+    match authority.rsplit_once(':') {
         Some((host, port)) if !port.ends_with(']') => (host.to_owned(), Some(port)),
-        Some(_) | None => (place.to_owned(), None),
+        Some(_) | None => (authority.to_owned(), None),
     }
 }
 
@@ -80,33 +86,33 @@ fn host_and_port(place: &str) -> (String, Option<&str>) {
 mod tests {
     use super::Addresses;
 
-    fn read(text: &str) -> Vec<String> {
+    fn parse(text: &str) -> Vec<String> {
         text.parse::<Addresses>().expect("right").0
     }
 
     #[test]
-    fn an_address_without_a_port_gets_kafkas() {
-        assert_eq!(read("broker"), ["broker:9092"]);
-        assert_eq!(read("broker:1"), ["broker:1"]);
-        assert_eq!(read("::1"), ["[::1]:9092"]);
-        assert_eq!(read("[::1]"), ["[::1]:9092"]);
-        assert_eq!(read("[::1]:5"), ["[::1]:5"]);
+    fn missing_port_defaults_to_9092() {
+        assert_eq!(parse("broker"), ["broker:9092"]);
+        assert_eq!(parse("broker:1"), ["broker:1"]);
+        assert_eq!(parse("::1"), ["[::1]:9092"]);
+        assert_eq!(parse("[::1]"), ["[::1]:9092"]);
+        assert_eq!(parse("[::1]:5"), ["[::1]:5"]);
     }
 
     #[test]
-    fn several_are_taken_as_people_write_them() {
-        assert_eq!(read(" a:1, b ,PLAINTEXT://c:3/,"), ["a:1", "b:9092", "c:3"]);
-        assert_eq!(read("\"a:1,b\""), ["a:1", "b:9092"]);
-        assert_eq!(read("'a:1'"), ["a:1"]);
-        assert_eq!(read("EXTERNAL://[::1]:9093 d"), ["[::1]:9093", "d:9092"]);
+    fn lists_may_have_quotes_schemes_and_spaces() {
+        assert_eq!(parse(" a:1, b ,PLAINTEXT://c:3/,"), ["a:1", "b:9092", "c:3"]);
+        assert_eq!(parse("\"a:1,b\""), ["a:1", "b:9092"]);
+        assert_eq!(parse("'a:1'"), ["a:1"]);
+        assert_eq!(parse("EXTERNAL://[::1]:9093 d"), ["[::1]:9093", "d:9092"]);
     }
 
     #[test]
-    fn what_cannot_be_an_address_is_refused() {
-        for wrong in
+    fn invalid_addresses_are_refused() {
+        for invalid in
             ["", " , ", "9092", ":9092", "'a:1", "a:", "a:b", "a:0", "a:70000", "SSL://a:1"]
         {
-            assert!(wrong.parse::<Addresses>().is_err(), "{wrong}");
+            assert!(invalid.parse::<Addresses>().is_err(), "{invalid}");
         }
     }
 }

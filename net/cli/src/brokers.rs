@@ -146,71 +146,87 @@ pub(crate) fn replicas_of(
         .describe_cluster()?
         .brokers
         .into_iter()
-        .filter(|it| Some(it.broker_id) != without);
-    let hosts = hosts.map(|it| Host { id: it.broker_id, rack: it.rack, is_up: !it.is_fenced });
-    let mut placed = Vec::new();
+        .filter(|broker| Some(broker.broker_id) != without);
+    let hosts = hosts.map(|broker| Host {
+        id: broker.broker_id,
+        rack: broker.rack,
+        is_up: !broker.is_fenced,
+    });
+
+    let mut assignments = Vec::new();
     for topic in metadata.topics {
         let name = topic.name.unwrap_or_default();
-        for it in topic.partitions {
-            let (partition, mut replicas) = (it.partition_index, it.replica_nodes);
-            if let Some(moving) = moving.get(&(name.clone(), partition)) {
-                replicas.clone_from(&moving.to);
-            }
-            placed.push(Placed { topic: name.clone(), partition, replicas });
+        for partition in topic.partitions {
+            let index = partition.partition_index;
+            let replicas = match moving.get(&(name.clone(), index)) {
+                Some(reassignment) => reassignment.to.clone(),
+                None => partition.replica_nodes,
+            };
+            assignments.push(Placed { topic: name.clone(), partition: index, replicas });
         }
     }
-    Ok((hosts.collect(), placed))
+    Ok((hosts.collect(), assignments))
 }
 
 fn drain(common: &Common, broker: i32, execution: Execution) -> Result<(), CliError> {
     let mut cluster = common.connect()?;
-    let change = votes::plan_removal(&mut cluster, broker)?;
-    let (mut hosts, placed) = replicas_of(&mut cluster, Some(broker))?;
+    let voter_change = votes::plan_removal(&mut cluster, broker)?;
+    let (mut hosts, assignments) = replicas_of(&mut cluster, Some(broker))?;
     drained::exclude(&mut cluster, &mut hosts);
-    if !hosts.iter().any(|it| it.is_up) {
+    if !hosts.iter().any(|host| host.is_up) {
         return Err(CliError::refused(format!(
             "cannot drain broker {broker}: no other broker is running that is not drained"
         ))
         .hint("`millrace cluster balance --execute` takes drained brokers back"));
     }
-    let moves = plan::drain(&hosts, &placed, broker);
+
+    let moves = plan::drain(&hosts, &assignments, broker);
     if execution.execute {
         drained::update(&mut cluster, |ids| ids.extend([broker]));
     }
     execution.run(common, &mut cluster, &moves, Wait::All)?;
-    change.map_or(Ok(()), |it| it.show_or_do(common, &mut cluster, execution.execute))
+    if let Some(voter_change) = voter_change {
+        voter_change.show_or_apply(common, &mut cluster, execution.execute)?;
+    }
+    Ok(())
 }
 
 fn balance(common: &Common, replicas: usize, execution: Execution) -> Result<(), CliError> {
     let mut cluster = common.connect()?;
-    let (hosts, placed) = replicas_of(&mut cluster, None)?;
-    let moves = plan::balance(&hosts, &placed, replicas);
+    let (hosts, assignments) = replicas_of(&mut cluster, None)?;
+    let moves = plan::balance(&hosts, &assignments, replicas);
     execution.run(common, &mut cluster, &moves, Wait::All)?;
     if !execution.execute {
         return Ok(());
     }
-    let is_up = |id: &i32| hosts.iter().any(|it| it.id == *id && it.is_up);
-    let before = drained::update(&mut cluster, |ids| ids.retain(|id| !is_up(id)));
-    before.into_iter().filter(is_up).try_for_each(|id| votes::restore(&mut cluster, id))
+
+    // The running brokers have replicas again, so they no longer count as drained.
+    let is_up = |id: &i32| hosts.iter().any(|host| host.id == *id && host.is_up);
+    let were_drained = drained::update(&mut cluster, |ids| ids.retain(|id| !is_up(id)));
+    were_drained.into_iter().filter(is_up).try_for_each(|id| votes::restore(&mut cluster, id))
 }
 
 fn leave(common: &Common, broker_id: i32) -> Result<(), CliError> {
     let mut cluster = common.connect()?;
     let metadata = cluster.metadata(None)?;
     let partitions = metadata.topics.iter().flat_map(|topic| &topic.partitions);
-    let replicas = partitions.filter(|it| it.replica_nodes.contains(&broker_id)).count();
+    let replicas =
+        partitions.filter(|partition| partition.replica_nodes.contains(&broker_id)).count();
     if replicas > 0 {
         return Err(CliError::refused(format!("broker {broker_id} has {replicas} replicas"))
             .hint(format!("move them first with `millrace cluster drain {broker_id} --execute`")));
     }
-    let known = cluster.bootstrap.describe_cluster()?.brokers;
-    if known.iter().any(|it| it.broker_id == broker_id && !it.is_fenced) {
+
+    let brokers = cluster.bootstrap.describe_cluster()?.brokers;
+    if brokers.iter().any(|broker| broker.broker_id == broker_id && !broker.is_fenced) {
         return Err(CliError::refused(format!("broker {broker_id} is running"))
             .hint("stop it first, or it will register again"));
     }
+
     if let Some(change) = votes::plan_removal(&mut cluster, broker_id)? {
         change.apply(&mut cluster)?;
     }
+
     let response = cluster.bootstrap.call(&UnregisterBrokerRequest { broker_id })?;
     check(
         format_args!("broker {broker_id}"),
@@ -218,8 +234,9 @@ fn leave(common: &Common, broker_id: i32) -> Result<(), CliError> {
         response.error_message.as_deref(),
     )?;
     drained::update(&mut cluster, |ids| ids.retain(|id| *id != broker_id));
+
     let text = format!("broker {broker_id} was removed from the cluster");
-    common.output().either(&json!({ "left": broker_id }), &text)?;
+    common.output().json_or_text(&json!({ "left": broker_id }), &text)?;
     if !common.output().is_json() {
         output::line("its data directory can now be deleted")?;
     }

@@ -11,6 +11,7 @@ use std::time::Instant;
 
 use clap::Args;
 use flate2::write::GzEncoder;
+use millrace_net::messages::describe_cluster::DescribeClusterBroker;
 use millrace_net::messages::describe_configs::DescribeConfigsResourceResult;
 use millrace_text::{format_timestamp, host_and_port};
 use serde_json::{Value, json};
@@ -21,7 +22,7 @@ use crate::config::{self, Resource, SOURCE_TOPIC};
 use crate::doctor::probe::{Pending, Probe, ProbeOptions};
 use crate::doctor::snapshot::{ClusterState, Outcome, Snapshot};
 use crate::error::CliError;
-use crate::partition::{move_json, partition_json};
+use crate::partition::{move_json, partitions_json};
 use crate::progress::Progress;
 use crate::redact::{self, HIDDEN};
 use crate::{Common, acl, doctor, feature, files, group, now_ms, output, quota};
@@ -29,7 +30,7 @@ use crate::{Common, acl, doctor, feature, files, group, now_ms, output, quota};
 /// The routes of the admin port that return JSON.
 const ROUTES: [&str; 5] = ["host", "shards", "slowest", "storage", "topics"];
 /// Only this much of the end of a log file is included.
-const LOG_BYTES_MAX: u64 = 16 << 20;
+const LOG_BYTES_MAX: usize = 16 << 20;
 
 #[derive(Debug, Args)]
 #[command(after_help = concat!(
@@ -68,79 +69,103 @@ impl Bundle {
         if path.symlink_metadata().is_ok() {
             return Err(CliError::usage(format!("{} already exists", path.display())));
         }
+
         let properties = self.common.properties()?;
         let probe = Probe::new(&self.probe, &self.common, &properties)?;
-        let mut secrets: Vec<_> =
-            properties.pairs().filter(|it| redact::is_secret(it.0)).map(|it| it.1).collect();
-        secrets.extend(probe.security.credentials.iter().map(|it| it.password.reveal()));
+        let mut secrets: Vec<_> = properties
+            .pairs()
+            .filter(|(key, _)| redact::is_secret(key))
+            .map(|(_, value)| value)
+            .collect();
+        secrets.extend(
+            probe.security.credentials.iter().map(|credentials| credentials.password.reveal()),
+        );
         secrets.extend(probe.admin_password.as_deref());
-        let (mut contents, mut progress) = (Contents::default(), Progress::new());
+
+        let mut contents = Contents::default();
+        let mut progress = Progress::new();
         for (log, number) in self.log.iter().zip(1..) {
             progress.show(&format!("reading {}", log.display()));
             let text = read_log(log)
                 .map_err(|error| CliError::usage(format!("{}: {error}", log.display())))?;
             // The patterns run first, because a password such as "password" would remove their keyword.
-            let known = secrets.iter().filter(|it| !it.is_empty());
-            let text = known.fold(redact::text(&text), |text, secret| text.replace(secret, HIDDEN));
+            let mut text = redact::text(&text);
+            for secret in secrets.iter().filter(|secret| !secret.is_empty()) {
+                text = text.replace(secret, HIDDEN);
+            }
             contents.add(&format!("logs/{number}.log"), Ok(text.into()));
         }
+
         progress.show("querying the cluster");
         let snapshot = Snapshot::take(&probe);
         progress.show("collecting settings, groups and metrics");
         contents.collect(&probe, &snapshot);
-        let logs: Vec<_> = self.log.iter().map(|it| it.to_string_lossy()).collect();
+
+        let logs: Vec<_> = self.log.iter().map(|log| log.to_string_lossy()).collect();
         let version = env!("CARGO_PKG_VERSION");
-        let manifest = json!({ "created": created, "cli_version": version, "logs": logs, "missing": contents.missing });
+        let manifest = json!({
+            "created": created,
+            "cli_version": version,
+            "logs": logs,
+            "missing": contents.missing,
+        });
         contents.add("manifest.json", Ok(manifest));
+
         progress.show("writing the archive");
-        files::write_private(
-            &path,
-            &contents.archive(&name).map_err(|error| files::failed(&path, &error))?,
-        )?;
+        let archive = contents.archive(&name).map_err(|error| files::failed(&path, &error))?;
+        files::write_private(&path, &archive)?;
         drop(progress);
-        for (name, why) in &contents.missing {
-            output::warn(&format!("{name} is missing: {why}"));
+
+        for (name, reason) in &contents.missing {
+            output::warn(&format!("{name} is missing: {reason}"));
         }
         let names: Vec<_> = contents.files.keys().collect();
         let value =
             json!({ "path": path.to_string_lossy(), "files": names, "missing": contents.missing });
         self.common
             .output()
-            .either(&value, &format!("wrote {} files to {}", names.len(), path.display()))?;
-        let unreachable = || {
-            CliError::unreachable(
+            .json_or_text(&value, &format!("wrote {} files to {}", names.len(), path.display()))?;
+
+        if snapshot.cluster.is_none() {
+            return Err(CliError::unreachable(
                 "no bootstrap address returned metadata; doctor.json has the reason",
-            )
-        };
-        snapshot.cluster.map(drop).ok_or_else(unreachable)
+            ));
+        }
+        Ok(())
     }
 }
 
 /// Returns the last whole lines of a log. Other encodings and binary files are refused, because the redaction
 /// would miss their secrets.
 fn read_log(path: &Path) -> io::Result<String> {
-    let (mut input, mut is_truncated): (Box<dyn io::Read>, _) = if path.as_os_str() == "-" {
-        (Box::new(io::stdin()), false)
+    let mut is_truncated = false;
+    let mut input: Box<dyn io::Read> = if path.as_os_str() == "-" {
+        Box::new(io::stdin())
     } else {
         let mut file = File::open(path)?;
-        let is_truncated = file.seek(io::SeekFrom::End(-(LOG_BYTES_MAX as i64))).is_ok();
-        (Box::new(file), is_truncated)
+        // The seek fails for a shorter file and for a pipe, which are read from their start.
+        is_truncated = file.seek(io::SeekFrom::End(-(LOG_BYTES_MAX as i64))).is_ok();
+        Box::new(file)
     };
+
     let mut bytes = Vec::new();
-    while input.by_ref().take(LOG_BYTES_MAX).read_to_end(&mut bytes)? > 0 {
-        let excess =
-            bytes.len().saturating_sub(usize::try_from(LOG_BYTES_MAX).unwrap_or(usize::MAX));
-        is_truncated |= bytes.drain(..excess).len() > 0;
+    while input.by_ref().take(LOG_BYTES_MAX as u64).read_to_end(&mut bytes)? > 0 {
+        let excess = bytes.len().saturating_sub(LOG_BYTES_MAX);
+        bytes.drain(..excess);
+        is_truncated |= excess > 0;
     }
+
     // A crash can leave a long run of zeros in a log, but text has no single ones.
-    if bytes.windows(3).any(|it| matches!(it, [1..=255, 0, 1..=255]))
-        || bytes.starts_with(b"\x1f\x8b")
-    {
+    let has_single_zero = bytes.windows(3).any(|window| matches!(window, [1..=255, 0, 1..=255]));
+    let is_gzip = bytes.starts_with(b"\x1f\x8b");
+    if has_single_zero || is_gzip {
         return Err(io::Error::other(
             "it is not UTF-8 text; decompress it, or convert it from UTF-16",
         ));
     }
-    Ok(String::from_utf8_lossy(&bytes).split_inclusive('\n').skip(is_truncated.into()).collect())
+
+    let partial_lines = usize::from(is_truncated);
+    Ok(String::from_utf8_lossy(&bytes).split_inclusive('\n').skip(partial_lines).collect())
 }
 
 fn redact_strings(value: &mut Value) {
@@ -153,12 +178,12 @@ fn redact_strings(value: &mut Value) {
 }
 
 fn settings_json(entries: impl IntoIterator<Item = DescribeConfigsResourceResult>) -> Value {
-    let entry = |it: DescribeConfigsResourceResult| {
-        let is_secret = it.is_sensitive || redact::is_secret(&it.name);
-        let value = if is_secret { Some(HIDDEN) } else { it.value.as_deref() };
-        json!({ "name": it.name, "value": value, "source": config::source(it.config_source) })
+    let entry_json = |entry: DescribeConfigsResourceResult| {
+        let is_secret = entry.is_sensitive || redact::is_secret(&entry.name);
+        let value = if is_secret { Some(HIDDEN) } else { entry.value.as_deref() };
+        json!({ "name": entry.name, "value": value, "source": config::source(entry.config_source) })
     };
-    entries.into_iter().map(entry).collect()
+    entries.into_iter().map(entry_json).collect()
 }
 
 /// Returns `null` for a cluster without an authorizer.
@@ -175,22 +200,29 @@ fn topic_settings(cluster: &mut Cluster) -> Outcome<Value> {
     let metadata = cluster.metadata(None)?;
     let topics = config::of_topics(cluster, &metadata, None)?.into_iter();
     Ok(topics
-        .map(|(name, all)| {
-            (name, settings_json(all.into_iter().filter(|it| it.config_source == SOURCE_TOPIC)))
+        .map(|(name, entries)| {
+            (
+                name,
+                settings_json(
+                    entries.into_iter().filter(|entry| entry.config_source == SOURCE_TOPIC),
+                ),
+            )
         })
         .collect())
 }
 
 /// Describes the groups of one coordinator. After the deadline, it gives only their names and states.
 fn groups(cluster: &mut Cluster, deadline: Instant) -> Outcome<Value> {
-    let all = group::list(&mut cluster.bootstrap)?.into_iter().map(|it| {
-        let described =
-            (Instant::now() < deadline).then(|| group::describe(cluster, &it.group_id).ok());
-        described
-            .flatten()
-            .unwrap_or_else(|| json!({ "group": it.group_id, "state": it.group_state }))
+    let groups = group::list(&mut cluster.bootstrap)?.into_iter().map(|listed| {
+        if Instant::now() < deadline
+            && let Ok(description) = group::describe(cluster, &listed.group_id)
+        {
+            description
+        } else {
+            json!({ "group": listed.group_id, "state": listed.group_state })
+        }
     });
-    Ok(all.collect())
+    Ok(groups.collect())
 }
 
 impl Contents {
@@ -203,7 +235,7 @@ impl Contents {
                     if let Value::String(text) = value { text } else { format!("{value:#}\n") };
                 self.files.insert(name.to_owned(), text)
             }
-            Err(error) => self.missing.insert(name.to_owned(), error.what().to_owned()),
+            Err(error) => self.missing.insert(name.to_owned(), error.message().to_owned()),
         };
     }
 
@@ -218,9 +250,11 @@ impl Contents {
                     .map(|route| (format!("{directory}/{route}.json"), probe.get(address, route))),
             );
         }
+
         if let Some(cluster) = &snapshot.cluster {
             self.add_cluster(probe, cluster);
         }
+
         for (name, page) in pages {
             self.add(
                 &name,
@@ -238,14 +272,15 @@ impl Contents {
             ("acls.json".to_owned(), probe.query(address, acls)),
             (
                 "features.json".to_owned(),
-                probe.query(address, |it| feature::list(it).map(Value::Array)),
+                probe.query(address, |cluster| feature::list(cluster).map(Value::Array)),
             ),
             (
                 "quotas.json".to_owned(),
-                probe.query(address, |it| quota::list(it).map(Value::Array)),
+                probe.query(address, |cluster| quota::list(cluster).map(Value::Array)),
             ),
             ("topic-settings.json".to_owned(), probe.query(address, topic_settings)),
         ]);
+
         let deadline = Instant::now() + probe.timeout / 2;
         for (&id, broker) in &cluster.brokers {
             if !cluster.reaches(broker) {
@@ -255,33 +290,44 @@ impl Contents {
                 );
                 continue;
             }
-            let settings = move |it: &mut Cluster| {
-                config::describe(it, &Resource::broker(id), None).map(settings_json)
+
+            let settings = move |cluster: &mut Cluster| {
+                config::describe(cluster, &Resource::broker(id), None).map(settings_json)
             };
             self.pending.extend([
                 (format!("brokers/{id}/settings.json"), probe.query(&broker.address, settings)),
                 (
                     format!("brokers/{id}/groups.json"),
-                    probe.query(&broker.address, move |it| groups(it, deadline)),
+                    probe.query(&broker.address, move |cluster| groups(cluster, deadline)),
                 ),
             ]);
             let dirs = broker
                 .log_dirs
                 .as_ref()
-                .map(|all| all.iter().map(|it| usage::dir_json(id, it)).collect());
+                .map(|dirs| dirs.iter().map(|dir| usage::dir_json(id, dir)).collect());
             self.add(&format!("brokers/{id}/log-dirs.json"), dirs);
         }
-        let brokers = cluster.registered.as_ref().map(|all| {
-            let all = all.iter().map(|it| (it, host_and_port(&it.host, it.port)));
-            all.map(|(it, at)| json!({ "broker": it.broker_id, "address": at, "rack": it.rack, "fenced": it.is_fenced })).collect()
-        });
+
+        let broker_json = |broker: &DescribeClusterBroker| {
+            json!({
+                "broker": broker.broker_id,
+                "address": host_and_port(&broker.host, broker.port),
+                "rack": broker.rack,
+                "fenced": broker.is_fenced,
+            })
+        };
+        let brokers =
+            cluster.registered.as_ref().map(|brokers| brokers.iter().map(broker_json).collect());
         self.add("brokers.json", brokers);
-        self.add("partitions.json", Ok(cluster.partitions.iter().map(partition_json).collect()));
+        self.add("partitions.json", Ok(partitions_json(&cluster.partitions).into()));
         self.add(
             "moves.json",
-            cluster.moves.as_ref().map(|all| all.values().map(move_json).collect()),
+            cluster.moves.as_ref().map(|moves| moves.values().map(move_json).collect()),
         );
-        self.add("quorum.json", cluster.quorum.as_ref().map(|it| status::quorum_json(it).into()));
+        self.add(
+            "quorum.json",
+            cluster.quorum.as_ref().map(|quorum| status::quorum_json(quorum).into()),
+        );
     }
 
     fn archive(&self, directory: &str) -> io::Result<Vec<u8>> {

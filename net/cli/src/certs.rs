@@ -3,7 +3,6 @@
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use clap::{Args, Subcommand};
 use millrace_io::WallMs;
@@ -49,21 +48,23 @@ impl Certs {
 
 impl Make {
     fn run(self) -> Result<(), CliError> {
-        let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let now = WallMs(i64::try_from(since.as_millis()).unwrap_or(i64::MAX));
+        let now = WallMs(crate::now_ms());
         let refused =
             |error: String| CliError::refused(format!("cannot create the certificate: {error}"));
         let authority =
             Authority::new("Millrace test authority", now, self.days).map_err(refused)?;
+
         std::fs::create_dir_all(&self.dir)
             .map_err(|error| CliError::refused(format!("{}: {error}", self.dir.display())))?;
         self.write("ca.pem", authority.pem().as_bytes())?;
         self.write("ca.p12", &authority.pkcs12(&self.password).map_err(refused)?)?;
+
         let broker = self.hosts.first().map_or("broker", String::as_str);
         let signed = authority.sign(broker, &self.hosts, Purpose::Broker, &self.password);
         let signed = signed.map_err(refused)?;
         self.write("broker.pem", signed.pem.as_bytes())?;
         self.write("broker.p12", &signed.pkcs12)?;
+
         for name in &self.clients {
             if name.is_empty() || name.contains('/') || ["broker", "ca"].contains(&name.as_str()) {
                 return Err(CliError::usage(format!(
@@ -76,6 +77,7 @@ impl Make {
             self.write(&format!("{name}.pem"), signed.pem.as_bytes())?;
             self.write(&format!("{name}.p12"), &signed.pkcs12)?;
         }
+
         self.instructions().lines().try_for_each(line)
     }
 
@@ -102,10 +104,11 @@ impl Make {
     /// Returns the settings for the user to paste.
     fn instructions(&self) -> String {
         let dir = std::fs::canonicalize(&self.dir).unwrap_or_else(|_| self.dir.clone());
-        let at = |name: &str| Path::new(&dir).join(name).display().to_string();
-        let (broker, ca) = (at("broker.pem"), at("ca.pem"));
+        let path_of = |name: &str| Path::new(&dir).join(name).display().to_string();
+        let broker = path_of("broker.pem");
+        let ca = path_of("ca.pem");
         let client = self.clients.first().map_or("client", String::as_str);
-        let own = at(&format!("{client}.pem"));
+        let client_pem = path_of(&format!("{client}.pem"));
         format!(
             "Broker settings:
 
@@ -125,7 +128,7 @@ Client settings:
   ssl.truststore.type=PEM
   ssl.truststore.location={ca}
   ssl.keystore.type=PEM
-  ssl.keystore.location={own}
+  ssl.keystore.location={client_pem}
 
 The .p12 files hold the same certificates in PKCS12 format, with the password '{}'.",
             self.password

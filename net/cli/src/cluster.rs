@@ -1,6 +1,7 @@
 //! Tracks the brokers of a cluster and keeps a connection to each.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 use millrace_net::ErrorCode;
 use millrace_net::messages::metadata::{
@@ -56,9 +57,9 @@ impl Cluster {
     fn reconnect(&mut self) -> Result<(), CliError> {
         self.nodes.retain(|_, client| !client.is_lost());
         if self.bootstrap.is_lost() {
-            let known = self.seeds.0.iter().chain(self.addresses.values());
-            let found = Client::connect_any(known, &self.security, CLIENT_ID);
-            self.bootstrap = found.map_err(|error| CliError::from(error).after_reconnect())?;
+            let addresses = self.seeds.0.iter().chain(self.addresses.values());
+            let connected = Client::connect_any(addresses, &self.security, CLIENT_ID);
+            self.bootstrap = connected.map_err(|error| CliError::from(error).after_reconnect())?;
         }
         Ok(())
     }
@@ -79,7 +80,7 @@ impl Cluster {
         topics: Option<&[String]>,
         create: bool,
     ) -> Result<MetadataResponse, CliError> {
-        let named = |names: &[String]| {
+        let request_topics = |names: &[String]| {
             names
                 .iter()
                 .map(|name| MetadataRequestTopic {
@@ -89,13 +90,15 @@ impl Cluster {
                 .collect()
         };
         let request = MetadataRequest {
-            topics: topics.map(named),
+            topics: topics.map(request_topics),
             allow_auto_topic_creation: create,
             ..MetadataRequest::default()
         };
+
         self.reconnect()?;
         let response = self.bootstrap.call(&request)?;
         check(self.bootstrap.address(), response.error_code, None)?;
+
         self.addresses = response
             .brokers
             .iter()
@@ -124,25 +127,27 @@ impl Cluster {
 
     /// Returns the connection to a node from the latest metadata, and opens it if necessary.
     pub(crate) fn node(&mut self, id: i32) -> Result<&mut Client, CliError> {
-        if !self.nodes.contains_key(&id) {
-            let Some(address) = self.addresses.get(&id) else {
-                return Err(CliError::broker(
-                    format_args!("node {id}"),
-                    ErrorCode::LeaderNotAvailable.code(),
-                    Some("the broker is not running"),
-                ));
-            };
-            let client = Client::connect(address, &self.security, CLIENT_ID).map_err(|error| {
-                let first = self.bootstrap.address();
-                CliError::unreachable(format!("{first} advertises node {id} at {address}; {error}"))
-                    .hint(
-                        "check that the node is running and that its advertised.listeners is \
+        let entry = match self.nodes.entry(id) {
+            Entry::Occupied(entry) => return Ok(entry.into_mut()),
+            Entry::Vacant(entry) => entry,
+        };
+
+        let Some(address) = self.addresses.get(&id) else {
+            return Err(CliError::broker(
+                format_args!("node {id}"),
+                ErrorCode::LeaderNotAvailable.code(),
+                Some("the broker is not running"),
+            ));
+        };
+        let client = Client::connect(address, &self.security, CLIENT_ID).map_err(|error| {
+            let bootstrap = self.bootstrap.address();
+            CliError::unreachable(format!("{bootstrap} advertises node {id} at {address}; {error}"))
+                .hint(
+                    "check that the node is running and that its advertised.listeners is \
                      reachable from here",
-                    )
-            })?;
-            self.nodes.insert(id, client);
-        }
-        Ok(self.nodes.get_mut(&id).unwrap_or(&mut self.bootstrap))
+                )
+        })?;
+        Ok(entry.insert(client))
     }
 
     /// Refreshes the metadata and returns the ids of the running brokers.
@@ -173,8 +178,8 @@ pub(crate) fn check_topic(topic: &MetadataResponseTopic) -> Result<(), CliError>
     // The wording is that of Kafka's tool, which scripts may match.
     let missing = format!("Topic '{name}' does not exist as expected");
     let is_missing = topic.error_code == ErrorCode::UnknownTopicOrPartition.code();
-    let words = is_missing.then_some(missing.as_str());
-    check(format_args!("topic {name}"), topic.error_code, words)
+    let message = is_missing.then_some(missing.as_str());
+    check(format_args!("topic {name}"), topic.error_code, message)
 }
 
 /// Whether two broker ids may be of one node. With `millrace.shard.listeners`, node 1 also appears as 10001, 20001

@@ -124,9 +124,11 @@ impl Resource {
 
     /// Returns the broker that must receive the request, if the resource is a single broker.
     fn node(&self) -> Option<i32> {
-        matches!(self.kind, ResourceType::Broker | ResourceType::BrokerLogger)
-            .then(|| self.name.parse().ok())
-            .flatten()
+        if matches!(self.kind, ResourceType::Broker | ResourceType::BrokerLogger) {
+            self.name.parse().ok()
+        } else {
+            None
+        }
     }
 }
 
@@ -151,9 +153,10 @@ impl Target {
             (ResourceType::BrokerLogger, self.loggers.map(|id| id.to_string())),
             (ResourceType::ClientMetrics, self.client_metrics.clone()),
         ];
-        if let Some((kind, Some(name))) = named.into_iter().find(|it| it.1.is_some()) {
+        if let Some((kind, Some(name))) = named.into_iter().find(|(_, name)| name.is_some()) {
             return Ok(Resource { kind, name });
         }
+
         let broker = self.broker.as_deref().unwrap_or_default();
         let name = if broker == "all" { "" } else { broker };
         if !name.is_empty() && name.parse::<i32>().is_err() {
@@ -174,19 +177,20 @@ impl Config {
                 let mut cluster = set.common.connect()?;
                 crate::irreversible::list_settings(&set.pairs);
                 change(&mut cluster, &resource, &set.pairs, &[])?;
+
                 let pairs: BTreeMap<_, _> = set.pairs.iter().cloned().collect();
-                let reported: Vec<_> =
-                    set.pairs.iter().map(|(key, to)| format!("{key}={to}")).collect();
-                let text = format!("{resource}: {}", reported.join(" "));
+                let changes: Vec<_> =
+                    set.pairs.iter().map(|(key, value)| format!("{key}={value}")).collect();
+                let text = format!("{resource}: {}", changes.join(" "));
                 let value = json!({ "resource": resource.to_string(), "set": pairs });
-                set.common.output().either(&value, &text)
+                set.common.output().json_or_text(&value, &text)
             }
             Self::Delete(delete) => {
                 let resource = delete.target.resource()?;
                 change(&mut delete.common.connect()?, &resource, &[], &delete.keys)?;
                 let text = format!("{resource}: reset to default: {}", delete.keys.join(", "));
                 let value = json!({ "resource": resource.to_string(), "deleted": delete.keys });
-                delete.common.output().either(&value, &text)
+                delete.common.output().json_or_text(&value, &text)
             }
         }
     }
@@ -195,8 +199,9 @@ impl Config {
 impl Describe {
     fn run(self) -> Result<(), CliError> {
         let resource = self.target.resource()?;
-        let keys = (!self.keys.is_empty()).then(|| self.keys.clone());
+        let keys = if self.keys.is_empty() { None } else { Some(self.keys.clone()) };
         let mut entries = describe(&mut self.common.connect()?, &resource, keys)?;
+
         if !self.all && self.keys.is_empty() {
             entries.retain(|entry| entry.config_source != SOURCE_DEFAULT);
         }
@@ -206,6 +211,7 @@ impl Describe {
             return Err(CliError::refused(format!("{resource} has no setting {missing}"))
                 .hint("use --all without a key to list all settings"));
         }
+
         entries.sort_by(|a, b| a.name.cmp(&b.name));
         let row = |entry: DescribeConfigsResourceResult| {
             vec![
@@ -259,6 +265,7 @@ pub(crate) fn describe(
         }],
         ..DescribeConfigsRequest::default()
     };
+
     let response = client_for(cluster, resource)?.call(&request)?;
     let result = response.results.into_iter().next().ok_or_else(|| no_result(resource))?;
     check(resource, result.error_code, result.error_message.as_deref())?;
@@ -273,7 +280,7 @@ pub(crate) fn of_topics(
     metadata: &MetadataResponse,
     keys: Option<&[&str]>,
 ) -> Result<TopicSettings, CliError> {
-    let mut found = TopicSettings::new();
+    let mut settings = TopicSettings::new();
     for topics in metadata.topics.chunks(TOPICS_PER_REQUEST) {
         let resources = topics.iter().map(|topic| DescribeConfigsResource {
             resource_type: ResourceType::Topic.id(),
@@ -282,20 +289,15 @@ pub(crate) fn of_topics(
         });
         let request =
             DescribeConfigsRequest { resources: resources.collect(), ..Default::default() };
-        found.extend(
-            cluster
-                .bootstrap
-                .call(&request)?
-                .results
-                .into_iter()
-                .map(|it| (it.resource_name, it.configs)),
-        );
+        for result in cluster.bootstrap.call(&request)?.results {
+            settings.insert(result.resource_name, result.configs);
+        }
     }
-    Ok(found)
+    Ok(settings)
 }
 
 pub(crate) fn min_isr(entries: &[DescribeConfigsResourceResult]) -> Option<usize> {
-    entries.iter().find(|it| it.name == MIN_ISR)?.value.as_ref()?.parse().ok()
+    entries.iter().find(|entry| entry.name == MIN_ISR)?.value.as_ref()?.parse().ok()
 }
 
 /// Returns `min.insync.replicas` of the topics for which the broker reports it.
@@ -324,6 +326,7 @@ pub(crate) fn change(
         config_operation: OPERATION_DELETE,
         value: None,
     });
+
     let request = IncrementalAlterConfigsRequest {
         resources: vec![AlterConfigsResource {
             resource_type: resource.kind.id(),
@@ -332,6 +335,7 @@ pub(crate) fn change(
         }],
         ..IncrementalAlterConfigsRequest::default()
     };
+
     let response = client_for(cluster, resource)?.call(&request)?;
     let result = response.responses.into_iter().next().ok_or_else(|| no_result(resource))?;
     check(resource, result.error_code, result.error_message.as_deref())

@@ -10,7 +10,7 @@ use crate::cluster::Cluster;
 use crate::error::CliError;
 use crate::key_value;
 use crate::output::{self, Output};
-use crate::profile::store::{self, Saved, Store};
+use crate::profile::store::{self, SavedProfile, Store};
 
 /// A broker that is started without options listens here.
 const BOOTSTRAP: &str = "127.0.0.1:9092";
@@ -42,7 +42,7 @@ pub struct Common {
     pub(crate) json: bool,
     /// The profile is read once, so that the addresses and the credentials are always of the same one.
     #[arg(skip)]
-    saved: std::cell::OnceCell<Option<Box<Saved>>>,
+    saved: std::cell::OnceCell<Option<Box<SavedProfile>>>,
 }
 
 /// Returns an environment variable. An empty one counts as unset.
@@ -57,10 +57,11 @@ impl Common {
 
     /// Returns the profile in effect. The default profile is not used with an explicit address, because its
     /// credentials would be sent to another cluster.
-    fn saved(&self) -> Result<Option<&Saved>, CliError> {
+    fn saved(&self) -> Result<Option<&SavedProfile>, CliError> {
         if let Some(saved) = self.saved.get() {
             return Ok(saved.as_deref());
         }
+
         let name = if self.profile.is_some() || self.bootstrap.is_some() {
             self.profile.clone()
         } else if variable("MILLRACE_BOOTSTRAP").is_none() {
@@ -71,27 +72,32 @@ impl Common {
         } else {
             None
         };
+
         let saved = name.map(|name| Store::locate()?.load(&name).map(Box::new)).transpose()?;
         Ok(self.saved.get_or_init(|| saved).as_deref())
     }
 
     /// Returns the bootstrap addresses.
     pub(crate) fn addresses(&self) -> Result<Addresses, CliError> {
-        if let Some(addresses) = self.bootstrap.as_ref().or(self.saved()?.map(|it| &it.addresses)) {
+        if let Some(addresses) =
+            self.bootstrap.as_ref().or(self.saved()?.map(|saved| &saved.addresses))
+        {
             return Ok(addresses.clone());
         }
         let text = variable("MILLRACE_BOOTSTRAP").unwrap_or_else(|| BOOTSTRAP.into());
         text.to_string_lossy()
             .parse()
-            .map_err(|why| CliError::usage(format!("MILLRACE_BOOTSTRAP: {why}")))
+            .map_err(|reason| CliError::usage(format!("MILLRACE_BOOTSTRAP: {reason}")))
     }
 
     /// Reads the client properties and warns of those that no command uses.
     pub(crate) fn properties(&self) -> Result<Properties, CliError> {
         let saved = self.saved()?;
-        let inherited = variable("MILLRACE_COMMAND_CONFIG").filter(|_| saved.is_none());
+        // A profile is complete, so the file in the environment must not override it.
+        let inherited = if saved.is_none() { variable("MILLRACE_COMMAND_CONFIG") } else { None };
         let file = self.command_config.clone().or_else(|| inherited.map(PathBuf::from));
-        let mut properties = saved.map(|it| it.properties.clone()).unwrap_or_default();
+
+        let mut properties = saved.map(|saved| saved.properties.clone()).unwrap_or_default();
         properties
             .merge(Properties::read(file.as_deref(), &self.property).map_err(CliError::usage)?);
         properties.unsupported(&REPLACED).iter().for_each(|text| output::warn(text));

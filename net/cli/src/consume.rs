@@ -91,28 +91,28 @@ pub struct Consume {
 
 impl Consume {
     pub(super) fn run(mut self) -> Result<(), CliError> {
-        let patterns =
-            self.regex.then(|| RegexSet::new(self.topics.iter().map(|it| format!("^(?:{it})$"))));
-        let patterns = patterns.transpose().map_err(|error| {
-            // The other lines of the message draw the pattern.
-            let text = error.to_string();
-            CliError::usage(format!(
-                "--regex: {}",
-                text.rsplit("error: ").next().unwrap_or_default()
-            ))
-        })?;
+        let patterns = if self.regex { Some(whole_name_patterns(&self.topics)?) } else { None };
+
         let properties = self.common.properties()?;
         // A share group has its own isolation level, so the property stays unused and causes a warning.
-        let isolation =
-            self.share.as_ref().map_or(self.isolation, |_| Some(Isolation::ReadUncommitted));
-        let isolation = isolation.map_or_else(|| Isolation::of(&properties), Ok)?;
+        let isolation = if self.share.is_some() {
+            Isolation::ReadUncommitted
+        } else if let Some(isolation) = self.isolation {
+            isolation
+        } else {
+            Isolation::of(&properties)?
+        };
         let member =
             self.group.as_ref().map(|name| group::member(name, &properties)).transpose()?;
         let mut cluster = self.common.connect_with(&properties)?;
+
         if let Some(patterns) = patterns {
-            let all = cluster.metadata(None)?.topics.into_iter().filter(|it| !it.is_internal);
-            self.topics =
-                all.filter_map(|it| it.name).filter(|name| patterns.is_match(name)).collect();
+            let topics =
+                cluster.metadata(None)?.topics.into_iter().filter(|topic| !topic.is_internal);
+            self.topics = topics
+                .filter_map(|topic| topic.name)
+                .filter(|name| patterns.is_match(name))
+                .collect();
             if self.topics.is_empty() {
                 return Err(CliError::refused("no topic matches")
                     .hint("a pattern must match the whole name, as 'logs.*' does"));
@@ -120,18 +120,21 @@ impl Consume {
         }
         self.topics.sort();
         self.topics.dedup();
+
         if let Some(group) = &self.share {
             return share::run(&self, group, cluster);
         }
         let Some((name, member)) = self.group.as_ref().zip(member) else {
             return Reader::new(&self, isolation, cluster)?.read_alone();
         };
+
         let reader = Reader::new(&self, isolation, cluster.connect_again()?)?;
         // The heartbeat thread inherits the signal mask.
         let is_stopped = watch_signals()?;
         let group = Membership::start(name, member, cluster);
-        let read = reader.read_in(&group, is_stopped);
+        let read = reader.read_in_group(&group, is_stopped);
         let closed = group.close();
+
         if let (Err(_), Err(error)) = (&read, &closed) {
             error.report();
         }
@@ -139,17 +142,28 @@ impl Consume {
     }
 }
 
+/// Compiles regular expressions so that they match only whole names.
+fn whole_name_patterns(patterns: &[String]) -> Result<RegexSet, CliError> {
+    RegexSet::new(patterns.iter().map(|pattern| format!("^(?:{pattern})$"))).map_err(|error| {
+        // The other lines of the message draw the pattern.
+        let message = error.to_string();
+        let reason = message.rsplit("error: ").next().unwrap_or_default();
+        CliError::usage(format!("--regex: {reason}"))
+    })
+}
+
 /// Returns a flag that the first stop signal sets. A later one ends the process.
 fn watch_signals() -> Result<Arc<AtomicBool>, CliError> {
     block_stop_signals()
         .map_err(|error| CliError::refused(format!("cannot block signals: {error}")))?;
+
     let is_stopped = Arc::new(AtomicBool::new(false));
     let flag = Arc::clone(&is_stopped);
     std::thread::spawn(move || {
-        let mut first = None;
+        let mut first_signal_at = None;
         while wait_stop_signal().is_ok() {
             flag.store(true, Ordering::Relaxed);
-            if first.get_or_insert_with(Instant::now).elapsed() > SAME_SIGNAL {
+            if first_signal_at.get_or_insert_with(Instant::now).elapsed() > SAME_SIGNAL {
                 std::process::exit(1);
             }
         }

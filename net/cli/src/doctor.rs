@@ -45,8 +45,10 @@ pub struct Doctor {
 impl Doctor {
     pub(super) fn run(self) -> Result<(), CliError> {
         let probe = Probe::new(&self.probe, &self.common, &self.common.properties()?)?;
-        let (started, mut progress) = (Instant::now(), Progress::new());
+        let started = Instant::now();
+        let mut progress = Progress::new();
         progress.show("checking the cluster");
+
         loop {
             let snapshot = Snapshot::take(&probe);
             let report = check(&probe, &snapshot);
@@ -63,6 +65,7 @@ impl Doctor {
                     }
                 };
             }
+
             progress.show(&format!("waiting for these problems to end: {failed}"));
             std::thread::sleep(RETRY_PAUSE);
         }
@@ -76,7 +79,8 @@ pub(crate) fn check(probe: &Probe, snapshot: &Snapshot) -> Report {
     nodes::metrics(&mut report, snapshot);
     if let Some(cluster) = &snapshot.cluster {
         report.cluster_id.clone_from(&cluster.id);
-        (report.brokers, report.partitions) = (cluster.brokers.len(), cluster.partitions.len());
+        report.brokers = cluster.brokers.len();
+        report.partitions = cluster.partitions.len();
         nodes::brokers(&mut report, cluster, now_ms());
         nodes::quorum(&mut report, cluster);
         data::partitions(&mut report, cluster);

@@ -23,41 +23,41 @@ enum Kind {
 #[derive(Clone, Debug)]
 pub(crate) struct CliError {
     kind: Kind,
-    what: String,
+    message: String,
     hints: Vec<String>,
     /// The Kafka error code, if a broker returned one.
     pub(crate) code: Option<ErrorCode>,
 }
 
 impl CliError {
-    fn new(kind: Kind, what: impl Into<String>) -> Self {
-        let what = printable(&what.into()).into_owned();
-        Self { kind, what, hints: Vec::new(), code: None }
+    fn new(kind: Kind, message: impl Into<String>) -> Self {
+        let message = printable(&message.into()).into_owned();
+        Self { kind, message, hints: Vec::new(), code: None }
     }
 
     /// Creates an error for an operation that was rejected or failed.
-    pub(crate) fn refused(what: impl Into<String>) -> Self {
-        Self::new(Kind::Refused, what)
+    pub(crate) fn refused(message: impl Into<String>) -> Self {
+        Self::new(Kind::Refused, message)
     }
 
     /// Creates an error for invalid arguments.
-    pub(crate) fn usage(what: impl Into<String>) -> Self {
-        Self::new(Kind::Usage, what)
+    pub(crate) fn usage(message: impl Into<String>) -> Self {
+        Self::new(Kind::Usage, message)
     }
 
     /// Creates an error for a broker that cannot be reached or does not respond.
-    pub(crate) fn unreachable(what: impl Into<String>) -> Self {
-        Self::new(Kind::Unreachable, what)
+    pub(crate) fn unreachable(message: impl Into<String>) -> Self {
+        Self::new(Kind::Unreachable, message)
     }
 
     /// Creates an error for corrupt data.
-    pub(crate) fn damaged(what: impl Into<String>) -> Self {
-        Self::new(Kind::Damaged, what)
+    pub(crate) fn damaged(message: impl Into<String>) -> Self {
+        Self::new(Kind::Damaged, message)
     }
 
     /// Creates the error of a check that ran and found a problem.
-    pub(crate) fn unhealthy(what: impl Into<String>) -> Self {
-        Self::new(Kind::Unhealthy, what)
+    pub(crate) fn unhealthy(message: impl Into<String>) -> Self {
+        Self::new(Kind::Unhealthy, message)
     }
 
     /// Adds a line of advice or context.
@@ -76,15 +76,19 @@ impl CliError {
         }
     }
 
-    /// Creates an error for the `code` that a broker returned about `place`, with the broker's
+    /// Creates an error for the `code` that a broker returned about `subject`, with the broker's
     /// message.
-    pub(crate) fn broker(place: impl std::fmt::Display, code: i16, words: Option<&str>) -> Self {
-        millrace_client::Error::broker(place, code, words).into()
+    pub(crate) fn broker(
+        subject: impl std::fmt::Display,
+        code: i16,
+        message: Option<&str>,
+    ) -> Self {
+        millrace_client::Error::broker(subject, code, message).into()
     }
 
     /// Returns the message without the hints.
-    pub(crate) fn what(&self) -> &str {
-        &self.what
+    pub(crate) fn message(&self) -> &str {
+        &self.message
     }
 
     /// Whether the error reports corrupt data.
@@ -113,7 +117,7 @@ impl CliError {
         if self.kind != Kind::Quiet {
             // There is nowhere to report a failure of standard error.
             let hints = self.hints.iter().flat_map(|hint| ["\n  ", hint]).collect::<String>();
-            let _ = writeln!(io::stderr(), "error: {}{hints}", self.what);
+            let _ = writeln!(io::stderr(), "error: {}{hints}", self.message);
         }
         ExitCode::from(self.kind as u8)
     }
@@ -121,24 +125,24 @@ impl CliError {
 
 impl From<millrace_client::Error> for CliError {
     fn from(error: millrace_client::Error) -> Self {
-        let what = error.to_string();
+        let message = error.to_string();
         match error.kind {
-            ErrorKind::Connect(_) => Self::unreachable(what).hint(
+            ErrorKind::Connect(_) => Self::unreachable(message).hint(
                 "check that the broker is running, or give another address with --bootstrap \
                  HOST:PORT or MILLRACE_BOOTSTRAP",
             ),
-            ErrorKind::Tls => Self::unreachable(what)
+            ErrorKind::Tls => Self::unreachable(message)
                 .hint("check that security.protocol matches the listener, and see the broker's log"),
-            ErrorKind::Closed(_) | ErrorKind::Protocol => Self::unreachable(what).hint(
+            ErrorKind::Closed(_) | ErrorKind::Protocol => Self::unreachable(message).hint(
                 "check that this is a Kafka listener, and see the broker's log; a listener with TLS \
                  or SASL needs --command-config",
             ),
-            ErrorKind::Io(_) => Self::unreachable(what),
+            ErrorKind::Io(_) => Self::unreachable(message),
             ErrorKind::Unsupported => {
-                Self::refused(what).hint("this command needs a newer or differently configured broker")
+                Self::refused(message).hint("this command needs a newer or differently configured broker")
             }
             ErrorKind::Broker(code) => {
-                let mut error = Self::refused(what);
+                let mut error = Self::refused(message);
                 error.code = ErrorCode::from_code(code);
                 error.hints.extend(error.code.and_then(advice).map(str::to_owned));
                 error
@@ -150,7 +154,7 @@ impl From<millrace_client::Error> for CliError {
 /// Formats the error as one line, for use within another message.
 impl std::fmt::Display for CliError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.what)?;
+        f.write_str(&self.message)?;
         self.hints.iter().try_for_each(|hint| write!(f, "; {hint}"))
     }
 }
@@ -164,12 +168,12 @@ pub(crate) struct Failures {
 
 impl Failures {
     /// Records an error. Returns it instead if the remaining arguments would fail too.
-    pub(crate) fn keep(&mut self, error: CliError) -> Result<(), CliError> {
+    pub(crate) fn record(&mut self, error: CliError) -> Result<(), CliError> {
         if matches!(error.kind, Kind::Unreachable | Kind::Quiet) {
             return Err(error);
         }
-        if let Some(before) = self.last.replace(error) {
-            before.report();
+        if let Some(previous) = self.last.replace(error) {
+            previous.report();
         }
         Ok(())
     }
@@ -180,18 +184,22 @@ impl Failures {
     }
 
     /// Returns the last error, if there was one.
-    pub(crate) fn end(self) -> Result<(), CliError> {
+    pub(crate) fn into_result(self) -> Result<(), CliError> {
         self.last.map_or(Ok(()), Err)
     }
 }
 
 /// Fails unless `code` is NONE.
 pub(crate) fn check(
-    place: impl std::fmt::Display,
+    subject: impl std::fmt::Display,
     code: i16,
-    words: Option<&str>,
+    message: Option<&str>,
 ) -> Result<(), CliError> {
-    if code == ErrorCode::None.code() { Ok(()) } else { Err(CliError::broker(place, code, words)) }
+    if code == ErrorCode::None.code() {
+        Ok(())
+    } else {
+        Err(CliError::broker(subject, code, message))
+    }
 }
 
 /// Returns advice for common error codes.
@@ -241,5 +249,5 @@ fn advice(code: ErrorCode) -> Option<&'static str> {
             "a topic name has 1 to 249 characters from a-z A-Z 0-9 . _ -",
         ),
     ];
-    advice.iter().find(|(known, _)| *known == code).map(|(_, advice)| *advice)
+    advice.iter().find(|(other, _)| *other == code).map(|(_, advice)| *advice)
 }

@@ -78,20 +78,28 @@ pub(crate) fn list(cluster: &mut Cluster) -> Result<Vec<Value>, CliError> {
     // Versions below 4 omit the features that can be disabled.
     let mut response = cluster.bootstrap.call_up_to(&request, 4)?;
     check("features", response.error_code, None)?;
+
     response.supported_features.sort_by(|a, b| a.name.cmp(&b.name));
-    let rows = response.supported_features.iter().map(|it| {
-        let finalized = response.finalized_features.iter().find(|other| other.name == it.name);
-        let level = finalized.map_or(0, |it| it.max_version_level);
-        json!({ "feature": it.name, "level": level, "min_level": it.min_version, "max_level": it.max_version })
+    let rows = response.supported_features.iter().map(|feature| {
+        let finalized = response.finalized_features.iter().find(|other| other.name == feature.name);
+        let level = finalized.map_or(0, |finalized| finalized.max_version_level);
+        json!({
+            "feature": feature.name,
+            "level": level,
+            "min_level": feature.min_version,
+            "max_level": feature.max_version,
+        })
     });
     Ok(rows.collect())
 }
 
 impl Set {
     fn run(self) -> Result<(), CliError> {
-        if self.levels.iter().map(|it| &it.0).collect::<BTreeSet<_>>().len() < self.levels.len() {
+        let names: BTreeSet<_> = self.levels.iter().map(|(name, _)| name).collect();
+        if names.len() < self.levels.len() {
             return Err(CliError::usage("a feature is named twice"));
         }
+
         let mut cluster = self.common.connect()?;
         // Version 0 has no `validate_only`, so the check would make the change.
         if cluster.bootstrap.versions().of::<UpdateFeaturesRequest>(i16::MAX)? == 0 {
@@ -99,21 +107,24 @@ impl Set {
                 "the broker is too old to check a change of feature levels",
             ));
         }
-        let (known, mut rows) = (list(&mut cluster)?, Vec::new());
+
+        let features = list(&mut cluster)?;
+        let mut rows = Vec::new();
         let mut request = UpdateFeaturesRequest {
             timeout_ms: 30_000,
             feature_updates: Vec::new(),
             validate_only: true,
         };
         for (feature, level) in self.levels {
-            let Some(before) = known
+            let Some(before) = features
                 .iter()
-                .find(|it| it["feature"] == feature)
-                .and_then(|it| it["level"].as_i64())
+                .find(|row| row["feature"] == feature)
+                .and_then(|row| row["level"].as_i64())
             else {
                 return Err(CliError::refused(format!("the broker has no feature {feature}"))
                     .hint("see `millrace feature list`"));
             };
+
             let upgrade_type = match (i64::from(level) < before, self.downgrade) {
                 (false, _) => UPGRADE,
                 (true, true) if self.lossy => UNSAFE_DOWNGRADE,
@@ -123,6 +134,7 @@ impl Set {
                         .hint("a lower level needs --downgrade"));
                 }
             };
+
             rows.push(json!({ "feature": feature, "level": before, "new_level": level }));
             let update = FeatureUpdateKey {
                 feature,
@@ -132,6 +144,7 @@ impl Set {
             };
             request.feature_updates.push(update);
         }
+
         // Before Kafka 4.0, a controller applies the valid updates of a request that also has invalid ones.
         update(&mut cluster, &request)?;
         if self.lossy {
@@ -142,6 +155,7 @@ impl Set {
         if self.execute {
             update(&mut cluster, &UpdateFeaturesRequest { validate_only: false, ..request })?;
         }
+
         self.common.output().list(rows, "no features")?;
         if self.execute { Ok(()) } else { self.common.output().not_executed() }
     }
@@ -150,8 +164,8 @@ impl Set {
 fn update(cluster: &mut Cluster, request: &UpdateFeaturesRequest) -> Result<(), CliError> {
     let response = cluster.bootstrap.call(request)?;
     check("feature levels", response.error_code, response.error_message.as_deref())?;
-    response
-        .results
-        .iter()
-        .try_for_each(|it| check(&it.feature, it.error_code, it.error_message.as_deref()))
+    for result in &response.results {
+        check(&result.feature, result.error_code, result.error_message.as_deref())?;
+    }
+    Ok(())
 }

@@ -24,7 +24,7 @@ fn read_with(
         std::fs::read(path)
     };
     let text = bytes.map_err(|error| error.to_string()).and_then(|bytes| Ok(decode(&bytes)?));
-    text.map_err(|why| CliError::usage(format!("{}: {why}", path.display())))
+    text.map_err(|reason| CliError::usage(format!("{}: {reason}", path.display())))
 }
 
 /// Returns the first line of a password file. A guessed encoding would silently change the password.

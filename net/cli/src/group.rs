@@ -34,7 +34,7 @@ pub enum Group {
     Reset(reset::Reset),
     /// Delete groups that have no members, with their committed offsets.
     #[command(after_help = examples!["group delete billing"])]
-    Delete(Named),
+    Delete(Delete),
     /// Delete a group's offsets of topics that it no longer reads.
     DeleteOffsets(delete_offsets::DeleteOffsets),
 }
@@ -46,7 +46,7 @@ pub struct List {
 }
 
 #[derive(Debug, Args)]
-pub struct Named {
+pub struct Delete {
     /// The group ids.
     #[arg(required = true)]
     names: Vec<String>,
@@ -60,7 +60,7 @@ impl Group {
             Self::List(list) => list.run(),
             Self::Describe(describe) => describe.run(),
             Self::Reset(reset) => reset.run(),
-            Self::Delete(named) => delete(&named),
+            Self::Delete(options) => delete(&options),
             Self::DeleteOffsets(delete) => delete.run(),
         }
     }
@@ -83,6 +83,7 @@ impl List {
                 rows.insert(group.group_id, row);
             }
         }
+
         let names = ["group", "state", "type", "protocol", "coordinator"];
         self.common.output().rows(&names, rows.into_values().collect(), "no groups")
     }
@@ -95,7 +96,7 @@ pub(crate) fn coordinator(cluster: &mut Cluster, group: &str) -> Result<i32, Cli
     for _ in 1..ATTEMPTS {
         match find_coordinator(cluster, group) {
             Err(error) if error.code == Some(ErrorCode::CoordinatorNotAvailable) => {}
-            found => return found,
+            result => return result,
         }
     }
     find_coordinator(cluster, group)
@@ -109,19 +110,25 @@ fn find_coordinator(cluster: &mut Cluster, group: &str) -> Result<i32, CliError>
         ..FindCoordinatorRequest::default()
     };
     let response = cluster.bootstrap.call(&request)?;
-    let place = format_args!("coordinator of group {group}");
+
+    let subject = format_args!("coordinator of group {group}");
     // From version 4 on, the results are in an array.
-    if let Some(one) = response.coordinators.first() {
-        check(place, one.error_code, one.error_message.as_deref())?;
-        return Ok(one.node_id);
+    if let Some(coordinator) = response.coordinators.first() {
+        check(subject, coordinator.error_code, coordinator.error_message.as_deref())?;
+        return Ok(coordinator.node_id);
     }
-    check(place, response.error_code, response.error_message.as_deref())?;
+    check(subject, response.error_code, response.error_message.as_deref())?;
     Ok(response.node_id)
 }
 
 /// Returns the group's entry in ListGroups, or `None` if the group does not exist.
 fn listed(cluster: &mut Cluster, node: i32, name: &str) -> Result<Option<ListedGroup>, CliError> {
     Ok(list(cluster.node(node)?)?.into_iter().find(|group| group.group_id == name))
+}
+
+fn is_share_group(cluster: &mut Cluster, node: i32, name: &str) -> Result<bool, CliError> {
+    let group = listed(cluster, node, name)?;
+    Ok(group.is_some_and(|group| group.group_type.eq_ignore_ascii_case(share::TYPE)))
 }
 
 /// Returns the groups that a broker coordinates.
@@ -143,63 +150,68 @@ fn committed(cluster: &mut Cluster, node: i32, group: &str) -> Result<Offsets, C
         }],
         ..OffsetFetchRequest::default()
     };
+
     let topics = cluster.metadata(None)?.topics.into_iter();
     let names: BTreeMap<Uuid, String> = topics
         .filter(|topic| !topic.topic_id.is_zero())
         .filter_map(|topic| Some((topic.topic_id, topic.name?)))
         .collect();
+
     let response = cluster.node(node)?.call(&request)?;
-    let place = format!("offsets of group {group}");
-    check(&place, response.error_code, None)?;
-    let mut found = Offsets::new();
+    let subject = format!("offsets of group {group}");
+    check(&subject, response.error_code, None)?;
+
+    let mut committed = Offsets::new();
     for topic in response.topics {
-        let offsets = topic.partitions.iter().map(|it| (it.partition_index, it.committed_offset));
-        found.entry(topic.name).or_default().extend(offsets);
+        let offsets = topic
+            .partitions
+            .iter()
+            .map(|partition| (partition.partition_index, partition.committed_offset));
+        committed.entry(topic.name).or_default().extend(offsets);
     }
     for group in response.groups {
-        check(&place, group.error_code, None)?;
+        check(&subject, group.error_code, None)?;
         for topic in group.topics {
-            let offsets =
-                topic.partitions.iter().map(|it| (it.partition_index, it.committed_offset));
+            let offsets = topic
+                .partitions
+                .iter()
+                .map(|partition| (partition.partition_index, partition.committed_offset));
             // From version 10 on, the response identifies topics by id.
             let name = names.get(&topic.topic_id).cloned().unwrap_or(topic.name);
-            found.entry(name).or_default().extend(offsets);
+            committed.entry(name).or_default().extend(offsets);
         }
     }
-    Ok(found)
+    Ok(committed)
 }
 
-/// Deletes groups. A failure is reported and does not stop the other deletions.
 /// Returns the committed offsets of a group, or the start offsets of a share group.
-pub(crate) fn stored_offsets(
-    cluster: &mut Cluster,
-    name: &str,
-) -> Result<BTreeMap<String, BTreeMap<i32, i64>>, CliError> {
+pub(crate) fn stored_offsets(cluster: &mut Cluster, name: &str) -> Result<Offsets, CliError> {
     let node = coordinator(cluster, name)?;
-    if listed(cluster, node, name)?
-        .is_some_and(|it| it.group_type.eq_ignore_ascii_case(share::TYPE))
-    {
+    if is_share_group(cluster, node, name)? {
         Ok(share::progress(cluster, node, name)?.starts)
     } else {
         committed(cluster, node, name)
     }
 }
 
-fn delete(named: &Named) -> Result<(), CliError> {
-    let mut cluster = named.common.connect()?;
-    let (mut deleted, mut failed) = (Vec::new(), Failures::default());
-    for name in &named.names {
+/// Deletes groups. A failure is reported and does not stop the other deletions.
+fn delete(options: &Delete) -> Result<(), CliError> {
+    let mut cluster = options.common.connect()?;
+    let mut deleted = Vec::new();
+    let mut failures = Failures::default();
+    for name in &options.names {
         match delete_one(&mut cluster, name) {
             Ok(()) => deleted.push(name),
-            Err(error) => failed.keep(error)?,
+            Err(error) => failures.record(error)?,
         }
     }
+
     if !deleted.is_empty() {
         let names: Vec<&str> = deleted.iter().map(|name| name.as_str()).collect();
         let text = format!("deleted {}", names.join(", "));
-        named.common.output().either(&json!({ "deleted": deleted }), &text)?;
+        options.common.output().json_or_text(&json!({ "deleted": deleted }), &text)?;
     }
-    failed.end()
+    failures.into_result()
 }
 
 fn delete_one(cluster: &mut Cluster, name: &str) -> Result<(), CliError> {
@@ -208,13 +220,14 @@ fn delete_one(cluster: &mut Cluster, name: &str) -> Result<(), CliError> {
 
     let request = DeleteGroupsRequest { groups_names: vec![name.to_owned()] };
     let response = cluster.node(node)?.call(&request)?;
+
     response.results.iter().try_for_each(|result| {
-        let words = match ErrorCode::from_code(result.error_code) {
+        let message = match ErrorCode::from_code(result.error_code) {
             Some(ErrorCode::GroupIdNotFound) => Some(format!("The group id {name} was not found.")),
             Some(ErrorCode::NonEmptyGroup) => Some("The group is not empty.".to_owned()),
             Some(_) | None => None,
         };
-        let place = format_args!("group {name} cannot be deleted");
-        check(place, result.error_code, words.as_deref())
+        let subject = format_args!("group {name} cannot be deleted");
+        check(subject, result.error_code, message.as_deref())
     })
 }

@@ -40,12 +40,13 @@ pub struct Health {
 
 impl Health {
     pub(super) fn run(self) -> Result<(), CliError> {
-        let (started, mut reported) = (Instant::now(), String::new());
+        let started = Instant::now();
+        let mut reported = String::new();
         let result = loop {
             match self.request() {
                 Err(error) if started.elapsed().as_secs() < self.wait => {
-                    if reported != error.what() {
-                        error.what().clone_into(&mut reported);
+                    if reported != error.message() {
+                        error.message().clone_into(&mut reported);
                         output::warn(&format!("{reported}; waiting"));
                     }
                     std::thread::sleep(PAUSE);
@@ -53,10 +54,11 @@ impl Health {
                 result => break result,
             }
         };
+
         if self.json || result.is_ok() {
-            let message = result.as_deref().unwrap_or_else(|error| error.what());
+            let message = result.as_deref().unwrap_or_else(|error| error.message());
             let value = json!({ "check": self.check, "ok": result.is_ok(), "message": message });
-            Output::new(self.json).either(&value, message)?;
+            Output::new(self.json).json_or_text(&value, message)?;
         }
         result.map(drop)
     }
@@ -67,6 +69,7 @@ impl Health {
             CliError::unreachable(format!("{url}: {error}"))
                 .hint("check that the broker is running, or give its admin port with --admin")
         };
+
         let config = ureq::Agent::config_builder()
             .timeout_global(Some(REQUEST_TIMEOUT))
             .http_status_as_error(false)
@@ -74,6 +77,7 @@ impl Health {
             .proxy(None);
         let mut response = config.build().new_agent().get(&url).call().map_err(failed)?;
         let body = response.body_mut().read_to_string().map_err(failed)?;
+
         let message = body.trim().replace('\n', "; ");
         match response.status().as_u16() {
             200 => Ok(message),

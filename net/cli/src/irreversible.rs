@@ -25,8 +25,10 @@ fn list(
     look_up: impl FnOnce(&mut Cluster) -> Result<Vec<String>, CliError> + Send + 'static,
 ) {
     let (sender, receiver) = mpsc::channel();
-    let own = cluster.connect_again();
-    std::thread::spawn(move || sender.send(own.and_then(|mut own| look_up(&mut own))));
+    let connected = cluster.connect_again();
+    std::thread::spawn(move || {
+        sender.send(connected.and_then(|mut cluster| look_up(&mut cluster)))
+    });
 
     match receiver.recv_timeout(LOOKUP_TIME_MAX) {
         Ok(Ok(lines)) => lines.iter().for_each(|line| output::warn(line)),

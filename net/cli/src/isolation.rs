@@ -52,10 +52,12 @@ pub(crate) struct AbortFilter {
 impl AbortFilter {
     /// Creates the filter for a response. It drops nothing with `read_uncommitted`.
     pub(crate) fn new(partition: &PartitionData, isolation: Isolation) -> Self {
-        let listed = partition.aborted_transactions.iter().flatten();
-        let listed = listed.filter(|_| isolation == Isolation::ReadCommitted);
-        let mut ahead: Vec<_> = listed.map(|it| (it.first_offset, it.producer_id)).collect();
-        ahead.sort_unstable_by_key(|it| Reverse(*it));
+        let mut ahead = Vec::new();
+        if isolation == Isolation::ReadCommitted {
+            let transactions = partition.aborted_transactions.iter().flatten();
+            ahead.extend(transactions.map(|txn| (txn.first_offset, txn.producer_id)));
+        }
+        ahead.sort_unstable_by_key(|txn| Reverse(*txn));
         Self { ahead, aborted: BTreeSet::new() }
     }
 
@@ -66,6 +68,7 @@ impl AbortFilter {
         while let Some((_, producer)) = self.ahead.pop_if(|(first, _)| *first <= last) {
             self.aborted.insert(producer);
         }
+
         let producer = header.producer_id.0;
         let is_aborted = header.is_transactional() && self.aborted.contains(&producer);
         if is_aborted

@@ -106,9 +106,9 @@ fn serve_first(mut words: Vec<OsString>) -> Vec<OsString> {
     let are_options = |words: &[OsString]| {
         Arguments::try_parse_from(words).is_ok_and(|arguments| arguments.command.is_none())
     };
-    let mut places = (1..words.len()).filter(|at| words[*at] == "serve");
-    if let Some(at) = places.find(|at| are_options(&words[..*at])) {
-        words[1..=at].rotate_right(1);
+    let mut candidates = (1..words.len()).filter(|index| words[*index] == "serve");
+    if let Some(index) = candidates.find(|index| are_options(&words[..*index])) {
+        words[1..=index].rotate_right(1);
     }
     words
 }
@@ -235,7 +235,7 @@ fn key_value(text: &str) -> Result<(String, String), String> {
 fn byte_rate(text: &str) -> Result<i64, String> {
     let number = text.trim().trim_end_matches("/s");
     let (digits, unit) =
-        number.split_at(number.find(|it: char| !it.is_ascii_digit()).unwrap_or(number.len()));
+        number.split_at(number.find(|c: char| !c.is_ascii_digit()).unwrap_or(number.len()));
     let factor = match unit.trim() {
         "" | "B" => 1,
         "kB" | "KB" => 1_000,
@@ -244,10 +244,15 @@ fn byte_rate(text: &str) -> Result<i64, String> {
         "KiB" => 1 << 10,
         "MiB" => 1 << 20,
         "GiB" => 1 << 30,
+        // An unknown unit gives a rate of zero, which is refused below.
         _ => 0,
     };
-    let rate =
-        digits.parse::<i64>().ok().and_then(|it| it.checked_mul(factor)).filter(|it| *it > 0);
+
+    let rate = digits
+        .parse::<i64>()
+        .ok()
+        .and_then(|count| count.checked_mul(factor))
+        .filter(|rate| *rate > 0);
     rate.ok_or_else(|| {
         format!("'{text}' is not a positive whole rate such as 500000, 10MB or 8MiB")
     })
@@ -260,7 +265,7 @@ fn now_ms() -> i64 {
 
 /// Runs a command, prints any error on standard error, and returns the exit status.
 pub fn run(tool: Tool) -> ExitCode {
-    let done = match tool {
+    let result = match tool {
         Tool::Topic(topic) => topic.run(),
         Tool::Produce(produce) => produce.run(),
         Tool::Consume(consume) => consume.run(),
@@ -284,7 +289,8 @@ pub fn run(tool: Tool) -> ExitCode {
         Tool::Tune(tune) => tune.run(),
         Tool::Completion { shell } => completion(shell),
     };
-    match done {
+
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => error.report(),
     }
@@ -318,20 +324,24 @@ mod tests {
         };
         assert_eq!(serve.data_dir.as_deref(), Some("serve"));
         assert_eq!(serve.set.len(), 2);
+
         let twice = read(&["millrace", "--listen", "a:1", "serve", "--listen", "a:2"]);
         assert!(twice.expect_err("twice").contains("--listen"));
+
         let other = read(&["millrace", "--listen", "a:1", "topic", "list"]);
         assert!(other.expect_err("no option of topic").contains("--listen"));
+
         let name = read(&["millrace", "topic", "create", "serve"]).expect("a topic's name");
         assert!(matches!(name.command, Some(Command::Tool(Tool::Topic(_)))));
     }
 
     #[test]
-    fn the_broker_is_what_runs_without_a_command() {
+    fn serve_is_the_default_command() {
         let parse = |words: &[&str]| Arguments::try_parse_from(words).expect("parses");
         let bare = parse(&["millrace", "--listen", "127.0.0.1:1", "--set", "a=b=c"]);
         assert!(bare.command.is_none());
         assert_eq!(bare.serve.set, [("a".to_owned(), "b=c".to_owned())]);
+
         let serve = parse(&["millrace", "serve", "--listen", "127.0.0.1:1"]);
         let Some(Command::Serve(serve)) = serve.command else { panic!("serve") };
         assert_eq!(serve.listen.as_deref(), Some("127.0.0.1:1"));

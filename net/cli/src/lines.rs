@@ -34,13 +34,13 @@ pub(crate) enum Input {
     /// One line that was too long to be kept.
     TooLong { bytes: u64 },
     /// Nothing arrived before the timeout.
-    Quiet,
+    TimedOut,
     /// The input ended, or a signal stopped it.
     End,
 }
 
 #[derive(Debug)]
-enum Piece {
+enum Event {
     Input(Input),
     Failed(io::Error),
     Signal,
@@ -56,7 +56,7 @@ struct Shared {
 
 #[derive(Debug)]
 pub(crate) struct Lines {
-    pieces: Receiver<Piece>,
+    events: Receiver<Event>,
     shared: Arc<Shared>,
     name: String,
     /// The size of the input, if it is a regular file.
@@ -82,22 +82,26 @@ impl Lines {
             return Err(CliError::refused(format!("--file {name} is a directory")));
         }
         let bytes = metadata.filter(std::fs::Metadata::is_file).map(|metadata| metadata.len());
+
         block_stop_signals()
             .map_err(|error| CliError::refused(format!("cannot block signals: {error}")))?;
-        let (sender, pieces) = sync_channel(BLOCKS_MAX);
+        let (sender, events) = sync_channel(BLOCKS_MAX);
         let shared = Arc::new(Shared::default());
-        let (signalled, wake) = (Arc::clone(&shared), sender.clone());
-        thread::spawn(move || on_signals(&signalled, &wake, on_abort));
-        let seen = Arc::clone(&shared);
+        let signal_state = Arc::clone(&shared);
+        let wake = sender.clone();
+        thread::spawn(move || on_signals(&signal_state, &wake, on_abort));
+
+        let reader_state = Arc::clone(&shared);
         thread::spawn(move || {
             let last = match file {
-                Some(file) => pump(file, LINE_BYTES_MAX, &sender, &seen),
-                None => pump(io::stdin(), LINE_BYTES_MAX, &sender, &seen),
+                Some(file) => pump(file, LINE_BYTES_MAX, &sender, &reader_state),
+                None => pump(io::stdin(), LINE_BYTES_MAX, &sender, &reader_state),
             };
             // The send fails only if the command has failed and is about to exit.
             let _ = sender.send(last);
         });
-        Ok(Self { pieces, shared, name, bytes })
+
+        Ok(Self { events, shared, name, bytes })
     }
 
     /// Waits for input, for at most `timeout` if one is given.
@@ -106,16 +110,16 @@ impl Lines {
             let is_stopping = self.is_stopped();
             let timeout = if is_stopping { Some(STOP_TIMEOUT) } else { timeout };
             let received = match timeout {
-                Some(timeout) => self.pieces.recv_timeout(timeout),
-                None => self.pieces.recv().map_err(|_| RecvTimeoutError::Disconnected),
+                Some(timeout) => self.events.recv_timeout(timeout),
+                None => self.events.recv().map_err(|_| RecvTimeoutError::Disconnected),
             };
             return match received {
-                Ok(Piece::Input(input)) => Ok(input),
-                Ok(Piece::Failed(error)) => {
+                Ok(Event::Input(input)) => Ok(input),
+                Ok(Event::Failed(error)) => {
                     Err(CliError::refused(format!("{}: {error}", self.name)))
                 }
-                Ok(Piece::Signal) => continue,
-                Err(RecvTimeoutError::Timeout) if !is_stopping => Ok(Input::Quiet),
+                Ok(Event::Signal) => continue,
+                Err(RecvTimeoutError::Timeout) if !is_stopping => Ok(Input::TimedOut),
                 Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => Ok(Input::End),
             };
         }
@@ -132,13 +136,13 @@ impl Lines {
     }
 }
 
-fn on_signals(shared: &Shared, wake: &SyncSender<Piece>, on_abort: impl Fn()) {
+fn on_signals(shared: &Shared, wake: &SyncSender<Event>, on_abort: impl Fn()) {
     if wait_stop_signal().is_err() {
         return;
     }
     shared.is_stopping.store(true, Ordering::Release);
     // If the channel is full, the receiver is not blocked and needs no wake-up.
-    let _ = wake.try_send(Piece::Signal);
+    let _ = wake.try_send(Event::Signal);
     if let Ok(signal) = wait_stop_signal() {
         on_abort();
         std::process::exit(128 + signal);
@@ -149,55 +153,61 @@ fn on_signals(shared: &Shared, wake: &SyncSender<Piece>, on_abort: impl Fn()) {
 fn pump(
     mut source: impl Read,
     line_bytes_max: usize,
-    pieces: &SyncSender<Piece>,
+    events: &SyncSender<Event>,
     shared: &Shared,
-) -> Piece {
-    let mut held: Vec<u8> = Vec::new();
+) -> Event {
+    let mut buffer: Vec<u8> = Vec::new();
     // This counts the bytes of a line that is too long to keep.
     let mut skipped = 0_u64;
     while !shared.is_stopping.load(Ordering::Acquire) {
-        let mut from = held.len();
-        held.resize(from + READ_BYTES, 0);
-        let read = source.read(&mut held[from..]);
-        held.truncate(from + read.as_ref().map_or(0, |bytes| *bytes));
+        let mut new_start = buffer.len();
+        buffer.resize(new_start + READ_BYTES, 0);
+        let read = source.read(&mut buffer[new_start..]);
+        buffer.truncate(new_start + read.as_ref().map_or(0, |bytes| *bytes));
         let is_end = match read {
             Ok(bytes) => bytes == 0,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => false,
-            Err(error) => return Piece::Failed(error),
+            Err(error) => return Event::Failed(error),
         };
+
+        // Discard the rest of a line that is too long.
         if skipped > 0 {
-            let end = held.iter().position(|byte| *byte == b'\n');
-            skipped += end.unwrap_or(held.len()) as u64;
-            held.drain(..end.map_or(held.len(), |at| at + 1));
+            let end = buffer.iter().position(|byte| *byte == b'\n');
+            skipped += end.unwrap_or(buffer.len()) as u64;
+            buffer.drain(..end.map_or(buffer.len(), |index| index + 1));
             if end.is_none() && !is_end {
                 continue;
             }
             let bytes = std::mem::take(&mut skipped);
-            if pieces.send(Piece::Input(Input::TooLong { bytes })).is_err() {
+            if events.send(Event::Input(Input::TooLong { bytes })).is_err() {
                 break;
             }
-            from = 0;
+            new_start = 0;
         }
-        let new = &held[from..];
-        let last_end = new.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| from + at + 1);
-        let whole_bytes = if is_end { held.len() } else { last_end };
+
+        // Send the whole lines, and keep the start of the next one.
+        let new = &buffer[new_start..];
+        let last_line_end =
+            new.iter().rposition(|byte| *byte == b'\n').map_or(0, |index| new_start + index + 1);
+        let whole_bytes = if is_end { buffer.len() } else { last_line_end };
         if whole_bytes > 0 {
-            let rest = held.split_off(whole_bytes);
-            let whole = std::mem::replace(&mut held, rest);
-            if pieces.send(Piece::Input(Input::Lines(whole))).is_err() {
+            let rest = buffer.split_off(whole_bytes);
+            let whole = std::mem::replace(&mut buffer, rest);
+            if events.send(Event::Input(Input::Lines(whole))).is_err() {
                 break;
             }
         }
-        shared.unfinished.store(held.len() as u64, Ordering::Release);
+
+        shared.unfinished.store(buffer.len() as u64, Ordering::Release);
         if is_end {
             break;
         }
-        if held.len() > line_bytes_max {
-            skipped = held.len() as u64;
-            held = Vec::new();
+        if buffer.len() > line_bytes_max {
+            skipped = buffer.len() as u64;
+            buffer = Vec::new();
         }
     }
-    Piece::Input(Input::End)
+    Event::Input(Input::End)
 }
 
 #[cfg(test)]
@@ -205,9 +215,9 @@ mod tests {
     use super::*;
 
     /// A reader that returns its text in small pieces.
-    struct Dribble<'a>(&'a [u8]);
+    struct ShortReads<'a>(&'a [u8]);
 
-    impl Read for Dribble<'_> {
+    impl Read for ShortReads<'_> {
         fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
             let bytes = self.0.len().min(3);
             buffer[..bytes].copy_from_slice(&self.0[..bytes]);
@@ -217,27 +227,28 @@ mod tests {
     }
 
     fn pumped(source: impl Read) -> Vec<Input> {
-        let (sender, pieces) = sync_channel(100);
+        let (sender, events) = sync_channel(100);
         let last = pump(source, 1 << 20, &sender, &Shared::default());
         drop(sender);
-        let input = |piece| match piece {
-            Piece::Input(input) => input,
-            Piece::Failed(_) | Piece::Signal => panic!("{piece:?}"),
+        let input = |event| match event {
+            Event::Input(input) => input,
+            Event::Failed(_) | Event::Signal => panic!("{event:?}"),
         };
-        pieces.iter().chain([last]).map(input).collect()
+        events.iter().chain([last]).map(input).collect()
     }
 
     #[test]
-    fn lines_are_never_cut_and_none_is_lost() {
+    fn short_reads_neither_split_nor_lose_lines() {
         let text = b"a\n\nlonger line\nlast without end";
         let mut blocks = Vec::new();
-        for input in pumped(Dribble(text)) {
+        for input in pumped(ShortReads(text)) {
             match input {
                 Input::Lines(block) => blocks.push(block),
                 Input::End => break,
-                Input::TooLong { .. } | Input::Quiet => panic!("{input:?}"),
+                Input::TooLong { .. } | Input::TimedOut => panic!("{input:?}"),
             }
         }
+
         let (last, before) = blocks.split_last().unwrap();
         assert!(before.iter().all(|block| block.ends_with(b"\n")));
         assert_eq!(last, b"last without end");
@@ -245,11 +256,12 @@ mod tests {
     }
 
     #[test]
-    fn a_line_without_end_is_counted_and_not_held() {
+    fn oversized_line_is_counted_and_discarded() {
         let long = 5_000_000;
         let source = b"a\n".chain(io::repeat(0).take(long)).chain(&b"\nb\nc"[..]);
         let mut inputs = pumped(source).into_iter();
-        assert!(matches!(inputs.next(), Some(Input::Lines(it)) if it == b"a\n"));
+
+        assert!(matches!(inputs.next(), Some(Input::Lines(lines)) if lines == b"a\n"));
         assert!(matches!(inputs.next(), Some(Input::TooLong { bytes }) if bytes == long));
         let rest: Vec<u8> = inputs
             .map_while(|input| if let Input::Lines(lines) = input { Some(lines) } else { None })

@@ -88,29 +88,30 @@ impl Dump {
     fn run(self) -> Result<(), CliError> {
         let mut damage = Vec::new();
         for directory in directories(&self.path)? {
-            let mut left = self.max.unwrap_or(u64::MAX);
+            let mut remaining = self.max.unwrap_or(u64::MAX);
             for (index, path) in directory.segments.iter().enumerate() {
                 // A segment's records end where the next segment begins.
                 let next = directory.segments.get(index + 1).map(|next| base_of(next));
-                if left > 0 && next.is_none_or(|next| next > self.from) {
-                    self.segment(path, &mut left, &mut damage)?;
+                if remaining > 0 && next.is_none_or(|next| next > self.from) {
+                    self.dump_segment(path, &mut remaining, &mut damage)?;
                 }
             }
         }
+
         let Some(first) = damage.first() else { return Ok(()) };
-        let what = match damage.len() {
+        let message = match damage.len() {
             1 => first.clone(),
             count => format!("{first}; and {} more", count - 1),
         };
-        Err(CliError::damaged(what)
+        Err(CliError::damaged(message)
             .hint("run `millrace log verify` to see how many records are affected"))
     }
 
-    /// Prints up to `left` batches of a segment, including those after a corrupt range.
-    fn segment(
+    /// Prints up to `remaining` batches of a segment, including those after a corrupt range.
+    fn dump_segment(
         &self,
         path: &Path,
-        left: &mut u64,
+        remaining: &mut u64,
         damage: &mut Vec<String>,
     ) -> Result<(), CliError> {
         let out = Output::new(self.json);
@@ -118,14 +119,15 @@ impl Dump {
         if !self.json {
             output::line(&format!("{}  {} bytes", path.display(), grouped(reader.bytes)))?;
         }
+
         let mut rows: Vec<Vec<Value>> = Vec::new();
-        while *left > 0 {
-            let (at, view) = match reader.next()? {
-                Step::Batch { at, view } => (at, view),
+        while *remaining > 0 {
+            let (position, view) = match reader.next()? {
+                Step::Batch { position, view } => (position, view),
                 Step::End => break,
-                Step::Damage { at, what, .. } => {
-                    damage.push(format!("{} at byte {at}: {what}", path.display()));
-                    if reader.pass(at)? {
+                Step::Damage { position, problem, .. } => {
+                    damage.push(format!("{} at byte {position}: {problem}", path.display()));
+                    if reader.skip_damage(position)? {
                         continue;
                     }
                     break;
@@ -134,15 +136,16 @@ impl Dump {
             if view.header.last_offset().0 < self.from {
                 continue;
             }
-            *left -= 1;
+
+            *remaining -= 1;
             if self.records {
                 print_rows(out, &mut rows)?;
-                if let Err(error) = records(path, &view, self.from)? {
+                if let Some(error) = print_records(path, &view, self.from)? {
                     damage.push(error);
                 }
                 continue;
             }
-            rows.push(batch_row(at, &view));
+            rows.push(batch_row(position, &view));
             if self.json || rows.len() >= ROWS_MAX {
                 print_rows(out, &mut rows)?;
             }
@@ -163,18 +166,20 @@ fn print_rows(out: Output, rows: &mut Vec<Vec<Value>>) -> Result<(), CliError> {
     Ok(())
 }
 
-fn batch_row(at: u64, view: &BatchView<'_>) -> Vec<Value> {
+fn batch_row(position: u64, view: &BatchView<'_>) -> Vec<Value> {
     let header = &view.header;
     let kind = match (header.is_control(), header.is_transactional()) {
         (true, _) => "control",
         (false, true) => "transactional",
         (false, false) => "data",
     };
-    let codec = header.codec().map_or_else(|id| format!("codec {id}"), |it| it.name().to_owned());
+    let codec =
+        header.codec().map_or_else(|id| format!("codec {id}"), |codec| codec.name().to_owned());
     let is_stamped = header.producer_id.is_some();
     let stamp = |value: i64| if is_stamped { json!(value) } else { Value::Null };
+
     vec![
-        json!(at),
+        json!(position),
         json!(header.base_offset.0),
         json!(header.last_offset().0),
         json!(header.record_count),
@@ -188,17 +193,18 @@ fn batch_row(at: u64, view: &BatchView<'_>) -> Vec<Value> {
     ]
 }
 
-/// Prints a batch's records from an offset on. The inner error reports records that cannot be read.
-fn records(path: &Path, view: &BatchView<'_>, from: i64) -> Result<Result<(), String>, CliError> {
+/// Prints a batch's records from an offset on. Returns a description of the corruption, if any.
+fn print_records(path: &Path, view: &BatchView<'_>, from: i64) -> Result<Option<String>, CliError> {
     let directory = Directory::of(path);
     let base = view.header.base_offset;
     let damaged = |error: &dyn std::fmt::Display| {
-        Ok(Err(format!("{} batch at offset {base}: {error}", path.display())))
+        Ok(Some(format!("{} batch at offset {base}: {error}", path.display())))
     };
     let open = match OpenBatch::open(view, UNPACKED_BYTES_MAX) {
         Ok(open) => open,
         Err(error) => return damaged(&error),
     };
+
     let mut text = String::new();
     for record in open.records() {
         let record = match record {
@@ -213,14 +219,15 @@ fn records(path: &Path, view: &BatchView<'_>, from: i64) -> Result<Result<(), St
             text.push_str(&output::json_line(&value));
         }
     }
-    output::raw(text.as_bytes()).map(Ok)
+    output::raw(text.as_bytes())?;
+    Ok(None)
 }
 
 impl Verify {
     fn run(self) -> Result<(), CliError> {
         let mut values = Vec::new();
         let mut problem_count = 0;
-        let mut outlook = verify::Outlook::default();
+        let mut impact = verify::RecoveryImpact::default();
         let directories = directories(&self.path)?;
         if let Some(wal) = directories.first().and_then(Directory::wal) {
             output::warn(&format!(
@@ -229,13 +236,14 @@ impl Verify {
                 wal.display()
             ));
         }
+
         // One file alone says nothing about the other segments.
-        let first = directories.first().filter(|_| self.path.is_dir());
+        let first = if self.path.is_dir() { directories.first() } else { None };
         let checkpoints = first.map(|first| missing::Checkpoints::read(&first.path.join("..")));
         for directory in directories {
-            let report = verify::directory(&directory, checkpoints.as_ref())?;
+            let report = verify::check_directory(&directory, checkpoints.as_ref())?;
             problem_count += report.problems.len();
-            outlook.add(&report.outlook);
+            impact.add(&report.impact);
             if self.json {
                 values.push(report.json());
                 continue;
@@ -245,6 +253,7 @@ impl Verify {
                 output::line(&format!("  {problem}"))?;
             }
         }
+
         if self.json {
             output::json(&Value::Array(values))?;
         }
@@ -252,6 +261,6 @@ impl Verify {
             return Ok(());
         }
         Err(CliError::damaged(format!("found {problem_count} problems in {}", self.path.display()))
-            .hint(outlook.advice()))
+            .hint(impact.advice()))
     }
 }

@@ -39,7 +39,7 @@ pub enum Mirror {
     List(List),
     /// Show the lag and the errors of each partition. Exits with 1 if there is an error.
     #[command(after_help = examples!("mirror status", "mirror status eu --json"))]
-    Status(Named),
+    Status(Selection),
     /// Change a mirror's throttle, patterns, addresses or credentials.
     #[command(after_help = examples!(
         "mirror alter --throttle 50MB",
@@ -48,10 +48,10 @@ pub enum Mirror {
     Alter(Alter),
     /// Disconnect from the source. The topics stay read-only.
     #[command(after_help = examples!("mirror pause eu"))]
-    Pause(Named),
+    Pause(Selection),
     /// Continue after a pause, cancel a promotion that is waiting, and retry failed partitions.
     #[command(after_help = examples!("mirror resume eu"))]
-    Resume(Named),
+    Resume(Selection),
     /// Wait until everything is copied, then make the topics writable. This cannot be undone.
     #[command(after_help = examples!(
         "mirror promote            after the source's producers have stopped",
@@ -70,7 +70,7 @@ pub struct List {
 }
 
 #[derive(Debug, Args)]
-pub struct Named {
+pub struct Selection {
     /// The mirror's name, which is optional if there is only one.
     #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
     name: Option<String>,
@@ -79,7 +79,7 @@ pub struct Named {
 }
 
 #[derive(Debug, Args)]
-#[command(mut_arg("from", |it| it.required(true)), mut_arg("topics", |it| it.required(true)))]
+#[command(mut_arg("from", |arg| arg.required(true)), mut_arg("topics", |arg| arg.required(true)))]
 pub struct Create {
     /// A name for the mirror.
     #[arg(default_value = "default")]
@@ -91,12 +91,12 @@ pub struct Create {
 }
 
 #[derive(Debug, Args)]
-#[command(mut_group("Options", |it| it.required(true)))]
+#[command(mut_group("Options", |group| group.required(true)))]
 pub struct Alter {
     #[command(flatten)]
     options: Options,
     #[command(flatten)]
-    named: Named,
+    selection: Selection,
 }
 
 #[derive(Debug, Args)]
@@ -141,7 +141,7 @@ pub struct Promote {
     #[arg(long, value_name = "SECONDS", default_value_t = 300)]
     timeout: u64,
     #[command(flatten)]
-    named: Named,
+    selection: Selection,
 }
 
 #[derive(Debug, Args)]
@@ -162,15 +162,18 @@ fn throttle(text: &str) -> Result<u64, String> {
 impl Mirror {
     pub(crate) fn run(self) -> Result<(), CliError> {
         match self {
-            Self::Create(it) => it.run(),
+            Self::Create(create) => create.run(),
             Self::List(List { common }) => {
                 status::list(common.output(), &call(&mut common.connect()?, "", Action::Describe)?)
             }
-            Self::Status(it) => status::show(it.common.output(), &it.find()?.1),
-            Self::Alter(it) => it.run(),
-            Self::Pause(it) => it.change(Action::Pause, "paused"),
-            Self::Resume(it) => it.change(Action::Resume, "resumed"),
-            Self::Promote(it) => it.run(),
+            Self::Status(selection) => {
+                let (_, status) = selection.find()?;
+                status::show(selection.common.output(), &status)
+            }
+            Self::Alter(alter) => alter.run(),
+            Self::Pause(selection) => selection.change(Action::Pause, "paused"),
+            Self::Resume(selection) => selection.change(Action::Resume, "resumed"),
+            Self::Promote(promote) => promote.run(),
             Self::Delete(Delete { name, with_topics, common }) => {
                 let action = if with_topics { Action::DeleteWithTopics } else { Action::Delete };
                 let mut cluster = common.connect()?;
@@ -180,6 +183,7 @@ impl Mirror {
                         partitions.into_iter().map(|(topic, ..)| topic).collect();
                     irreversible::list_topics(&cluster, &Vec::from_iter(topics));
                 }
+
                 call(&mut cluster, &name, action)?;
                 confirm(&common, &name, "deleted")
             }
@@ -192,27 +196,28 @@ fn call(cluster: &mut Cluster, name: &str, action: Action) -> Result<Vec<Status>
     if cluster.bootstrap.is_lost() {
         cluster.metadata(Some(&[]))?;
     }
+
     let request = Request { name: name.to_owned(), action };
     match Response::decode(&cluster.bootstrap.call(&request.encode())?) {
-        Response::Failed(code, why) => Err(CliError::broker("mirror", code, Some(&why))),
-        Response::Described(all) => Ok(all),
+        Response::Failed(code, reason) => Err(CliError::broker("mirror", code, Some(&reason))),
+        Response::Described(mirrors) => Ok(mirrors),
         Response::Done | Response::Guidance(_) => Ok(Vec::new()),
     }
 }
 
 /// Returns the mirrored topics. A cluster that does not describe mirrors has none.
 pub(crate) fn topics(cluster: &mut Cluster) -> BTreeSet<String> {
-    let all = call(cluster, "", Action::Describe).unwrap_or_default();
-    all.into_iter().flat_map(|it| it.partitions).map(|it| it.0).collect()
+    let mirrors = call(cluster, "", Action::Describe).unwrap_or_default();
+    mirrors.into_iter().flat_map(|status| status.partitions).map(|(topic, ..)| topic).collect()
 }
 
 /// Describes the mirror with this name, or the only one if the name is empty.
 fn describe(cluster: &mut Cluster, name: &str) -> Result<Status, CliError> {
     match <[Status; 1]>::try_from(call(cluster, name, Action::Describe)?) {
         Ok([status]) => Ok(status),
-        Err(all) if all.is_empty() => Err(CliError::refused("this cluster has no mirror")),
-        Err(all) => {
-            let names: Vec<_> = all.into_iter().map(|it| it.mirror.name).collect();
+        Err(mirrors) if mirrors.is_empty() => Err(CliError::refused("this cluster has no mirror")),
+        Err(mirrors) => {
+            let names: Vec<_> = mirrors.into_iter().map(|status| status.mirror.name).collect();
             Err(CliError::usage(format!("name one of the mirrors: {}", names.join(", "))))
         }
     }
@@ -220,10 +225,10 @@ fn describe(cluster: &mut Cluster, name: &str) -> Result<Status, CliError> {
 
 fn confirm(common: &Common, name: &str, result: &str) -> Result<(), CliError> {
     let value = json!({"name": name, "result": result});
-    common.output().either(&value, &format!("{result} mirror {name}"))
+    common.output().json_or_text(&value, &format!("{result} mirror {name}"))
 }
 
-impl Named {
+impl Selection {
     fn find(&self) -> Result<(Cluster, Status), CliError> {
         let mut cluster = self.common.connect()?;
         let status = describe(&mut cluster, self.name.as_deref().unwrap_or_default())?;
@@ -238,9 +243,9 @@ impl Named {
 }
 
 impl Options {
-    fn over(&self, old: Settings) -> Settings {
+    fn apply_to(&self, old: Settings) -> Settings {
         Settings {
-            from: self.from.clone().map_or(old.from, |it| it.0),
+            from: self.from.clone().map_or(old.from, |addresses| addresses.0),
             topics: self.topics.clone().unwrap_or(old.topics),
             exclude: self.exclude.clone().unwrap_or(old.exclude),
             groups: self.groups.clone().unwrap_or(old.groups),
@@ -254,18 +259,24 @@ impl Options {
 impl Create {
     fn run(self) -> Result<(), CliError> {
         let Self { name, options, common } = self;
-        let settings = options.over(Settings::new(Vec::new(), String::new()));
+        let settings = options.apply_to(Settings::new(Vec::new(), String::new()));
         let filter = settings.check().map_err(CliError::usage)?;
         let source = Source::read(options.source_config.as_deref())?;
+
         let mut cluster = common.connect()?;
         // This also keeps the credentials from a broker that cannot use them.
-        let is_new =
-            call(&mut cluster, "", Action::Describe)?.iter().all(|it| it.mirror.name != name);
-        let check = || source.topics_to_copy(&settings, &filter, &cluster.metadata(None)?);
-        let topics = (is_new && !options.skip_check).then(check).transpose()?;
+        let is_new = call(&mut cluster, "", Action::Describe)?
+            .iter()
+            .all(|status| status.mirror.name != name);
+        let topics = if is_new && !options.skip_check {
+            Some(source.topics_to_copy(&settings, &filter, &cluster.metadata(None)?)?)
+        } else {
+            None
+        };
+
         call(&mut cluster, &name, Action::Create(settings, source.stored))?;
-        let count = topics.as_ref().map(|it| format!(" for {} topic(s)", it.len()));
-        common.output().either(
+        let count = topics.as_ref().map(|topics| format!(" for {} topic(s)", topics.len()));
+        common.output().json_or_text(
             &json!({"name": name, "result": "created", "topics": topics}),
             &format!(
                 "created mirror {name}{}; `millrace mirror status {name}` shows its lag",
@@ -277,29 +288,32 @@ impl Create {
 
 impl Alter {
     fn run(self) -> Result<(), CliError> {
-        let Self { options, named } = self;
+        let Self { options, selection } = self;
         let source = Source::read(options.source_config.as_deref())?;
-        let (mut cluster, Status { mirror, .. }) = named.find()?;
-        let settings = options.over(mirror.settings);
+        let (mut cluster, Status { mirror, .. }) = selection.find()?;
+        let settings = options.apply_to(mirror.settings);
         settings.check().map_err(CliError::usage)?;
+
         let is_moved = options.from.is_some() && !mirror.has_security;
         if (is_moved || options.source_config.is_some()) && !options.skip_check {
             let (_, metadata) = source.connect(&settings.from)?;
-            let found = metadata.cluster_id.unwrap_or_default();
-            if let Some(known) = mirror.source_cluster_id.filter(|it| *it != found) {
-                let why = format!("the mirror follows cluster {known}, but this source is {found}");
-                return Err(CliError::refused(why));
+            let actual = metadata.cluster_id.unwrap_or_default();
+            if let Some(expected) = mirror.source_cluster_id.filter(|id| *id != actual) {
+                let message =
+                    format!("the mirror follows cluster {expected}, but this source is {actual}");
+                return Err(CliError::refused(message));
             }
         }
-        let security = options.source_config.map(|_| source.stored);
+
+        let security = if options.source_config.is_some() { Some(source.stored) } else { None };
         call(&mut cluster, &mirror.name, Action::Alter(settings, security))?;
-        confirm(&named.common, &mirror.name, "changed")
+        confirm(&selection.common, &mirror.name, "changed")
     }
 }
 
 impl Promote {
     fn run(self) -> Result<(), CliError> {
-        let (mut cluster, before) = self.named.find()?;
+        let (mut cluster, before) = self.selection.find()?;
         let name = &before.mirror.name;
         if !self.force {
             check_promotable(&before)?;
@@ -308,13 +322,14 @@ impl Promote {
 
         call(&mut cluster, name, if self.force { Action::ForcePromote } else { Action::Promote })?;
         let Err(error) = self.wait(&mut cluster, name, listed) else {
-            return confirm(&self.named.common, name, "promoted");
+            return confirm(&self.selection.common, name, "promoted");
         };
+
         // The topics must not become writable at some later time that the operator did not choose.
         let undo =
             if before.mirror.state == State::Paused { Action::Pause } else { Action::Resume };
-        let now = describe(&mut cluster, name).map(|it| it.mirror.state);
-        Err(match now {
+        let state = describe(&mut cluster, name).map(|status| status.mirror.state);
+        Err(match state {
             Ok(State::Mirroring | State::Paused) => error,
             Ok(State::Draining) if call(&mut cluster, name, undo).is_ok() => error.hint(
                 "the promotion was cancelled; stop the source's producers first, or use --force \
@@ -335,8 +350,9 @@ impl Promote {
         }
 
         let deadline = Instant::now() + COMPARISON_TIME_MAX.min(Duration::from_secs(self.timeout));
-        let is_due =
-            |it: &Status| !it.is_compared && it.mirror.state.is_following() && it.errors.is_empty();
+        let is_due = |status: &Status| {
+            !status.is_compared && status.mirror.state.is_following() && status.errors.is_empty()
+        };
         while !self.force && is_due(&status) && Instant::now() < deadline {
             std::thread::sleep(POLL_INTERVAL);
             match describe(cluster, &status.mirror.name) {
@@ -355,25 +371,34 @@ impl Promote {
         if self.force {
             lines.extend(losses::of_forced_promotion(&status));
         }
-        Ok(lines.into_iter().inspect(|line| output::warn(line)).collect())
+
+        for line in &lines {
+            output::warn(line);
+        }
+        Ok(lines.into_iter().collect())
     }
 
+    /// Waits until the mirror is promoted, and warns of losses that are not `listed` yet.
     fn wait(
         &self,
         cluster: &mut Cluster,
         name: &str,
         mut listed: BTreeSet<String>,
     ) -> Result<(), CliError> {
-        let (begun, mut progress) = (Instant::now(), Progress::new());
+        let started = Instant::now();
+        let mut progress = Progress::new();
         loop {
             std::thread::sleep(POLL_INTERVAL);
-            let is_late = begun.elapsed().as_secs() >= self.timeout;
+            let is_late = started.elapsed().as_secs() >= self.timeout;
             let status = match describe(cluster, name) {
                 Err(error) if error.is_retriable() && !is_late => continue,
                 result => result?,
             };
-            for line in losses::of_promotion(&status).filter(|line| listed.insert(line.clone())) {
-                output::warn(&line);
+
+            for line in losses::of_promotion(&status) {
+                if listed.insert(line.clone()) {
+                    output::warn(&line);
+                }
             }
             match status.mirror.state {
                 State::Promoted => return Ok(()),
@@ -382,25 +407,32 @@ impl Promote {
                     return Err(CliError::refused("another command has cancelled the promotion"));
                 }
             }
-            let why = status.waiting_for.as_deref().unwrap_or("the last reports are due");
+
+            let reason = status.waiting_for.as_deref().unwrap_or("the last reports are due");
             if is_late {
                 return Err(CliError::refused(format!(
-                    "mirror {name} is not promoted after {} s: {why}",
+                    "mirror {name} is not promoted after {} s: {reason}",
                     self.timeout
                 )));
             }
             let lag = status::lag(&status).map_or("unknown".to_owned(), output::grouped);
-            progress.show(&format!("promoting, lag {lag}: {why}"));
+            progress.show(&format!("promoting, lag {lag}: {reason}"));
         }
     }
 }
 
 /// Fails if a partition will never catch up.
 fn check_promotable(status: &Status) -> Result<(), CliError> {
-    let failed = status.partitions.iter().find(|it| it.2.stage == Stage::Failed);
-    failed.filter(|_| !status.mirror.state.is_detached()).map_or(Ok(()), |(topic, index, it)| {
-        let why = it.error.as_deref().unwrap_or_default();
-        Err(CliError::refused(format!("{topic}-{index} has stopped: {why}"))
-            .hint(status::FAILED_HINT))
-    })
+    if status.mirror.state.is_detached() {
+        return Ok(());
+    }
+
+    for (topic, index, progress) in &status.partitions {
+        if progress.stage == Stage::Failed {
+            let reason = progress.error.as_deref().unwrap_or_default();
+            return Err(CliError::refused(format!("{topic}-{index} has stopped: {reason}"))
+                .hint(status::FAILED_HINT));
+        }
+    }
+    Ok(())
 }

@@ -24,13 +24,13 @@ pub(crate) fn offsets(
     partitions: &[i32],
     timestamp: i64,
 ) -> Result<BTreeMap<i32, i64>, CliError> {
-    let (found, unknown) = known_offsets(cluster, topic, partitions, timestamp)?;
-    unknown.map_or(Ok(found), Err)
+    let (offsets, unavailable) = available_offsets(cluster, topic, partitions, timestamp)?;
+    unavailable.map_or(Ok(offsets), Err)
 }
 
 /// Like [`offsets`], but skips unavailable partitions and also returns the first such error. One
 /// failed disk then does not hide the other partitions.
-pub(crate) fn known_offsets(
+pub(crate) fn available_offsets(
     cluster: &mut Cluster,
     topic: &MetadataResponseTopic,
     partitions: &[i32],
@@ -39,7 +39,7 @@ pub(crate) fn known_offsets(
     visible_offsets(cluster, topic, partitions, timestamp, Isolation::ReadUncommitted)
 }
 
-/// Like [`known_offsets`], at an isolation level. With `read_committed`, [`LATEST`] is the last
+/// Like [`available_offsets`], at an isolation level. With `read_committed`, [`LATEST`] is the last
 /// stable offset.
 pub(crate) fn visible_offsets(
     cluster: &mut Cluster,
@@ -50,29 +50,32 @@ pub(crate) fn visible_offsets(
 ) -> Result<(BTreeMap<i32, i64>, Option<CliError>), CliError> {
     let name = topic.name.clone().unwrap_or_default();
     let mut by_leader: BTreeMap<i32, Vec<ListOffsetsPartition>> = BTreeMap::new();
-    let mut unknown = None;
+    let mut unavailable = None;
     let partitions: BTreeSet<_> = partitions.iter().collect();
     for partition in &topic.partitions {
         let partition_index = partition.partition_index;
         if !partitions.contains(&partition_index) {
             continue;
         }
-        let place = format_args!("{name} partition {partition_index}");
+
+        let subject = format_args!("{name} partition {partition_index}");
         let is_offline = !partition.offline_replicas.is_empty();
-        let words = is_offline.then_some(
+        let message = is_offline.then_some(
             "the partition is offline: its broker is down, or a log directory is missing",
         );
-        if let Err(error) = check(place, partition.error_code, words) {
-            unknown.get_or_insert(error);
+        if let Err(error) = check(subject, partition.error_code, message) {
+            unavailable.get_or_insert(error);
             continue;
         }
+
         by_leader.entry(partition.leader_id).or_default().push(ListOffsetsPartition {
             partition_index,
             timestamp,
             ..ListOffsetsPartition::default()
         });
     }
-    let mut found = BTreeMap::new();
+
+    let mut offsets = BTreeMap::new();
     for (leader, partitions) in by_leader {
         let request = ListOffsetsRequest {
             replica_id: -1,
@@ -81,18 +84,19 @@ pub(crate) fn visible_offsets(
             ..ListOffsetsRequest::default()
         };
         let response = cluster.node(leader)?.call(&request)?;
+
         for partition in response.topics.iter().flat_map(|topic| &topic.partitions) {
             let index = partition.partition_index;
-            let place = format_args!("offsets of {name} partition {index}");
-            match check(place, partition.error_code, None) {
+            let subject = format_args!("offsets of {name} partition {index}");
+            match check(subject, partition.error_code, None) {
                 Ok(()) => {
-                    found.insert(index, partition.offset);
+                    offsets.insert(index, partition.offset);
                 }
                 Err(error) => {
-                    unknown.get_or_insert(error);
+                    unavailable.get_or_insert(error);
                 }
             }
         }
     }
-    Ok((found, unknown))
+    Ok((offsets, unavailable))
 }

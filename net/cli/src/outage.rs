@@ -17,7 +17,7 @@ const SILENCE_MAX: Duration = Duration::from_millis(500);
 /// The state of the current run of failures, if there is one.
 #[derive(Debug, Default)]
 pub(crate) struct Outage {
-    begun: Option<Instant>,
+    started: Option<Instant>,
     pause: Duration,
     is_reported: bool,
 }
@@ -25,13 +25,14 @@ pub(crate) struct Outage {
 impl Outage {
     /// Records a retriable failure and sleeps before the next attempt. The first retry is
     /// immediate.
-    pub(crate) fn pause(&mut self, why: &CliError) {
-        if self.begun.is_none() {
-            self.begun = Some(Instant::now());
+    pub(crate) fn pause(&mut self, error: &CliError) {
+        if self.started.is_none() {
+            self.started = Some(Instant::now());
             return;
         }
+
         if self.elapsed() > SILENCE_MAX && !self.is_reported {
-            warn(&format!("{}; retrying", why.what()));
+            warn(&format!("{}; retrying", error.message()));
             self.is_reported = true;
         }
         self.pause = (self.pause * 2).clamp(PAUSE_MIN, PAUSE_MAX);
@@ -40,7 +41,7 @@ impl Outage {
 
     /// Returns the duration of the outage so far.
     pub(crate) fn elapsed(&self) -> Duration {
-        self.begun.map_or(Duration::ZERO, |begun| begun.elapsed())
+        self.started.map_or(Duration::ZERO, |started| started.elapsed())
     }
 
     /// Records a success. If the outage caused a warning, its end is reported too.
@@ -53,7 +54,7 @@ impl Outage {
 }
 
 /// Retries until the attempt succeeds, fails permanently, or has been failing for `limit`.
-pub(crate) fn persist<T>(
+pub(crate) fn retry_for<T>(
     limit: Duration,
     mut attempt: impl FnMut() -> Result<T, CliError>,
 ) -> Result<T, CliError> {
@@ -61,9 +62,9 @@ pub(crate) fn persist<T>(
     loop {
         match attempt() {
             Err(error) if error.is_retriable() && outage.elapsed() < limit => outage.pause(&error),
-            Ok(done) => {
+            Ok(value) => {
                 outage.end();
-                return Ok(done);
+                return Ok(value);
             }
             Err(error) => return Err(error),
         }
@@ -75,15 +76,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_passes_is_tried_again_and_what_does_not_is_not() {
+    fn only_transient_errors_are_retried() {
         let mut tries = 0;
-        let done = persist(Duration::from_mins(1), || {
+        let result = retry_for(Duration::from_mins(1), || {
             tries += 1;
             if tries < 3 { Err(CliError::unreachable("away")) } else { Ok(tries) }
         });
-        assert_eq!(done.expect("in the end"), 3);
+        assert_eq!(result.expect("in the end"), 3);
+
         let mut tries = 0;
-        let failed: Result<(), _> = persist(Duration::from_mins(1), || {
+        let failed: Result<(), _> = retry_for(Duration::from_mins(1), || {
             tries += 1;
             Err(CliError::refused("no"))
         });

@@ -28,7 +28,7 @@ impl Output {
     }
 
     /// Prints `value` with `--json`, and `text` otherwise.
-    pub(crate) fn either(self, value: &Value, text: &str) -> Result<(), CliError> {
+    pub(crate) fn json_or_text(self, value: &Value, text: &str) -> Result<(), CliError> {
         if self.is_json { json(value) } else { line(text) }
     }
 
@@ -44,21 +44,23 @@ impl Output {
 
     /// Like [`Self::rows`], for objects that all have the same fields. A table shows `*_bytes` with a unit.
     pub(crate) fn list(self, objects: Vec<Value>, note: &str) -> Result<(), CliError> {
-        let Some(Value::Object(first)) = objects.first().filter(|_| !self.is_json) else {
-            return self.either(&Value::Array(objects), note);
-        };
+        if self.is_json {
+            return json(&Value::Array(objects));
+        }
+        let Some(Value::Object(first)) = objects.first() else { return line(note) };
+
         let cell = |object: &Value, name: &String| match object[name].as_u64() {
             Some(bytes) if name.ends_with("_bytes") => {
                 indicatif::HumanBytes(bytes).to_string().into()
             }
             Some(_) | None => object[name].clone(),
         };
-        let rows: Vec<_> =
-            objects.iter().map(|it| first.keys().map(|name| cell(it, name)).collect()).collect();
-        line(&table(
-            &first.keys().map(|it| it.trim_end_matches("_bytes")).collect::<Vec<_>>(),
-            &rows,
-        ))
+        let rows: Vec<_> = objects
+            .iter()
+            .map(|object| first.keys().map(|name| cell(object, name)).collect())
+            .collect();
+        let names: Vec<_> = first.keys().map(|name| name.trim_end_matches("_bytes")).collect();
+        line(&table(&names, &rows))
     }
 
     /// Prints rows as a JSON array of objects or as a table. `note` replaces an empty table.
@@ -149,6 +151,7 @@ pub(crate) fn table(names: &[&str], rows: &[Vec<Value>]) -> Table {
     for row in rows {
         table.add_row(row.iter().map(|value| printable(&cell(value)).into_owned()));
     }
+
     let text: String = table.lines().map(|line| line.trim_end().to_owned() + "\n").collect();
     Table(text.trim_end().to_owned())
 }
@@ -205,12 +208,13 @@ mod tests {
     }
 
     #[test]
-    fn a_table_says_what_the_json_says() {
+    fn table_and_json_have_the_same_values() {
         let rows = vec![vec![json!("a"), json!(null), json!([1, 2])]];
         let Table(text) = table(&["name", "log_end", "isr"], &rows);
         let words: Vec<Vec<&str>> =
             text.lines().map(|line| line.split_whitespace().collect()).collect();
         assert_eq!(words, [vec!["NAME", "LOG", "END", "ISR"], vec!["a", "-", "1,2"]]);
+
         let value = objects(&["name", "log_end", "isr"], rows);
         assert_eq!(value, json!([{"name": "a", "log_end": null, "isr": [1, 2]}]));
     }

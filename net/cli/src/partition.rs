@@ -14,7 +14,7 @@ use crate::brokers::usage::Sizes;
 use crate::cluster::Cluster;
 use crate::error::CliError;
 use crate::offsets::{LATEST, offsets};
-use crate::selector::{SELECTOR, Selector, TopicPartition, indexes, select};
+use crate::selector::{Partitions, SELECTOR, Selector, TopicPartition, indexes, select};
 use crate::start::Start;
 use crate::{Common, byte_rate};
 
@@ -124,41 +124,52 @@ impl List {
     fn run(self) -> Result<(), CliError> {
         let mut cluster = self.common.connect()?;
         let mut partitions = select(&mut cluster, &self.partitions)?;
-        partitions.retain(|_, it| {
-            self.broker.is_none_or(|id| it.replica_nodes.contains(&id))
-                && (!self.under_replicated || it.isr_nodes.len() < it.replica_nodes.len())
-                && (!self.offline || it.leader_id < 0)
+        partitions.retain(|_, partition| {
+            self.broker.is_none_or(|id| partition.replica_nodes.contains(&id))
+                && (!self.under_replicated
+                    || partition.isr_nodes.len() < partition.replica_nodes.len())
+                && (!self.offline || partition.leader_id < 0)
         });
+
         let sizes = Sizes::of(&mut cluster, partitions.keys());
-        let rows = partitions.iter().map(|it| {
-            let mut row = partition_json(it);
-            row["size_bytes"] = json!(sizes.largest(it.0));
+        let rows = partitions.iter().map(|(key, state)| {
+            let mut row = partition_json(key, state);
+            row["size_bytes"] = json!(sizes.largest(key));
             row
         });
         self.common.output().list(rows.collect(), "no partitions")
     }
 }
 
-pub(crate) fn partition_json(
-    ((topic, index), it): (&TopicPartition, &MetadataResponsePartition),
-) -> Value {
+pub(crate) fn partitions_json(partitions: &Partitions) -> Vec<Value> {
+    partitions.iter().map(|(key, state)| partition_json(key, state)).collect()
+}
+
+fn partition_json(key: &TopicPartition, state: &MetadataResponsePartition) -> Value {
+    let (topic, index) = key;
     json!({
         "topic": topic,
         "partition": index,
-        "leader": it.leader_id,
-        "leader_epoch": it.leader_epoch,
-        "replicas": it.replica_nodes,
-        "isr": it.isr_nodes,
+        "leader": state.leader_id,
+        "leader_epoch": state.leader_epoch,
+        "replicas": state.replica_nodes,
+        "isr": state.isr_nodes,
     })
 }
 
 /// The fields are those of the plan that `cluster balance` prints.
 pub(crate) fn move_json(Move { from, to }: &Move) -> Value {
-    json!({ "topic": from.topic, "partition": from.partition, "replicas": from.replicas, "new replicas": to })
+    json!({
+        "topic": from.topic,
+        "partition": from.partition,
+        "replicas": from.replicas,
+        "new replicas": to,
+    })
 }
 
 fn show_offsets(common: &Common, selectors: &[Selector], at: Start) -> Result<(), CliError> {
-    let (mut cluster, mut rows) = (common.connect()?, Vec::new());
+    let mut cluster = common.connect()?;
+    let mut rows = Vec::new();
     for selector in selectors {
         let topic = selector.resolve(&mut cluster)?;
         let ends = offsets(&mut cluster, &topic, &indexes(&topic), LATEST)?;
@@ -183,12 +194,15 @@ fn show_moves(common: &Common, selectors: &[Selector], wait: bool) -> Result<(),
     let mut cluster = common.connect()?;
     let moving = selected_moves(&mut cluster, selectors)?;
     let sizes = Sizes::of(&mut cluster, moving.keys());
-    let rows = moving.values().map(|it| {
-        let (mut row, (copied, total)) = (move_json(it), sizes.copied(it).unzip());
-        (row["copied_bytes"], row["total_bytes"]) = (json!(copied), json!(total));
+    let rows = moving.values().map(|reassignment| {
+        let mut row = move_json(reassignment);
+        let (copied, total) = sizes.copied(reassignment).unzip();
+        row["copied_bytes"] = json!(copied);
+        row["total_bytes"] = json!(total);
         row
     });
     common.output().list(rows.collect(), "no moves are in progress")?;
+
     if wait {
         moves::await_end(&mut cluster, moving.len(), |key| moving.contains_key(key))?;
     }
@@ -199,31 +213,37 @@ fn cancel(common: &Common, selectors: &[Selector]) -> Result<(), CliError> {
     let mut cluster = common.connect()?;
     let moving: Vec<_> = selected_moves(&mut cluster, selectors)?.into_values().collect();
     moves::submit(&mut cluster, &moving, |_| None)?;
-    let names: Vec<_> =
-        moving.iter().map(|it| format!("{}-{}", it.from.topic, it.from.partition)).collect();
+
+    let names: Vec<_> = moving
+        .iter()
+        .map(|moved| format!("{}-{}", moved.from.topic, moved.from.partition))
+        .collect();
     let text = if names.is_empty() {
         "nothing to cancel".to_owned()
     } else {
         format!("cancelled {}", names.join(", "))
     };
-    common.output().either(&moving.iter().map(move_json).collect(), &text)
+    common.output().json_or_text(&moving.iter().map(move_json).collect(), &text)
 }
 
 fn set_throttle(common: &Common, rate: Option<i64>) -> Result<(), CliError> {
     let mut cluster = common.connect()?;
     let Some(rate) = rate else {
         let value = json!({ "rate": null, "topics": throttle::clear(&mut cluster)? });
-        return common.output().either(&value, "the replication throttles were removed");
+        return common.output().json_or_text(&value, "the replication throttles were removed");
     };
+
     let moving: Vec<_> = moves::in_flight(&mut cluster)?.into_values().collect();
     if moving.is_empty() {
         return Err(CliError::refused("no moves are in progress")
             .hint("give --throttle to the command that starts them"));
     }
+
     Throttle::set(&mut cluster, &moving, rate)?;
-    let topics: std::collections::BTreeSet<_> = moving.iter().map(|it| &it.from.topic).collect();
+    let topics: std::collections::BTreeSet<_> =
+        moving.iter().map(|moved| &moved.from.topic).collect();
     let text = format!(
         "the moves are limited to {rate} bytes per second; remove the limit with --off afterwards"
     );
-    common.output().either(&json!({ "rate": rate, "topics": topics }), &text)
+    common.output().json_or_text(&json!({ "rate": rate, "topics": topics }), &text)
 }

@@ -12,7 +12,7 @@ use std::io::{IsTerminal, stderr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
 use indicatif::{ProgressBar, ProgressStyle};
@@ -140,7 +140,7 @@ struct Progress {
 struct Import {
     separator: Vec<u8>,
     null_marker: Option<Vec<u8>>,
-    saved: InputFormat,
+    format: InputFormat,
     /// The number of lines read so far.
     lines: u64,
     keyless: u64,
@@ -152,44 +152,50 @@ impl Produce {
         if self.idempotent && self.acks != Acks::All {
             return Err(CliError::usage("--idempotent needs --acks all"));
         }
-        let begun = Instant::now();
+
+        let started = Instant::now();
         let progress = Arc::new(Progress::default());
-        let seen = Arc::clone(&progress);
+        let counts = Arc::clone(&progress);
         let lines = Lines::open(self.file.as_deref(), move || {
-            let [read, settled] = [&seen.read, &seen.settled].map(|it| it.load(Ordering::Relaxed));
+            let read = counts.read.load(Ordering::Relaxed);
+            let settled = counts.settled.load(Ordering::Relaxed);
             let unsettled = grouped(read.saturating_sub(settled));
             warn(&format!("interrupted: {unsettled} lines were read but not acknowledged"));
         })?;
+
         let cluster = self.common.connect()?;
         // Wait for the first line, so that an empty input does not auto-create the topic.
         let first = lines.next(None)?;
         if matches!(first, Input::End) {
-            return self.summary(&Tally::default(), begun.elapsed());
+            return self.print_summary(&Tally::default(), started.elapsed());
         }
+
         let mut import = Import {
             separator: unescape(self.key_separator.as_deref().unwrap_or_default()),
             null_marker: self.null_marker.as_deref().map(unescape),
-            saved: InputFormat::default(),
+            format: InputFormat::default(),
             lines: 0,
             keyless: 0,
             progress,
         };
-        let first = import.look(first)?;
+        let first = import.detect_format(first)?;
+
         let mut sender = Sender::new(&self, cluster)?;
         let bar = bar(&lines);
-        let done = import.pump(&mut sender, first, &lines, &bar).and_then(|()| sender.finish());
+        let result = import.pump(&mut sender, first, &lines, &bar).and_then(|()| sender.finish());
         bar.finish_and_clear();
+
         if import.keyless > 0 {
-            let (keyless, separator) = (grouped(import.keyless), &self.key_separator);
-            let separator = separator.as_deref().unwrap_or_default();
+            let keyless = grouped(import.keyless);
+            let separator = self.key_separator.as_deref().unwrap_or_default();
             warn(&format!("{keyless} lines contain no '{separator}' and were sent without a key"));
         }
-        self.summary(&sender.tally, begun.elapsed())?;
-        done.map_err(|error| import.unfinished(&sender, error))?;
-        import.check(&sender.tally, &lines)
+        self.print_summary(&sender.tally, started.elapsed())?;
+        result.map_err(|error| import.add_progress_hint(&sender, error))?;
+        import.check_complete(&sender.tally, &lines)
     }
 
-    fn summary(&self, tally: &Tally, elapsed: Duration) -> Result<(), CliError> {
+    fn print_summary(&self, tally: &Tally, elapsed: Duration) -> Result<(), CliError> {
         let value = json!({
             "topic": self.topic,
             "records": tally.records,
@@ -206,25 +212,26 @@ impl Produce {
             grouped(tally.bytes),
             elapsed.as_secs_f64()
         );
-        self.common.output().either(&value, &text)
+        self.common.output().json_or_text(&value, &text)
     }
 }
 
 impl Import {
     /// Detects the encoding and the line endings from the first block, and removes a byte order
     /// mark.
-    fn look(&mut self, first: Input) -> Result<Input, CliError> {
+    fn detect_format(&mut self, first: Input) -> Result<Input, CliError> {
         let Input::Lines(mut block) = first else { return Ok(first) };
-        let (saved, mark) = InputFormat::detect(&block)
-            .map_err(|(what, hint)| CliError::refused(what).hint(hint))?;
-        if let Some(text) = saved.warning() {
+        let (format, bom_bytes) = InputFormat::detect(&block)?;
+        if let Some(text) = format.warning() {
             warn(text);
         }
-        self.saved = saved;
-        block.drain(..mark);
+
+        self.format = format;
+        block.drain(..bom_bytes);
         Ok(Input::Lines(block))
     }
 
+    /// Passes the input to the sender until it ends.
     fn pump(
         &mut self,
         sender: &mut Sender<'_>,
@@ -236,7 +243,7 @@ impl Import {
         loop {
             match input {
                 Input::Lines(block) => {
-                    self.take(sender, &block)?;
+                    self.send_block(sender, &block)?;
                     bar.inc(block.len() as u64);
                 }
                 Input::TooLong { bytes } => {
@@ -244,13 +251,15 @@ impl Import {
                     sender.refuse(self.lines, bytes, "the line exceeds the maximum request size");
                 }
                 // No input is ready, so wait for a response instead.
-                Input::Quiet if sender.is_awaiting() => sender.advance()?,
-                Input::Quiet => {}
+                Input::TimedOut if sender.is_awaiting() => sender.advance()?,
+                Input::TimedOut => {}
                 Input::End => return Ok(()),
             }
+
             sender.send_due()?;
             let settled = sender.tally.records + sender.tally.refused;
             self.progress.settled.store(settled, Ordering::Relaxed);
+
             let timeout = if sender.is_awaiting() {
                 Some(Duration::ZERO)
             } else {
@@ -260,48 +269,53 @@ impl Import {
         }
     }
 
-    fn take(&mut self, sender: &mut Sender<'_>, block: &[u8]) -> Result<(), CliError> {
-        let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let now_ms = i64::try_from(since_1970.as_millis()).unwrap_or(i64::MAX);
-        for line in self.saved.lines(block) {
+    fn send_block(&mut self, sender: &mut Sender<'_>, block: &[u8]) -> Result<(), CliError> {
+        let now_ms = crate::now_ms();
+        for line in self.format.lines(block) {
             self.lines += 1;
             let (key, value) = split_key(line, &self.separator);
             if key.is_none() && !self.separator.is_empty() {
                 self.keyless += 1;
             }
-            let is_given = |part: &&[u8]| self.null_marker.as_deref() != Some(*part);
-            let record = (key.filter(is_given), Some(value).filter(is_given));
-            sender.gather(self.lines, now_ms, record)?;
+
+            let is_null = |part: &[u8]| self.null_marker.as_deref() == Some(part);
+            let key = key.filter(|key| !is_null(key));
+            let value = if is_null(value) { None } else { Some(value) };
+            sender.append(self.lines, now_ms, key, value)?;
         }
         self.progress.read.store(self.lines, Ordering::Relaxed);
         Ok(())
     }
 
     /// Adds to an error how far the input was acknowledged.
-    fn unfinished(&self, sender: &Sender<'_>, error: CliError) -> CliError {
+    fn add_progress_hint(&self, sender: &Sender<'_>, error: CliError) -> CliError {
         let Tally { records, refused, .. } = sender.tally;
-        let left = self.lines.saturating_sub(records + refused);
+        let unsettled = self.lines.saturating_sub(records + refused);
         let first = sender.first_unsettled().unwrap_or(self.lines + 1);
         error.hint(format!(
             "{} records were acknowledged; {} lines were read but not acknowledged, starting at \
              line {}",
             grouped(records),
-            grouped(left),
+            grouped(unsettled),
             grouped(first)
         ))
     }
 
     /// Fails unless the whole input was stored.
-    fn check(&self, tally: &Tally, lines: &Lines) -> Result<(), CliError> {
+    fn check_complete(&self, tally: &Tally, lines: &Lines) -> Result<(), CliError> {
         if let Some(first) = &tally.first_refusal {
-            let (refused, all) = (grouped(tally.refused), grouped(self.lines));
-            return Err(CliError::refused(format!("{refused} of {all} lines were rejected"))
+            let refused = grouped(tally.refused);
+            let total = grouped(self.lines);
+            return Err(CliError::refused(format!("{refused} of {total} lines were rejected"))
                 .hint(format!("first error: {first}")));
         }
-        let unfinished = lines.unfinished_bytes();
-        if !lines.is_stopped() || unfinished == 0 && lines.bytes.is_none() {
+
+        // A signal is the normal end of a stream, unless it arrives in the middle of a line.
+        let is_stream_between_lines = lines.unfinished_bytes() == 0 && lines.bytes.is_none();
+        if !lines.is_stopped() || is_stream_between_lines {
             return Ok(());
         }
+
         let next = grouped(self.lines + 1);
         let rest = match lines.bytes {
             Some(_) => format!("the file was not read from line {next} on"),
@@ -317,6 +331,7 @@ fn bar(lines: &Lines) -> ProgressBar {
     if !(is_long && stderr().is_terminal()) {
         return ProgressBar::hidden();
     }
+
     let bar = ProgressBar::new(lines.bytes.unwrap_or(0));
     let template = "{wide_bar} {bytes}/{total_bytes} {bytes_per_sec} {eta}";
     bar.set_style(

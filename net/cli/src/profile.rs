@@ -15,7 +15,7 @@ use crate::connection::{REPLACED, security, variable};
 use crate::error::CliError;
 use crate::output::{self, Output};
 use crate::{files, key_value, redact};
-use store::{Saved, Store};
+use store::{SavedProfile, Store};
 
 #[derive(Debug, Args)]
 pub struct Profile {
@@ -85,7 +85,8 @@ struct Set {
 
 impl Profile {
     pub(super) fn run(self) -> Result<(), CliError> {
-        let (store, output) = (Store::locate()?, Output::new(self.json));
+        let store = Store::locate()?;
+        let output = Output::new(self.json);
         match self.action {
             Action::Set(set) => {
                 set.apply(&store)?;
@@ -93,27 +94,32 @@ impl Profile {
                 let text = format!(
                     "profile {name} saved; select it with --profile or `millrace profile use {name}`"
                 );
-                output.either(&describe(&store, name)?, &text)
+                output.json_or_text(&describe(&store, name)?, &text)
             }
             Action::Use { name, .. } => {
                 let _lock = store.lock()?;
-                name.as_ref().map(|name| store.load(name)).transpose()?;
+                if let Some(name) = &name {
+                    // Only a valid profile may become the default.
+                    store.load(name)?;
+                }
                 store.set_default(name.as_deref())?;
-                for it in [store::VARIABLE, "MILLRACE_BOOTSTRAP"]
-                    .iter()
-                    .filter(|it| variable(it).is_some())
-                {
-                    output::warn(&format!("{it} is set and overrides this choice"));
+
+                for overriding in [store::VARIABLE, "MILLRACE_BOOTSTRAP"] {
+                    if variable(overriding).is_some() {
+                        output::warn(&format!("{overriding} is set and overrides this choice"));
+                    }
                 }
                 let text = format!("default profile: {}", name.as_deref().unwrap_or("(none)"));
-                output.either(&json!({ "default": name }), &text)
+                output.json_or_text(&json!({ "default": name }), &text)
             }
             Action::List => {
                 let default = store::default_name()?;
                 let row = |name: String| {
-                    let saved = store.load(&name).inspect_err(|error| output::warn(error.what()));
-                    let addresses = saved.ok().map(|it| it.addresses.0);
-                    json!({ "name": name, "default": default.as_ref() == Some(&name), "bootstrap": addresses })
+                    let saved =
+                        store.load(&name).inspect_err(|error| output::warn(error.message()));
+                    let addresses = saved.ok().map(|saved| saved.addresses.0);
+                    let is_default = default.as_ref() == Some(&name);
+                    json!({ "name": name, "default": is_default, "bootstrap": addresses })
                 };
                 output.list(store.names()?.into_iter().map(row).collect(), "no profiles")
             }
@@ -122,26 +128,27 @@ impl Profile {
                 let name =
                     name.ok_or_else(|| CliError::usage("there is no default profile; name one"))?;
                 let value = describe(&store, &name)?;
-                output.either(
+                output.json_or_text(
                     &value,
                     &format!("profile {name} in {}", store.path(&name)?.display()),
                 )?;
-                let mut all = value["properties"].as_object().into_iter().flatten();
-                all.try_for_each(|(key, it)| {
-                    output.note(&format!("  {key}={}", it.as_str().unwrap_or_default()))
-                })
+                for (key, setting) in value["properties"].as_object().into_iter().flatten() {
+                    output.note(&format!("  {key}={}", setting.as_str().unwrap_or_default()))?;
+                }
+                Ok(())
             }
             Action::Delete { name } => {
                 let _lock = store.lock()?;
                 store.delete(&name)?;
-                output.either(&json!({ "deleted": [name] }), &format!("deleted profile {name}"))
+                output
+                    .json_or_text(&json!({ "deleted": [name] }), &format!("deleted profile {name}"))
             }
         }
     }
 }
 
 fn describe(store: &Store, name: &str) -> Result<Value, CliError> {
-    let Saved { addresses, mut properties } = store.load(name)?;
+    let SavedProfile { addresses, mut properties } = store.load(name)?;
     // A misspelled name or a broken line could reveal a secret.
     properties.remove_unsupported(&REPLACED).iter().for_each(|text| output::warn(text));
     let shown = properties.pairs().map(|(key, value)| (key, redact::setting(key, value)));
@@ -153,34 +160,40 @@ impl Set {
     /// Returns the properties that the options set.
     fn changes(&self) -> Result<Properties, CliError> {
         let mut given = Properties::read(None, &self.property).map_err(CliError::usage)?;
-        let mut all =
+        let mut properties =
             Properties::read(self.command_config.as_deref(), &[]).map_err(CliError::usage)?;
-        let servers = given.remove(SERVERS).or(all.remove(SERVERS));
-        if let Some(why) = given.unsupported(&REPLACED).pop() {
+        let servers = given.remove(SERVERS).or(properties.remove(SERVERS));
+
+        if let Some(reason) = given.unsupported(&REPLACED).pop() {
             return Err(CliError::usage(
                 "the profile was not saved, because a property has no effect",
             )
-            .hint(why));
+            .hint(reason));
         }
-        all.remove_unsupported(&REPLACED).iter().for_each(|text| output::warn(text));
-        all.merge(given);
-        if let Some(servers) = self.bootstrap.as_ref().map(|it| it.0.join(",")).or(servers) {
-            all.merge(Properties::of(&[(SERVERS, &servers)]));
+
+        properties.remove_unsupported(&REPLACED).iter().for_each(|text| output::warn(text));
+        properties.merge(given);
+        if let Some(servers) =
+            self.bootstrap.as_ref().map(|addresses| addresses.0.join(",")).or(servers)
+        {
+            properties.merge(Properties::of(&[(SERVERS, &servers)]));
         }
         if let Some(path) = &self.password_file {
-            all.merge(Properties::of(&[("sasl.password", &files::read_password(path)?)]));
+            properties.merge(Properties::of(&[("sasl.password", &files::read_password(path)?)]));
         }
+
         // The profile must work in any directory.
         for key in ["ssl.keystore.location", "ssl.truststore.location"] {
-            if let Some(Ok(path)) = all.text(key).map(std::path::absolute) {
-                all.merge(Properties::of(&[(key, &path.to_string_lossy())]));
+            if let Some(Ok(path)) = properties.text(key).map(std::path::absolute) {
+                properties.merge(Properties::of(&[(key, &path.to_string_lossy())]));
             }
         }
-        Ok(all)
+        Ok(properties)
     }
 
     fn apply(&self, store: &Store) -> Result<(), CliError> {
-        let (path, changes) = (store.path(&self.name)?, self.changes()?);
+        let path = store.path(&self.name)?;
+        let changes = self.changes()?;
         let _lock = store.lock()?;
         let mut properties =
             Properties::read(path.exists().then_some(&*path), &[]).map_err(CliError::usage)?;
@@ -190,7 +203,9 @@ impl Set {
             properties.remove(key).ok_or_else(missing)?;
         }
         properties.merge(changes);
-        let saved = Saved::new(&self.name, properties)?;
+
+        // A profile that no command could use is refused.
+        let saved = SavedProfile::new(&self.name, properties)?;
         crate::isolation::Isolation::of(&saved.properties)?;
         security(&saved.properties)?;
         store.save(&self.name, &saved)

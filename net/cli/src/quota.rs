@@ -15,8 +15,6 @@ use crate::{Common, byte_rate, key_value};
 const CLIENT_KEYS: [&str; 4] =
     ["producer_byte_rate", "consumer_byte_rate", "request_percentage", "controller_mutation_rate"];
 const IP_KEYS: [&str; 1] = ["connection_creation_rate"];
-/// Each entity type of the protocol, with its JSON field.
-const TYPES: [(&str, &str); 3] = [("user", "user"), ("client-id", "client_id"), ("ip", "ip")];
 /// The output shows the default entity under this name, as Kafka's tools do.
 const DEFAULT: &str = "<default>";
 
@@ -83,7 +81,8 @@ pub struct Entity {
 fn quota(text: &str) -> Result<(String, f64), String> {
     let (key, value) = key_value(text)?;
     let value = if key.ends_with("byte_rate") { byte_rate(&value)?.to_string() } else { value };
-    let number = value.trim().parse().ok().filter(|it: &f64| it.is_finite() && *it > 0.0);
+    let number =
+        value.trim().parse().ok().filter(|number: &f64| number.is_finite() && *number > 0.0);
     Ok((key, number.ok_or_else(|| format!("'{value}' is not a positive number"))?))
 }
 
@@ -92,16 +91,51 @@ fn number(value: f64) -> Value {
     value.to_string().parse().unwrap_or_default()
 }
 
+/// The names that identify a quota entity. The default entity is named [`DEFAULT`].
+#[derive(Clone, Copy)]
+struct EntityNames<'a> {
+    user: Option<&'a str>,
+    client_id: Option<&'a str>,
+    ip: Option<&'a str>,
+}
+
+impl EntityNames<'_> {
+    fn to_wire(self) -> Vec<EntityData> {
+        let mut parts = Vec::new();
+        for (kind, name) in [("user", self.user), ("client-id", self.client_id), ("ip", self.ip)] {
+            if let Some(name) = name {
+                let entity_name = if name == DEFAULT { None } else { Some(name.to_owned()) };
+                parts.push(EntityData { entity_type: kind.to_owned(), entity_name });
+            }
+        }
+        parts
+    }
+
+    fn row(self, key: &str, value: Option<f64>) -> Value {
+        json!({
+            "user": self.user,
+            "client_id": self.client_id,
+            "ip": self.ip,
+            "quota": key,
+            "value": value.map(number),
+        })
+    }
+
+    /// Whether a row has all the names that are set here.
+    fn matches(self, row: &Value) -> bool {
+        let has = |field: &str, name: Option<&str>| name.is_none_or(|name| row[field] == name);
+        has("user", self.user) && has("client_id", self.client_id) && has("ip", self.ip)
+    }
+}
+
 impl Entity {
-    /// Returns the name for each of [`TYPES`].
-    fn names(&self) -> [Option<&str>; 3] {
+    fn names(&self) -> EntityNames<'_> {
         let user = self.user.as_deref().map(|name| name.strip_prefix("User:").unwrap_or(name));
-        [
-            (user, self.default_user),
-            (self.client_id.as_deref(), self.default_client_id),
-            (self.ip.as_deref(), self.default_ip),
-        ]
-        .map(|(name, is_default)| name.or(is_default.then_some(DEFAULT)))
+        EntityNames {
+            user: user.or(self.default_user.then_some(DEFAULT)),
+            client_id: self.client_id.as_deref().or(self.default_client_id.then_some(DEFAULT)),
+            ip: self.ip.as_deref().or(self.default_ip.then_some(DEFAULT)),
+        }
     }
 
     const fn keys(&self) -> &'static [&'static str] {
@@ -110,62 +144,50 @@ impl Entity {
 
     /// Applies all operations or none, and prints the new values.
     fn alter(&self, common: &Common, ops: Vec<OpData>) -> Result<(), CliError> {
-        let parts = TYPES.iter().zip(self.names()).filter_map(|((kind, _), name)| {
-            let entity_name = Some(name?).filter(|name| *name != DEFAULT).map(str::to_owned);
-            Some(EntityData { entity_type: (*kind).to_owned(), entity_name })
-        });
-        let entity: Vec<_> = parts.collect();
+        let entity = self.names().to_wire();
         if entity.is_empty() {
             return Err(CliError::usage("no entity was given")
                 .hint("use --user, --client-id, --ip or their --default-* forms"));
         }
+
         if let Some(op) = ops.iter().find(|op| !self.keys().contains(&op.key.as_str())) {
             return Err(CliError::usage(format!("{} is not a quota of this entity", op.key))
                 .hint(format!("its quotas are {}", self.keys().join(", "))));
         }
+
         let rows = ops
             .iter()
-            .map(|op| row(self.names(), &op.key, (!op.remove).then_some(op.value)))
+            .map(|op| self.names().row(&op.key, if op.remove { None } else { Some(op.value) }))
             .collect();
         let request = AlterClientQuotasRequest {
             entries: vec![EntryData { entity, ops }],
             validate_only: false,
         };
-        for it in common.connect()?.bootstrap.call(&request)?.entries {
-            check("quotas", it.error_code, it.error_message.as_deref())?;
+        for entry in common.connect()?.bootstrap.call(&request)?.entries {
+            check("quotas", entry.error_code, entry.error_message.as_deref())?;
         }
         common.output().list(rows, "no quotas")
     }
 }
 
-fn row([user, client_id, ip]: [Option<&str>; 3], key: &str, value: Option<f64>) -> Value {
-    json!({ "user": user, "client_id": client_id, "ip": ip, "quota": key, "value": value.map(number) })
-}
-
 impl Quota {
     pub(super) fn run(self) -> Result<(), CliError> {
         match self {
-            Self::Set { entity, quotas, common } => entity.alter(
-                &common,
-                quotas
-                    .into_iter()
-                    .map(|(key, value)| OpData { key, value, remove: false })
-                    .collect(),
-            ),
+            Self::Set { entity, quotas, common } => {
+                let ops =
+                    quotas.into_iter().map(|(key, value)| OpData { key, value, remove: false });
+                entity.alter(&common, ops.collect())
+            }
             Self::Delete { entity, mut keys, common } => {
                 if keys.is_empty() {
                     keys.extend(entity.keys().iter().map(|key| (*key).to_owned()));
                 }
-                entity.alter(
-                    &common,
-                    keys.into_iter().map(|key| OpData { key, value: 0.0, remove: true }).collect(),
-                )
+                let ops = keys.into_iter().map(|key| OpData { key, value: 0.0, remove: true });
+                entity.alter(&common, ops.collect())
             }
             Self::List { entity, common } => {
                 let mut rows = list(&mut common.connect()?)?;
-                for ((_, field), name) in TYPES.iter().zip(entity.names()) {
-                    rows.retain(|row| name.is_none_or(|name| row[field] == name));
-                }
+                rows.retain(|row| entity.names().matches(row));
                 common.output().list(rows, "no quotas")
             }
         }
@@ -178,21 +200,18 @@ pub(crate) fn list(cluster: &mut Cluster) -> Result<Vec<Value>, CliError> {
         .bootstrap
         .call(&DescribeClientQuotasRequest { components: Vec::new(), strict: false })?;
     check("quotas", response.error_code, response.error_message.as_deref())?;
+
     let mut rows = Vec::new();
     for entry in response.entries.unwrap_or_default() {
-        let names = TYPES.map(|(kind, _)| {
-            Some(
-                entry
-                    .entity
-                    .iter()
-                    .find(|it| it.entity_type == kind)?
-                    .entity_name
-                    .as_deref()
-                    .unwrap_or(DEFAULT),
-            )
-        });
-        rows.extend(entry.values.iter().map(|it| row(names, &it.key, Some(it.value))));
+        let name = |kind: &str| {
+            let part = entry.entity.iter().find(|part| part.entity_type == kind)?;
+            Some(part.entity_name.as_deref().unwrap_or(DEFAULT))
+        };
+        let names =
+            EntityNames { user: name("user"), client_id: name("client-id"), ip: name("ip") };
+        rows.extend(entry.values.iter().map(|quota| names.row(&quota.key, Some(quota.value))));
     }
+
     rows.sort_by_cached_key(Value::to_string);
     Ok(rows)
 }

@@ -41,6 +41,7 @@ pub(crate) fn text(text: &str) -> String {
         ]
         .map(regex)
     });
+
     let replacement = format!("${{1}}{HIDDEN}${{2}}");
     RULES
         .iter()

@@ -26,10 +26,12 @@ impl std::str::FromStr for Selector {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (topic, list) =
-            text.split_once(':').map_or((text, None), |(topic, list)| (topic, Some(list)));
-        let partitions =
-            list.into_iter().flat_map(|it| it.split(',')).map(|it| it.trim().parse()).collect();
+        let (topic, partitions) = match text.split_once(':') {
+            Some((topic, list)) => {
+                (topic, list.split(',').map(|index| index.trim().parse()).collect())
+            }
+            None => (text, Ok(BTreeSet::new())),
+        };
         match partitions {
             Ok(partitions) if !topic.is_empty() => Ok(Self { topic: topic.to_owned(), partitions }),
             Ok(_) | Err(_) => Err(format!("'{text}' is not TOPIC or TOPIC:0,1,2")),
@@ -49,8 +51,9 @@ impl Selector {
             ))
             .hint(format!("its partitions are 0 to {}", count.saturating_sub(1))));
         }
-        topic.partitions.retain(|it| {
-            self.partitions.is_empty() || self.partitions.contains(&it.partition_index)
+
+        topic.partitions.retain(|partition| {
+            self.partitions.is_empty() || self.partitions.contains(&partition.partition_index)
         });
         Ok(topic)
     }
@@ -64,19 +67,26 @@ pub(crate) fn select(
     if selectors.is_empty() {
         return Ok(flatten(cluster.metadata(None)?.topics));
     }
-    selectors.iter().map(|it| it.resolve(cluster)).collect::<Result<_, _>>().map(flatten)
+    selectors
+        .iter()
+        .map(|selector| selector.resolve(cluster))
+        .collect::<Result<_, _>>()
+        .map(flatten)
 }
 
 pub(crate) fn flatten(topics: Vec<MetadataResponseTopic>) -> Partitions {
-    let each = topics.into_iter().flat_map(|topic| {
+    let mut partitions = Partitions::new();
+    for topic in topics {
         let name = topic.name.unwrap_or_default();
-        topic.partitions.into_iter().map(move |it| ((name.clone(), it.partition_index), it))
-    });
-    each.collect()
+        for partition in topic.partitions {
+            partitions.insert((name.clone(), partition.partition_index), partition);
+        }
+    }
+    partitions
 }
 
 pub(crate) fn indexes(topic: &MetadataResponseTopic) -> Vec<i32> {
-    topic.partitions.iter().map(|it| it.partition_index).collect()
+    topic.partitions.iter().map(|partition| partition.partition_index).collect()
 }
 
 /// Collects the values of each key, such as the partitions of each topic or leader.

@@ -34,27 +34,29 @@ impl Start {
         ends: &BTreeMap<i32, i64>,
     ) -> Result<BTreeMap<i32, i64>, CliError> {
         let wanted: Vec<i32> = ends.keys().copied().collect();
-        let found = match self {
+        let listed = match self {
             Self::Beginning | Self::Last(_) => offsets(cluster, topic, &wanted, EARLIEST)?,
             // ListOffsets gives negative timestamps special meanings, such as the end.
             Self::Time(ms) => offsets(cluster, topic, &wanted, ms.max(0))?,
             Self::End | Self::Offset(_) => ends.clone(),
         };
-        let offset = |(&index, &end): (&i32, &i64)| {
+
+        let mut resolved = BTreeMap::new();
+        for (&index, &end) in ends {
             let missing = || {
                 CliError::refused(format!("the broker returned no offset for partition {index}"))
             };
-            let found = *found.get(&index).ok_or_else(missing)?;
+            let listed = *listed.get(&index).ok_or_else(missing)?;
             let offset = match self {
                 Self::Offset(offset) => offset,
-                Self::Last(count) => found.max(end - count),
+                Self::Last(count) => listed.max(end - count),
                 // No record is that recent.
-                Self::Time(_) if found < 0 => end,
-                Self::Beginning | Self::End | Self::Time(_) => found,
+                Self::Time(_) if listed < 0 => end,
+                Self::Beginning | Self::End | Self::Time(_) => listed,
             };
-            Ok((index, offset))
-        };
-        ends.iter().map(offset).collect()
+            resolved.insert(index, offset);
+        }
+        Ok(resolved)
     }
 }
 
@@ -68,6 +70,7 @@ impl FromStr for Start {
                  @MILLISECONDS since 1970, 2026-01-31T12:00:00Z"
             )
         };
+
         match text {
             "beginning" | "earliest" => return Ok(Self::Beginning),
             "end" | "latest" => return Ok(Self::End),
@@ -89,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_way_to_say_where() {
+    fn all_position_formats_parse() {
         assert_eq!("beginning".parse(), Ok(Start::Beginning));
         assert_eq!("end".parse(), Ok(Start::End));
         assert_eq!("17".parse(), Ok(Start::Offset(17)));

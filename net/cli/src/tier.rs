@@ -86,13 +86,14 @@ pub struct Selection {
 }
 
 /// An open store.
-struct Opened {
+struct OpenStore {
     session: Session,
     catalog: Catalog,
     output: Output,
 }
 
-type Named<T> = (Arc<str>, T);
+/// A value with the name of its topic.
+type WithTopic<T> = (Arc<str>, T);
 
 const COLUMNS: [&str; 8] = [
     "topic",
@@ -111,11 +112,8 @@ impl Tier {
             Self::Status(selection) => {
                 let (mut opened, partitions) = selection.open()?;
                 let manifests = opened.manifests(partitions)?;
-                opened.print(
-                    &[],
-                    manifests.iter().filter_map(|(topic, it)| row(topic, it)).collect(),
-                    json!({}),
-                )
+                let rows = manifests.iter().filter_map(|(topic, manifest)| row(topic, manifest));
+                opened.print(&[], rows.collect(), json!({}))
             }
             Self::Repair(repair) => repair.run(),
             Self::Verify(selection) => verify(&selection),
@@ -130,17 +128,19 @@ impl Store {
     fn connect(&self) -> Result<Session, CliError> {
         let mut settings = BTreeMap::new();
         if let Some(path) = &self.config {
-            let invalid = |why: &dyn std::fmt::Display| {
-                CliError::usage(format!("--config {}: {why}", path.display()))
+            let invalid = |error: &dyn std::fmt::Display| {
+                CliError::usage(format!("--config {}: {error}", path.display()))
             };
-            let bytes = std::fs::read(path).map_err(|why| invalid(&why))?;
-            let text = millrace_properties::decode::decode(&bytes).map_err(|why| invalid(&why))?;
+            let bytes = std::fs::read(path).map_err(|error| invalid(&error))?;
+            let text =
+                millrace_properties::decode::decode(&bytes).map_err(|error| invalid(&error))?;
             let properties = millrace_properties::parse(&text)
-                .map_err(|bad| invalid(&format!("line {} has a malformed escape", bad.line)))?;
-            settings.extend(properties.into_iter().map(|it| (it.key, it.value)));
+                .map_err(|error| invalid(&format!("line {} has a malformed escape", error.line)))?;
+            settings.extend(properties.into_iter().map(|property| (property.key, property.value)));
         }
         settings.extend(self.url.clone().map(|url| (millrace_store::URL.to_owned(), url)));
         settings.extend(self.set.iter().cloned());
+
         if !settings.contains_key(millrace_store::URL) {
             return Err(CliError::usage("no store is given")
                 .hint("use --url, or --config with the broker's file"));
@@ -149,37 +149,41 @@ impl Store {
     }
 
     /// Opens the store, and checks that it has the topics that the user has named.
-    fn open(&self, named: &[String]) -> Result<Opened, CliError> {
+    fn open(&self, named: &[String]) -> Result<OpenStore, CliError> {
         self.open_backup(named, None)
     }
 
-    fn open_backup(&self, named: &[String], backup: Option<BackupId>) -> Result<Opened, CliError> {
+    fn open_backup(
+        &self,
+        named: &[String],
+        backup: Option<BackupId>,
+    ) -> Result<OpenStore, CliError> {
         let mut session = self.connect()?;
         let catalog = session.run(|io| async move { Catalog::read_backup(&io, backup).await })?;
         if let Some(name) = named.iter().find(|name| catalog.image.topic(name).is_none()) {
             return Err(CliError::refused(format!("the store has no topic {name}")));
         }
-        Ok(Opened { session, catalog, output: Output::new(self.json) })
+        Ok(OpenStore { session, catalog, output: Output::new(self.json) })
     }
 }
 
 impl Selection {
-    fn open(&self) -> Result<(Opened, Vec<Named<Prefix>>), CliError> {
+    fn open(&self) -> Result<(OpenStore, Vec<WithTopic<Prefix>>), CliError> {
         let opened = self.store.open(&self.topics)?;
         let mut partitions = opened.catalog.partitions();
         partitions.retain(|(topic, _)| {
-            self.topics.is_empty() || self.topics.iter().any(|it| **it == **topic)
+            self.topics.is_empty() || self.topics.iter().any(|name| **name == **topic)
         });
         Ok((opened, partitions))
     }
 }
 
-impl Opened {
+impl OpenStore {
     fn manifests(
         &mut self,
-        partitions: Vec<Named<Prefix>>,
-    ) -> Result<Vec<Named<Manifest>>, CliError> {
-        self.session.each(0, partitions, |io, (topic, prefix)| {
+        partitions: Vec<WithTopic<Prefix>>,
+    ) -> Result<Vec<WithTopic<Manifest>>, CliError> {
+        self.session.run_each(0, partitions, |io, (topic, prefix)| {
             let catalog = self.catalog.clone();
             async move { Ok((topic, catalog.manifest(&io, prefix).await?)) }
         })
@@ -192,13 +196,15 @@ impl Opened {
         rows: Vec<Vec<Value>>,
         mut object: Value,
     ) -> Result<(), CliError> {
-        let (names, identity) = ([&COLUMNS, more].concat(), &self.catalog.identity);
+        let names = [&COLUMNS, more].concat();
+        let identity = &self.catalog.identity;
         if self.output.is_json() {
             object["cluster_id"] = json!(identity.cluster_id);
             object["generation"] = json!(identity.generation);
             object["partitions"] = output::objects(&names, rows);
             return output::json(&object);
         }
+
         output::line(&format!(
             "cluster {}, generation {}",
             identity.cluster_id, identity.generation
@@ -217,10 +223,15 @@ fn row(topic: &str, manifest: &Manifest) -> Option<Vec<Value>> {
         (None, false) if topic.starts_with("__") => return None,
         (None, false) => "settings only",
     };
+
     let (segments, bytes) = manifest.size();
-    let uploaded =
-        manifest.entries().next_back().map(|it| millrace_text::format_timestamp(it.uploaded_ms));
-    let (index, start, end) = (manifest.prefix.partition.1, manifest.start.0, manifest.end.0);
+    let uploaded = manifest
+        .entries()
+        .next_back()
+        .map(|entry| millrace_text::format_timestamp(entry.uploaded_ms));
+    let index = manifest.prefix.partition.1;
+    let start = manifest.start.0;
+    let end = manifest.end.0;
     Some(vec![
         json!(topic),
         json!(index),
@@ -236,51 +247,62 @@ fn row(topic: &str, manifest: &Manifest) -> Option<Vec<Value>> {
 fn verify(selection: &Selection) -> Result<(), CliError> {
     let (mut opened, partitions) = selection.open()?;
     let manifests = opened.manifests(partitions)?;
-    let bytes = manifests.iter().map(|(_, it)| it.size().1).sum();
-    let verified = opened.session.each(bytes, manifests, |io, (topic, manifest)| async move {
-        let lost = manifest.entries().filter(|entry| entry.is_lost());
-        let lost: i64 = lost.map(|entry| entry.end.0 - entry.id.base.max(manifest.start).0).sum();
-        Ok((row(&topic, &manifest), lost, inspect::verify(&io, &manifest).await?))
-    })?;
-    let (mut rows, mut damage, mut orphans) = (Vec::new(), Vec::new(), Vec::new());
-    for (row, lost, found) in verified {
-        rows.extend(row.map(|row| {
-            [row, vec![json!(found.damage.len()), json!(found.orphans.len()), json!(lost)]].concat()
-        }));
-        damage.extend(found.damage);
-        orphans.extend(found.orphans);
+    let bytes = manifests.iter().map(|(_, manifest)| manifest.size().1).sum();
+    let verified =
+        opened.session.run_each(bytes, manifests, |io, (topic, manifest)| async move {
+            let lost = manifest.entries().filter(|entry| entry.is_lost());
+            let lost: i64 =
+                lost.map(|entry| entry.end.0 - entry.id.base.max(manifest.start).0).sum();
+            Ok((row(&topic, &manifest), lost, inspect::verify(&io, &manifest).await?))
+        })?;
+
+    let mut rows = Vec::new();
+    let mut damage = Vec::new();
+    let mut orphans = Vec::new();
+    for (row, lost, report) in verified {
+        if let Some(mut row) = row {
+            row.extend([json!(report.damage.len()), json!(report.orphans.len()), json!(lost)]);
+            rows.push(row);
+        }
+        damage.extend(report.damage);
+        orphans.extend(report.orphans);
     }
     opened.print(
         &["damaged", "orphans", "lost_offsets"],
         rows,
         json!({ "damage": damage, "orphans": orphans }),
     )?;
+
     if damage.is_empty() {
         return Ok(());
     }
-    Err(damage
-        .into_iter()
-        .fold(CliError::damaged("the store has corrupt or missing objects"), CliError::hint)
-        .hint("see `millrace tier repair`"))
+    let mut error = CliError::damaged("the store has corrupt or missing objects");
+    for problem in damage {
+        error = error.hint(problem);
+    }
+    Err(error.hint("see `millrace tier repair`"))
 }
 
+/// Copies the offloaded segments of the selected partitions into the log directory `root`.
 fn download(selection: &Selection, root: &Path) -> Result<(), CliError> {
     let (mut opened, mut partitions) = selection.open()?;
     let read = |path: PathBuf| std::fs::read(path).unwrap_or_default();
     let cluster_id = &opened.catalog.identity.cluster_id;
-    if !read_meta_properties(&read(root.join(META_PROPERTIES_FILE)))
-        .is_ok_and(|it| it.cluster_id == *cluster_id)
-    {
+    let properties = read_meta_properties(&read(root.join(META_PROPERTIES_FILE)));
+    if !properties.is_ok_and(|properties| properties.cluster_id == *cluster_id) {
         return Err(CliError::refused(format!(
             "{} is not a log directory of cluster {cluster_id}",
             root.display()
         )));
     }
+
     let _lock = lock(root)?;
     if !root.join(CLEAN_SHUTDOWN_FILE).exists() {
         return Err(CliError::refused("the node was not shut down cleanly")
             .hint("start it, and stop it with SIGTERM"));
     }
+
+    // Only the tiered partitions that have a replica in this directory are downloaded.
     let directory_of =
         |topic: &str, prefix: Prefix| root.join(format!("{topic}-{}", prefix.partition.1));
     partitions.retain(|(topic, prefix)| {
@@ -289,9 +311,17 @@ fn download(selection: &Selection, root: &Path) -> Result<(), CliError> {
         ));
         prefix.tier.is_some() && id.is_ok_and(|id| id == prefix.partition.0)
     });
-    let (mut jobs, mut rows, mut total) = (Vec::new(), Vec::new(), 0);
+
+    let mut jobs = Vec::new();
+    let mut rows = Vec::new();
+    let mut total = 0;
     for (topic, manifest) in opened.manifests(partitions)? {
-        if !opened.catalog.image.topic_config(&topic).is_some_and(|it| is_set(it, COPY_DISABLE)) {
+        if !opened
+            .catalog
+            .image
+            .topic_config(&topic)
+            .is_some_and(|config| is_set(config, COPY_DISABLE))
+        {
             return Err(CliError::refused(format!(
                 "the node would delete the segments of {topic} again"
             ))
@@ -299,17 +329,20 @@ fn download(selection: &Selection, root: &Path) -> Result<(), CliError> {
                 "set {COPY_DISABLE}=true on the topic a few seconds before you stop the node"
             )));
         }
+
         let directory = directory_of(&topic, manifest.prefix);
-        let names = names_in(&directory)?;
-        let segments =
-            names.iter().filter_map(|it| parse_file_name(it)).filter(|it| it.1 == LOG_SUFFIX);
-        let local_start = segments.map(|(base, _)| base).min().unwrap_or(Offset(0));
-        let missing = manifest.entries().filter(|it| it.id.base.max(manifest.start) < local_start);
-        let bytes: u64 = missing.map(|it| u64::from(it.bytes)).sum();
+        let local_start = first_segment_base(&directory)?;
+        let missing =
+            manifest.entries().filter(|entry| entry.id.base.max(manifest.start) < local_start);
+        let bytes: u64 = missing.map(|entry| u64::from(entry.bytes)).sum();
         total += bytes;
-        rows.extend(row(&topic, &manifest).map(|row| [row, vec![json!(bytes)]].concat()));
+        if let Some(mut row) = row(&topic, &manifest) {
+            row.push(json!(bytes));
+            rows.push(row);
+        }
         jobs.push((manifest, local_start, directory));
     }
+
     if let Ok(disk) = millrace_uring::sys::fs_info_at(root)
         && disk.bytes_total > 0
         && disk.bytes_free < total
@@ -320,21 +353,31 @@ fn download(selection: &Selection, root: &Path) -> Result<(), CliError> {
             disk.bytes_free
         )));
     }
-    opened.session.each(total, jobs, |io, (manifest, local_start, directory)| async move {
+
+    opened.session.run_each(total, jobs, |io, (manifest, local_start, directory)| async move {
         millrace_tier::restore::download(&io, &manifest, local_start, &directory).await
     })?;
     opened.print(&["downloaded_bytes"], rows, json!({}))
 }
 
+/// Returns the base offset of a partition directory's first segment, or 0 if it has none.
+fn first_segment_base(directory: &Path) -> Result<Offset, CliError> {
+    let names = names_in(directory)?;
+    let files = names.iter().filter_map(|name| parse_file_name(name));
+    let segments = files.filter(|(_, suffix)| *suffix == LOG_SUFFIX);
+    Ok(segments.map(|(base, _)| base).min().unwrap_or(Offset(0)))
+}
+
 fn lock(directory: &Path) -> Result<DirectoryLock, CliError> {
-    let refused = |why: String| CliError::refused(format!("{}: {why}", directory.display()));
+    let refused = |reason: String| CliError::refused(format!("{}: {reason}", directory.display()));
     let lock =
         lock_directory(directory, Duration::ZERO).map_err(|error| refused(error.to_string()))?;
     lock.ok_or_else(|| refused("a broker is using the directory; stop it first".to_owned()))
 }
 
 fn names_in(directory: &Path) -> Result<Vec<String>, CliError> {
-    let names = std::fs::read_dir(directory)
-        .and_then(|entries| entries.map(|it| Ok(it?.file_name().display().to_string())).collect());
-    names.map_err(|error| CliError::refused(format!("{}: {error}", directory.display())))
+    let names = std::fs::read_dir(directory).and_then(|entries| {
+        entries.map(|entry| Ok(entry?.file_name().display().to_string())).collect()
+    });
+    names.map_err(|error| crate::files::failed(directory, &error))
 }

@@ -12,16 +12,17 @@ use millrace_net::messages::create_topics::{
 };
 use millrace_net::messages::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
 use millrace_net::messages::list_offsets::ListOffsetsRequest;
-use millrace_net::messages::metadata::MetadataResponseTopic;
+use millrace_net::messages::metadata::{MetadataResponsePartition, MetadataResponseTopic};
 use serde_json::{Value, json};
 
 use super::brokers::moves::{Execution, Wait};
 use super::cluster::Cluster;
 use super::config::{self, Resource};
 use super::error::{CliError, Failures, check};
-use super::offsets::{EARLIEST, LATEST, known_offsets};
+use super::offsets::{EARLIEST, LATEST, available_offsets};
 use super::output::{self, objects, table};
 use super::partition::reassign;
+use super::selector::indexes;
 use super::{Common, key_value};
 
 /// The broker must complete a request within this time.
@@ -168,27 +169,34 @@ impl Create {
             timeout_ms: TIMEOUT_MS,
             ..CreateTopicsRequest::default()
         };
+
         let mut cluster = self.common.connect()?;
         let response = cluster.bootstrap.call(&request)?;
-        let (mut values, mut failed) = (Vec::new(), Failures::default());
+
+        let mut values = Vec::new();
+        let mut failures = Failures::default();
         for name in &self.names {
-            let result = response.topics.iter().find(|it| it.name == *name);
-            match result.ok_or_else(|| no_response(&cluster, name)).and_then(|it| self.made(it)) {
+            let result = response.topics.iter().find(|result| result.name == *name);
+            match result
+                .ok_or_else(|| no_response(&cluster, name))
+                .and_then(|result| self.format_result(result))
+            {
                 Ok((value, _)) if self.common.output().is_json() => values.push(value),
                 Ok((_, text)) => output::line(&text)?,
-                Err(error) => failed.keep(error)?,
+                Err(error) => failures.record(error)?,
             }
         }
-        let value = match self.names.as_slice() {
-            [_] => values.pop(),
-            _ => (!values.is_empty()).then_some(Value::Array(values)),
-        };
-        value.map_or(Ok(()), |value| output::json(&value))?;
-        failed.end()
+
+        match values.as_slice() {
+            [] => {}
+            [value] if self.names.len() == 1 => output::json(value)?,
+            _ => output::json(&Value::Array(values))?,
+        }
+        failures.into_result()
     }
 
     /// Returns the result for one topic, as JSON and as text.
-    fn made(&self, result: &CreatableTopicResult) -> Result<(Value, String), CliError> {
+    fn format_result(&self, result: &CreatableTopicResult) -> Result<(Value, String), CliError> {
         let name = &result.name;
         let exists = result.error_code == ErrorCode::TopicAlreadyExists.code();
         if !(exists && self.if_not_exists) {
@@ -198,6 +206,7 @@ impl Create {
                 result.error_message.as_deref(),
             )?;
         }
+
         let id = result.topic_id;
         let count = |count: i32| if count > 0 { json!(count) } else { Value::Null };
         let value = json!({
@@ -225,6 +234,7 @@ impl List {
         let mut topics = cluster.metadata(None)?.topics;
         topics.retain(|topic| self.internal || !topic.is_internal);
         topics.sort_by(|a, b| a.name.cmp(&b.name));
+
         let row = |topic: &MetadataResponseTopic| {
             let id = topic.topic_id;
             vec![
@@ -252,24 +262,27 @@ impl Describe {
     /// Describes the topics. A missing topic is reported and does not stop the others.
     fn run(self) -> Result<(), CliError> {
         let mut cluster = self.common.connect()?;
-        let (mut values, mut failed) = (Vec::new(), Failures::default());
+        let mut values = Vec::new();
+        let mut failures = Failures::default();
         for name in &self.names {
-            match self.one(&mut cluster, name) {
+            match self.describe_one(&mut cluster, name) {
                 Ok(value) => values.extend(value),
-                Err(error) => failed.keep(error)?,
+                Err(error) => failures.record(error)?,
             }
         }
+
         if self.common.output().is_json() && !values.is_empty() {
             output::json(&Value::Array(values))?;
         }
-        failed.end()
+        failures.into_result()
     }
 
     /// Prints a topic, or returns it as JSON with `--json`.
-    fn one(&self, cluster: &mut Cluster, name: &str) -> Result<Option<Value>, CliError> {
+    fn describe_one(&self, cluster: &mut Cluster, name: &str) -> Result<Option<Value>, CliError> {
         let topic = cluster.topic(name, false)?;
         let rows = partition_rows(cluster, &topic)?;
         let configs = overrides(cluster, name)?;
+
         if !self.common.output().is_json() {
             output::line(&headline(name, &topic, &configs))?;
             output::line(&table(&PARTITION_COLUMNS, &rows))?;
@@ -309,17 +322,20 @@ fn partition_rows(
     topic: &MetadataResponseTopic,
 ) -> Result<Vec<Vec<Value>>, CliError> {
     // An unavailable partition is shown without offsets.
-    let all: Vec<i32> = topic.partitions.iter().map(|it| it.partition_index).collect();
-    let (mut starts, mut ends) = (BTreeMap::new(), BTreeMap::new());
+    let all = indexes(topic);
+    let mut starts = BTreeMap::new();
+    let mut ends = BTreeMap::new();
     if cluster.bootstrap.supports::<ListOffsetsRequest>() {
-        starts = known_offsets(cluster, topic, &all, EARLIEST)?.0;
-        ends = known_offsets(cluster, topic, &all, LATEST)?.0;
+        starts = available_offsets(cluster, topic, &all, EARLIEST)?.0;
+        ends = available_offsets(cluster, topic, &all, LATEST)?.0;
     }
+
     let mut partitions: Vec<_> = topic.partitions.iter().collect();
     partitions.sort_by_key(|partition| partition.partition_index);
-    let row = |partition: &millrace_net::messages::metadata::MetadataResponsePartition| {
+    let row = |partition: &MetadataResponsePartition| {
         let index = partition.partition_index;
-        let (start, end) = (starts.get(&index), ends.get(&index));
+        let start = starts.get(&index);
+        let end = ends.get(&index);
         vec![
             json!(index),
             json!(partition.leader_id),
@@ -342,8 +358,8 @@ fn overrides(
         return Ok(BTreeMap::new());
     }
     let entries = config::describe(cluster, &Resource::topic(name), None)?;
-    let own = entries.into_iter().filter(|entry| entry.config_source == config::SOURCE_TOPIC);
-    Ok(own.map(|entry| (entry.name, entry.value)).collect())
+    let overrides = entries.into_iter().filter(|entry| entry.config_source == config::SOURCE_TOPIC);
+    Ok(overrides.map(|entry| (entry.name, entry.value)).collect())
 }
 
 impl Alter {
@@ -363,6 +379,7 @@ impl Alter {
                 "use --partitions N, --replication-factor N, --set KEY=VALUE or --unset KEY",
             ));
         }
+
         let name = &self.name;
         let mut cluster = self.common.connect()?;
         let mut changed = Vec::new();
@@ -380,6 +397,7 @@ impl Alter {
         if let Some(count) = self.partitions {
             add_partitions(&mut cluster, name, count, false)?;
         }
+
         let value = json!({
             "name": name,
             "partitions": self.partitions,
@@ -387,7 +405,7 @@ impl Alter {
             "unset": self.unset,
         });
         let text = format!("topic {name} now has {}", changed.join(", "));
-        self.common.output().either(&value, &text)
+        self.common.output().json_or_text(&value, &text)
     }
 }
 
@@ -428,28 +446,31 @@ impl Delete {
 
         crate::irreversible::list_topics(&cluster, &self.names);
         let response = cluster.bootstrap.call(&request)?;
-        let (mut deleted, mut failed) = (Vec::new(), Failures::default());
+
+        let mut deleted = Vec::new();
+        let mut failures = Failures::default();
         for result in response.responses {
             let name = result.name.unwrap_or_default();
             let is_gone = result.error_code == ErrorCode::UnknownTopicOrPartition.code();
             if is_gone && self.if_exists {
                 continue;
             }
-            let place = format!("topic {name} cannot be deleted");
-            match check(place, result.error_code, result.error_message.as_deref()) {
+            let subject = format!("topic {name} cannot be deleted");
+            match check(subject, result.error_code, result.error_message.as_deref()) {
                 Ok(()) => deleted.push(name),
-                Err(error) => failed.keep(error)?,
+                Err(error) => failures.record(error)?,
             }
         }
-        if !deleted.is_empty() || failed.is_empty() {
+
+        if !deleted.is_empty() || failures.is_empty() {
             let text = if deleted.is_empty() {
                 "nothing to delete".to_owned()
             } else {
                 format!("deleted {}", deleted.join(", "))
             };
-            self.common.output().either(&json!({ "deleted": deleted }), &text)?;
+            self.common.output().json_or_text(&json!({ "deleted": deleted }), &text)?;
         }
-        failed.end()
+        failures.into_result()
     }
 }
 

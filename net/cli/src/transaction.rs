@@ -27,10 +27,10 @@ pub enum Transaction {
     List(List),
     /// Show the state, start time and partitions of transactions.
     #[command(after_help = examples!["transaction describe payments-1"])]
-    Describe(Named),
+    Describe(Selection),
     /// Abort open transactions. Their producers are fenced and must be restarted.
     #[command(after_help = examples!["transaction abort payments-1"])]
-    Abort(Named),
+    Abort(Selection),
     /// List the idempotent and transactional producers that partitions track.
     #[command(after_help = examples!["transaction producers orders:0"])]
     Producers {
@@ -64,7 +64,7 @@ pub struct List {
 }
 
 #[derive(Debug, Args)]
-pub struct Named {
+pub struct Selection {
     /// The transactional ids.
     #[arg(required = true)]
     names: Vec<String>,
@@ -72,8 +72,9 @@ pub struct Named {
     common: Common,
 }
 
+const ONGOING: &str = "Ongoing";
 /// A transaction in one of these states is not yet complete on all partitions.
-const OPEN: [&str; 3] = ["Ongoing", "PrepareCommit", "PrepareAbort"];
+const OPEN: [&str; 3] = [ONGOING, "PrepareCommit", "PrepareAbort"];
 /// An abort is attempted this many times, with this pause, until the transaction has ended.
 const TRIES_MAX: u32 = 100;
 const PAUSE_MS: u64 = 50;
@@ -82,8 +83,8 @@ impl Transaction {
     pub(super) fn run(self) -> Result<(), CliError> {
         match self {
             Self::List(list) => list.run(),
-            Self::Describe(named) => describe(&named),
-            Self::Abort(named) => abort(&named),
+            Self::Describe(selection) => describe(&selection),
+            Self::Abort(selection) => abort(&selection),
             Self::Producers { partitions, common } => producers::show(&common, &partitions),
             Self::AbortHanging { partition, start_offset, common } => {
                 producers::abort_hanging(&common, partition, start_offset)
@@ -96,40 +97,61 @@ impl List {
     fn run(self) -> Result<(), CliError> {
         let mut cluster = self.common.connect()?;
         let states = if self.open { OPEN.map(str::to_owned).to_vec() } else { Vec::new() };
-        let rows =
-            listed(&mut cluster, states)?.into_iter().map(|(id, (node, state, producer))| {
-                vec![json!(id), json!(state), json!(producer), json!(node)]
-            });
+        let rows = list_transactions(&mut cluster, states)?.into_iter().map(|(id, listing)| {
+            vec![
+                json!(id),
+                json!(listing.state),
+                json!(listing.producer_id),
+                json!(listing.coordinator),
+            ]
+        });
         let names = ["transactional id", "state", "producer id", "coordinator"];
         self.common.output().rows(&names, rows.collect(), "no transactions")
     }
 }
 
-/// Returns the coordinator, state and producer id of each transactional id.
-fn listed(
+/// An entry of a ListTransactions response.
+struct Listing {
+    coordinator: i32,
+    state: String,
+    producer_id: i64,
+}
+
+/// Returns the transactions of all coordinators by transactional id.
+fn list_transactions(
     cluster: &mut Cluster,
     state_filters: Vec<String>,
-) -> Result<BTreeMap<String, (i32, String, i64)>, CliError> {
+) -> Result<BTreeMap<String, Listing>, CliError> {
     let request = ListTransactionsRequest { state_filters, ..ListTransactionsRequest::default() };
-    let mut found = BTreeMap::new();
+    let mut transactions = BTreeMap::new();
     // Each broker lists only the transactions that it coordinates.
     for node in cluster.running()? {
         let response = cluster.node(node)?.call(&request)?;
         check(format_args!("transactions of broker {node}"), response.error_code, None)?;
-        for it in response.transaction_states {
-            found.insert(it.transactional_id, (node, it.transaction_state, it.producer_id));
+        for transaction in response.transaction_states {
+            let listing = Listing {
+                coordinator: node,
+                state: transaction.transaction_state,
+                producer_id: transaction.producer_id,
+            };
+            transactions.insert(transaction.transactional_id, listing);
         }
     }
-    Ok(found)
+    Ok(transactions)
 }
 
 /// Returns a transaction's coordinator and the state that it reports.
-fn described(cluster: &mut Cluster, name: &str) -> Result<(i32, TransactionState), CliError> {
+fn describe_transaction(
+    cluster: &mut Cluster,
+    name: &str,
+) -> Result<(i32, TransactionState), CliError> {
     let missing = || {
         CliError::refused(format!("transactional id '{name}' does not exist"))
             .hint("see `millrace transaction list`")
     };
-    let (node, ..) = listed(cluster, Vec::new())?.remove(name).ok_or_else(missing)?;
+    let node =
+        list_transactions(cluster, Vec::new())?.remove(name).ok_or_else(missing)?.coordinator;
+
     let request = DescribeTransactionsRequest { transactional_ids: vec![name.to_owned()] };
     let response = cluster.node(node)?.call(&request)?;
     let state = response.transaction_states.into_iter().next().ok_or_else(missing)?;
@@ -137,38 +159,41 @@ fn described(cluster: &mut Cluster, name: &str) -> Result<(i32, TransactionState
     Ok((node, state))
 }
 
-fn describe(named: &Named) -> Result<(), CliError> {
-    let mut cluster = named.common.connect()?;
+fn describe(selection: &Selection) -> Result<(), CliError> {
+    let mut cluster = selection.common.connect()?;
     let mut failures = Failures::default();
     let mut values = Vec::new();
-    for name in &named.names {
-        match described(&mut cluster, name) {
-            Ok((node, state)) if named.common.output().is_json() => {
+    for name in &selection.names {
+        match describe_transaction(&mut cluster, name) {
+            Ok((node, state)) if selection.common.output().is_json() => {
                 values.push(state_json(node, &state));
             }
             Ok((node, state)) => print(node, &state)?,
-            Err(error) => failures.keep(error)?,
+            Err(error) => failures.record(error)?,
         }
     }
-    if named.common.output().is_json() {
+
+    if selection.common.output().is_json() {
         output::json(&Value::Array(values))?;
     }
-    failures.end()
+    failures.into_result()
 }
 
-fn print(node: i32, it: &TransactionState) -> Result<(), CliError> {
-    let (id, state) = (&it.transactional_id, &it.transaction_state);
-    let since = if it.transaction_start_time_ms >= 0 {
-        format!("  since {}", format_timestamp(it.transaction_start_time_ms))
+fn print(node: i32, transaction: &TransactionState) -> Result<(), CliError> {
+    let id = &transaction.transactional_id;
+    let state = &transaction.transaction_state;
+    let since = if transaction.transaction_start_time_ms >= 0 {
+        format!("  since {}", format_timestamp(transaction.transaction_start_time_ms))
     } else {
         String::new()
     };
     output::line(&format!(
         "transaction {id}  {state}{since}  producer {} epoch {}  timeout {} ms  coordinator \
          {node}",
-        it.producer_id, it.producer_epoch, it.transaction_timeout_ms
+        transaction.producer_id, transaction.producer_epoch, transaction.transaction_timeout_ms
     ))?;
-    let rows = it.topics.iter().flat_map(|topic| {
+
+    let rows = transaction.topics.iter().flat_map(|topic| {
         topic.partitions.iter().map(|index| vec![json!(topic.topic), json!(index)])
     });
     let rows: Vec<Vec<Value>> = rows.collect();
@@ -179,50 +204,53 @@ fn print(node: i32, it: &TransactionState) -> Result<(), CliError> {
     }
 }
 
-fn state_json(node: i32, it: &TransactionState) -> Value {
-    let partitions = it.topics.iter().flat_map(|topic| {
-        let place = |index: &i32| json!({ "topic": topic.topic, "partition": index });
-        topic.partitions.iter().map(place)
+fn state_json(node: i32, transaction: &TransactionState) -> Value {
+    let partitions = transaction.topics.iter().flat_map(|topic| {
+        let partition_json = |index: &i32| json!({ "topic": topic.topic, "partition": index });
+        topic.partitions.iter().map(partition_json)
     });
     json!({
-        "transactional_id": it.transactional_id,
-        "state": it.transaction_state,
-        "start_ms": it.transaction_start_time_ms,
-        "timeout_ms": it.transaction_timeout_ms,
-        "producer_id": it.producer_id,
-        "producer_epoch": it.producer_epoch,
+        "transactional_id": transaction.transactional_id,
+        "state": transaction.transaction_state,
+        "start_ms": transaction.transaction_start_time_ms,
+        "timeout_ms": transaction.transaction_timeout_ms,
+        "producer_id": transaction.producer_id,
+        "producer_epoch": transaction.producer_epoch,
         "coordinator": node,
         "partitions": partitions.collect::<Vec<_>>(),
     })
 }
 
-fn abort(named: &Named) -> Result<(), CliError> {
-    let mut cluster = named.common.connect()?;
+fn abort(selection: &Selection) -> Result<(), CliError> {
+    let mut cluster = selection.common.connect()?;
     let mut failures = Failures::default();
     let mut aborted = Vec::new();
-    for name in &named.names {
+    for name in &selection.names {
         match abort_one(&mut cluster, name) {
             Ok(text) => {
-                named.common.output().note(&text)?;
+                selection.common.output().note(&text)?;
                 aborted.push(name);
             }
-            Err(error) => failures.keep(error)?,
+            Err(error) => failures.record(error)?,
         }
     }
-    if named.common.json {
+
+    if selection.common.json {
         output::json(&json!({ "aborted": aborted }))?;
     }
-    failures.end()
+    failures.into_result()
 }
 
 /// Initializes a new producer with the same transactional id, which makes the coordinator abort the
 /// open transaction.
 fn abort_one(cluster: &mut Cluster, name: &str) -> Result<String, CliError> {
-    let (node, state) = described(cluster, name)?;
-    if state.transaction_state != OPEN[0] {
-        let (name, state) = (&state.transactional_id, &state.transaction_state);
+    let (node, state) = describe_transaction(cluster, name)?;
+    if state.transaction_state != ONGOING {
+        let name = &state.transactional_id;
+        let state = &state.transaction_state;
         return Err(CliError::refused(format!("transaction {name} is not open: it is {state}")));
     }
+
     for topic in &state.topics {
         output::warn(&format!(
             "transaction {name} loses its records in topic {}, partitions {:?}",
@@ -244,6 +272,7 @@ fn abort_one(cluster: &mut Cluster, name: &str) -> Result<String, CliError> {
         }
         std::thread::sleep(std::time::Duration::from_millis(PAUSE_MS));
     }
+
     Err(CliError::refused(format!("transaction {name} did not finish aborting in time"))
         .hint("one of its partitions may be offline; see the broker's log"))
 }

@@ -10,7 +10,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use indicatif::ProgressBar;
 use millrace_tuning::{
     Applied, Change, Estimate, Finding, Form, Grade, Host, JournalError, Plan, Verified, Workload,
-    apply, broker_cost, check_here, existing, rollback, verify,
+    apply, broker_cost, check_here, existing_ancestor, rollback, verify,
 };
 use serde_json::{Value, json};
 
@@ -26,7 +26,7 @@ pub enum Tune {
     #[command(after_help = examples!["tune check --data-dir data --all"])]
     Check {
         #[command(flatten)]
-        place: Place,
+        target: Target,
         /// Also show the checks that pass.
         #[arg(long)]
         all: bool,
@@ -39,7 +39,7 @@ pub enum Tune {
     #[command(after_help = examples!["tune probe --data-dir data"])]
     Probe {
         #[command(flatten)]
-        place: Place,
+        target: Target,
         /// The approximate duration of the disk measurement.
         #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=3600))]
         seconds: u64,
@@ -56,7 +56,7 @@ pub enum Tune {
     #[command(after_help = examples!["tune search --workload workload.properties"])]
     Search {
         #[command(flatten)]
-        place: Place,
+        target: Target,
         /// A workload file (partitions, batch.bytes, record.bytes, consumers, reads, acks, rate), a
         /// recording from `millrace-bench record`, or a name from `millrace-bench workloads`.
         #[arg(long, value_name = "FILE")]
@@ -68,7 +68,7 @@ pub enum Tune {
     #[command(after_help = examples!["tune plan --format sysctl"])]
     Plan {
         #[command(flatten)]
-        place: Place,
+        target: Target,
         /// The output format.
         #[arg(long, value_enum, default_value_t = Format::Table)]
         format: Format,
@@ -77,7 +77,7 @@ pub enum Tune {
     #[command(after_help = examples!["tune apply --data-dir data"])]
     Apply {
         #[command(flatten)]
-        place: Place,
+        target: Target,
         #[command(flatten)]
         journal: Journal,
         /// Do not ask for confirmation.
@@ -88,7 +88,7 @@ pub enum Tune {
     #[command(after_help = examples!["tune verify --data-dir data"])]
     Verify {
         #[command(flatten)]
-        place: Place,
+        target: Target,
         #[command(flatten)]
         journal: Journal,
         /// The number of runs with and without each change; doubled for a change that appears to
@@ -111,7 +111,7 @@ pub enum Tune {
 }
 
 #[derive(Clone, Debug, Args)]
-pub struct Place {
+pub struct Target {
     /// The broker's data directory, which need not exist yet.
     #[arg(long, value_name = "DIR", default_value = "data")]
     data_dir: PathBuf,
@@ -141,17 +141,17 @@ pub enum Format {
 impl Tune {
     pub(crate) fn run(self) -> Result<(), CliError> {
         match self {
-            Self::Check { place, all, json } => {
-                print_findings(&place.look()?, all, Output::new(json))
+            Self::Check { target, all, json } => {
+                print_findings(&target.check()?, all, Output::new(json))
             }
-            Self::Probe { place, seconds, peer, json } => {
-                probe::run(&place.data_dir, seconds, peer.as_deref(), Output::new(json))
+            Self::Probe { target, seconds, peer, json } => {
+                probe::run(&target.data_dir, seconds, peer.as_deref(), Output::new(json))
             }
-            Self::Search { place, workload, effort } => {
-                search::run(&workload, effort, &place.there()?)
+            Self::Search { target, workload, effort } => {
+                search::run(&workload, effort, &target.existing_dir()?)
             }
-            Self::Plan { place, format } => {
-                let plan = Plan::of(&place.look()?);
+            Self::Plan { target, format } => {
+                let plan = Plan::of(&target.check()?);
                 let form = match format {
                     Format::Table => return show(&plan),
                     Format::Script => Form::Script,
@@ -159,65 +159,76 @@ impl Tune {
                     Format::Tmpfiles => Form::Tmpfiles,
                     Format::Systemd => Form::Systemd,
                 };
-                output::raw(plan.written(form).as_bytes())
+                output::raw(plan.render(form).as_bytes())
             }
-            Self::Apply { place, journal, yes } => {
-                let plan = Plan::of(&place.look()?);
-                show(&plan)?;
-                let is_write = |change: &Change| matches!(change, Change::Write { .. });
-                let changes = plan.changes.into_iter().map(|(change, _)| change);
-                let changes: Vec<Change> = changes.filter(is_write).collect();
-                if changes.is_empty() || !(yes || confirm()?) {
-                    return Ok(());
-                }
-                let path = &journal.journal;
-                let applied = apply(&Host::here(), &changes, path);
-                report(&applied.map_err(|error| journal_error(path, &error))?)?;
-                output::line(&format!(
-                    "the original values are saved in {}; `millrace tune rollback` or a reboot \
-                     restores them. To make the changes permanent, see `millrace tune plan \
-                     --format sysctl`",
-                    path.display()
-                ))
+            Self::Apply { target, journal, yes } => run_apply(&target, &journal.journal, yes),
+            Self::Verify { target, journal, pairs, tries, yes } => {
+                run_verify(&target, &journal.journal, pairs, &tries, yes)
             }
-            Self::Verify { place, journal, pairs, tries, yes } => {
-                let mut plan = Plan::of(&place.look()?);
-                let tries = tries.iter().map(|(name, value)| (Change::sysctl(name, value), TRIED));
-                plan.changes.extend(tries);
-                plan.changes.retain(|(change, _)| matches!(change, Change::Write { .. }));
-                show(&plan)?;
-                if plan.changes.is_empty() || !(yes || confirm()?) {
-                    return Ok(());
-                }
-                let changes = plan.changes.into_iter().map(|(change, _)| change);
-                prove(&place.there()?, &changes.collect::<Vec<_>>(), &journal.journal, pairs)
-            }
-            Self::Rollback { journal } => {
-                let path = &journal.journal;
-                let undone = rollback(&Host::here(), path);
-                let undone = undone.map_err(|error| journal_error(path, &error))?;
-                if undone.is_empty() {
-                    return output::line("nothing to roll back");
-                }
-                report(&undone)
-            }
+            Self::Rollback { journal } => run_rollback(&journal.journal),
         }
     }
 }
 
-impl Place {
+impl Target {
     /// Returns the data directory, or its nearest existing ancestor.
-    fn there(&self) -> Result<PathBuf, CliError> {
-        existing(&self.data_dir).map_err(|error| self.refused(&error))
+    fn existing_dir(&self) -> Result<PathBuf, CliError> {
+        existing_ancestor(&self.data_dir).map_err(|error| self.refused(&error))
     }
 
-    fn look(&self) -> Result<Vec<Finding>, CliError> {
+    fn check(&self) -> Result<Vec<Finding>, CliError> {
         check_here(&self.data_dir).map_err(|error| self.refused(&error))
     }
 
     fn refused(&self, error: &std::io::Error) -> CliError {
         CliError::usage(format!("--data-dir {}: {error}", self.data_dir.display()))
     }
+}
+
+fn run_apply(target: &Target, journal: &Path, is_confirmed: bool) -> Result<(), CliError> {
+    let plan = Plan::of(&target.check()?);
+    show(&plan)?;
+    let mut changes: Vec<_> = plan.changes.into_iter().map(|(change, _)| change).collect();
+    changes.retain(|change| matches!(change, Change::Write { .. }));
+    if changes.is_empty() || !(is_confirmed || confirm()?) {
+        return Ok(());
+    }
+
+    let applied = apply(&Host::here(), &changes, journal);
+    report(&applied.map_err(|error| journal_error(journal, &error))?)?;
+    output::line(&format!(
+        "the original values are saved in {}; `millrace tune rollback` or a reboot restores them. \
+         To make the changes permanent, see `millrace tune plan --format sysctl`",
+        journal.display()
+    ))
+}
+
+fn run_verify(
+    target: &Target,
+    journal: &Path,
+    pairs: usize,
+    tries: &[(String, String)],
+    is_confirmed: bool,
+) -> Result<(), CliError> {
+    let mut plan = Plan::of(&target.check()?);
+    plan.changes.extend(tries.iter().map(|(name, value)| (Change::sysctl(name, value), TRIED)));
+    plan.changes.retain(|(change, _)| matches!(change, Change::Write { .. }));
+    show(&plan)?;
+    if plan.changes.is_empty() || !(is_confirmed || confirm()?) {
+        return Ok(());
+    }
+
+    let changes: Vec<_> = plan.changes.into_iter().map(|(change, _)| change).collect();
+    measure_changes(&target.existing_dir()?, &changes, journal, pairs)
+}
+
+fn run_rollback(journal: &Path) -> Result<(), CliError> {
+    let undone =
+        rollback(&Host::here(), journal).map_err(|error| journal_error(journal, &error))?;
+    if undone.is_empty() {
+        return output::line("nothing to roll back");
+    }
+    report(&undone)
 }
 
 fn print_findings(findings: &[Finding], all: bool, output: Output) -> Result<(), CliError> {
@@ -229,6 +240,7 @@ fn print_findings(findings: &[Finding], all: bool, output: Output) -> Result<(),
     let names = ["name", "grade", "found", "wanted", "who", "why"];
     let note = format!("no problems were found in {} checks", findings.len());
     output.rows(&names, rows.collect(), &note)?;
+
     let bad = findings.iter().filter(|finding| finding.grade >= Grade::Warning).count();
     if bad == 0 {
         return Ok(());
@@ -244,12 +256,17 @@ fn print_findings(findings: &[Finding], all: bool, output: Output) -> Result<(),
 
 fn show(plan: &Plan) -> Result<(), CliError> {
     let host = Host::here();
-    let rows = plan.changes.iter().map(|(change, why)| match change {
+    let rows = plan.changes.iter().map(|(change, reason)| match change {
         Change::Write { path, value, .. } => {
-            vec![json!(path), json!(host.choice(path)), json!(value), json!(why)]
+            vec![json!(path), json!(host.choice(path)), json!(value), json!(reason)]
         }
         Change::Unit { key, value } => {
-            vec![json!(format!("{key} in the systemd unit")), Value::Null, json!(value), json!(why)]
+            vec![
+                json!(format!("{key} in the systemd unit")),
+                Value::Null,
+                json!(value),
+                json!(reason),
+            ]
         }
     });
     let names = ["what", "from", "to", "why"];
@@ -257,7 +274,7 @@ fn show(plan: &Plan) -> Result<(), CliError> {
 }
 
 /// Measures each change and prints the results.
-fn prove(
+fn measure_changes(
     directory: &Path,
     changes: &[Change],
     journal: &Path,
@@ -267,22 +284,26 @@ fn prove(
         CliError::refused(error.to_string())
             .hint("run `millrace tune rollback` to restore the original values")
     };
+
     let program = std::env::current_exe().map_err(|error| failed(&error))?;
     let bar = ProgressBar::new((changes.len() * (1 + 2 * pairs)) as u64);
     let measure = || broker_cost(&program, directory, &[], Workload::default());
-    let reported = || {
+    let on_progress = || {
         // An apparent gain is measured a second time, which extends the bar.
         if bar.length() == Some(bar.position()) {
             bar.inc_length(2 * pairs as u64);
         }
         bar.inc(1);
     };
-    let verified = verify(&Host::here(), changes, journal, pairs, measure, reported);
+    let verified = verify(&Host::here(), changes, journal, pairs, measure, on_progress);
     bar.finish_and_clear();
     let (verified, refused) = verified.map_err(|error| failed(&format!("{error:#}")))?;
-    let ratio = |it: Estimate| json!(format!("{:.2} ({:.2} - {:.2})", it.median, it.low, it.high));
-    let rows = verified.iter().map(|it| {
-        let Verified { path, from, to, cpu, wall, verdict } = it;
+
+    let ratio = |ratio: Estimate| {
+        json!(format!("{:.2} ({:.2} - {:.2})", ratio.median, ratio.low, ratio.high))
+    };
+    let rows = verified.iter().map(|change| {
+        let Verified { path, from, to, cpu, wall, verdict } = change;
         vec![json!(path), json!(from), json!(to), ratio(*cpu), ratio(*wall), json!(verdict.name())]
     });
     let names = ["what", "from", "to", "cpu_time_after/before", "time_after/before", "verdict"];
@@ -294,10 +315,11 @@ fn report(applied: &[Applied]) -> Result<(), CliError> {
     for Applied { path, value, refused } in applied {
         match refused {
             None => output::line(&format!("{path}: {value}"))?,
-            Some(why) => output::warn(&format!("{path}: {why}")),
+            Some(reason) => output::warn(&format!("{path}: {reason}")),
         }
     }
-    let refused = applied.iter().filter(|it| it.refused.is_some()).count();
+
+    let refused = applied.iter().filter(|change| change.refused.is_some()).count();
     if refused == 0 {
         return Ok(());
     }
@@ -314,9 +336,11 @@ fn confirm() -> Result<bool, CliError> {
         )
         .hint("use --yes to apply the changes"));
     }
+
     let mut out = std::io::stdout().lock();
-    let requested = write!(out, "apply these changes? [y/N] ").and_then(|()| out.flush());
-    requested.map_err(|error| CliError::output(&error))?;
+    let prompted = write!(out, "apply these changes? [y/N] ").and_then(|()| out.flush());
+    prompted.map_err(|error| CliError::output(&error))?;
+
     let mut response = String::new();
     input.read_line(&mut response).map_err(|error| CliError::usage(error.to_string()))?;
     Ok(["y", "yes"].contains(&response.trim().to_lowercase().as_str()))

@@ -22,6 +22,7 @@ use millrace_client::Client;
 /// A generated password has this many characters.
 const PASSWORD_LENGTH: usize = 26;
 const SALT_LENGTH: usize = 26;
+const ITERATIONS: NonZeroU32 = NonZeroU32::new(ITERATIONS_MIN).expect("the minimum is positive");
 
 const EXAMPLES: &str = "\
 Examples:
@@ -87,40 +88,42 @@ const MECHANISMS: [(i8, Hash, &str); 2] =
 impl Create {
     fn run(self) -> Result<(), CliError> {
         let wanted = Mechanism::from_name(&self.mechanism.to_ascii_uppercase());
-        let known = MECHANISMS.iter().find(|(_, hash, _)| wanted == Some(Mechanism::Scram(*hash)));
-        let Some((mechanism, hash, mechanism_name)) = known else {
-            let what = format!(
+        let entry = MECHANISMS.iter().find(|(_, hash, _)| wanted == Some(Mechanism::Scram(*hash)));
+        let Some((mechanism, hash, mechanism_name)) = entry else {
+            let message = format!(
                 "--mechanism must be SCRAM-SHA-256 or SCRAM-SHA-512, not '{}'",
                 self.mechanism
             );
-            return Err(CliError::usage(what));
+            return Err(CliError::usage(message));
         };
+
         let mut cluster = self.common.connect()?;
-        let (password, is_made) = self.password()?;
+        let (password, is_generated) = self.password()?;
         let salt = random_text(SALT_LENGTH)?.into_bytes();
-        let iterations = NonZeroU32::new(ITERATIONS_MIN).unwrap_or(NonZeroU32::MIN);
-        let salted_password = hash.salted(&password, &salt, iterations);
+        let salted_password = hash.salted(&password, &salt, ITERATIONS);
+
         let request = AlterUserScramCredentialsRequest {
             deletions: Vec::new(),
             upsertions: vec![ScramCredentialUpsertion {
                 name: self.name.clone(),
                 mechanism: *mechanism,
-                iterations: i32::try_from(ITERATIONS_MIN).unwrap_or(i32::MAX),
+                iterations: ITERATIONS.get().cast_signed(),
                 salt: salt.into(),
                 salted_password: salted_password.into(),
             }],
         };
         change(&mut cluster.bootstrap, &request)?;
+
         let name = &self.name;
-        let reported = is_made.then(|| password.reveal());
-        let text = match reported {
+        let generated = if is_generated { Some(password.reveal()) } else { None };
+        let text = match generated {
             Some(password) => format!(
                 "user {name} can log in with {mechanism_name} and the generated password {password}"
             ),
             None => format!("user {name} can log in with {mechanism_name}"),
         };
-        let value = json!({ "user": name, "mechanism": mechanism_name, "password": reported });
-        self.common.output().either(&value, &text)
+        let value = json!({ "user": name, "mechanism": mechanism_name, "password": generated });
+        self.common.output().json_or_text(&value, &text)
     }
 
     /// Returns the password, and whether it was generated.
@@ -143,6 +146,7 @@ fn prompt(name: &str) -> Result<String, CliError> {
     if !terminal.is_term() || !std::io::IsTerminal::is_terminal(&std::io::stdin()) {
         return Ok(String::new());
     }
+
     let read = |question: &str| {
         terminal
             .write_str(question)
@@ -162,13 +166,17 @@ fn random_text(length: usize) -> Result<String, CliError> {
 
 fn change(client: &mut Client, request: &AlterUserScramCredentialsRequest) -> Result<(), CliError> {
     let results = client.call(request)?.results;
-    results.iter().try_for_each(|it| {
-        check(format_args!("user {}", it.user), it.error_code, it.error_message.as_deref())
+    results.iter().try_for_each(|result| {
+        check(
+            format_args!("user {}", result.user),
+            result.error_code,
+            result.error_message.as_deref(),
+        )
     })
 }
 
 /// Returns the credential details of the given users, or of all users.
-fn described(
+fn describe_users(
     client: &mut Client,
     users: Option<Vec<UserName>>,
 ) -> Result<Vec<DescribeUserScramCredentialsResult>, CliError> {
@@ -180,11 +188,11 @@ fn described(
 impl List {
     fn run(self) -> Result<(), CliError> {
         let mut cluster = self.common.connect()?;
-        let users = described(&mut cluster.bootstrap, None)?;
+        let users = describe_users(&mut cluster.bootstrap, None)?;
         let row = |user: DescribeUserScramCredentialsResult| {
             let mechanisms = user.credential_infos.iter().map(|info| {
-                let known = MECHANISMS.iter().find(|(id, ..)| *id == info.mechanism);
-                json!(known.map_or("unknown", |(.., name)| name))
+                let entry = MECHANISMS.iter().find(|(id, ..)| *id == info.mechanism);
+                json!(entry.map_or("unknown", |(.., name)| name))
             });
             vec![json!(user.user), Value::Array(mechanisms.collect())]
         };
@@ -197,28 +205,30 @@ impl Delete {
     fn run(self) -> Result<(), CliError> {
         let mut cluster = self.common.connect()?;
         let mut failures = Failures::default();
-        let mut gone = Vec::new();
+        let mut deleted = Vec::new();
         for name in &self.names {
             match delete(&mut cluster.bootstrap, name) {
-                Ok(()) => gone.push(name.as_str()),
-                Err(error) => failures.keep(error)?,
+                Ok(()) => deleted.push(name.as_str()),
+                Err(error) => failures.record(error)?,
             }
         }
-        if !gone.is_empty() {
-            let text = format!("deleted: {}", gone.join(", "));
-            self.common.output().either(&json!({ "deleted": gone }), &text)?;
+
+        if !deleted.is_empty() {
+            let text = format!("deleted: {}", deleted.join(", "));
+            self.common.output().json_or_text(&json!({ "deleted": deleted }), &text)?;
         }
-        failures.end()
+        failures.into_result()
     }
 }
 
 fn delete(client: &mut Client, name: &str) -> Result<(), CliError> {
     let requested = vec![UserName { name: name.to_owned() }];
-    let known = described(client, Some(requested))?;
-    for user in &known {
+    let users = describe_users(client, Some(requested))?;
+    for user in &users {
         check(format_args!("user {name}"), user.error_code, user.error_message.as_deref())?;
     }
-    let deletions = known
+
+    let deletions = users
         .iter()
         .flat_map(|user| &user.credential_infos)
         .map(|info| ScramCredentialDeletion { name: name.to_owned(), mechanism: info.mechanism });

@@ -1,37 +1,38 @@
 //! Checks the clock source, the CPU governor and NUMA placement.
 
 use crate::disk::Disk;
-use crate::finding::{Change, Finding, Grade, Recommendation, Who};
+use crate::finding::{Change, Finding, Grade, Recommendation, Role};
 use crate::host::Host;
 
 const CLOCKS: &str = "/sys/devices/system/clocksource/clocksource0";
-/// Clocks that a process reads without asking the kernel.
+/// A process reads these clocks without a system call.
 const CLOCKS_GOOD: [&str; 5] =
     ["tsc", "kvm-clock", "arch_sys_counter", "hyperv_clocksource_tsc_page", "riscv_clocksource"];
 
-pub(super) fn look(host: &Host, disk: Option<&Disk>, findings: &mut Vec<Finding>) {
+pub(super) fn check(host: &Host, disk: Option<&Disk>, findings: &mut Vec<Finding>) {
     const CLOCK: Recommendation = Recommendation {
         name: "clock source",
-        wanted: "tsc, or a paravirtual clock",
-        why: "the broker reads the clock in every event loop iteration, and other sources need a system call",
-        who: Who::Root,
+        recommended: "tsc, or a paravirtual clock",
+        reason: "the broker reads the clock in every event loop iteration, and other sources need a system call",
+        role: Role::Root,
     };
     const GOVERNOR: Recommendation = Recommendation {
         name: "CPU governor",
-        wanted: "performance",
-        why: "a CPU that saves power between requests handles the next request slowly",
-        who: Who::Root,
+        recommended: "performance",
+        reason: "a CPU that saves power between requests handles the next request slowly",
+        role: Role::Root,
     };
+
     if let Some(clock) = host.text(&format!("{CLOCKS}/current_clocksource")) {
         let available = host.text(&format!("{CLOCKS}/available_clocksource")).unwrap_or_default();
-        let mut better =
-            CLOCKS_GOOD.iter().filter(|it| available.split(' ').any(|has| has == **it));
-        let change =
-            better.next().map(|it| Change::file(format!("{CLOCKS}/current_clocksource"), it));
+        let better =
+            CLOCKS_GOOD.iter().find(|good| available.split(' ').any(|name| name == **good));
+        let change = better.map(|name| Change::file(format!("{CLOCKS}/current_clocksource"), name));
         let is_good = CLOCKS_GOOD.contains(&clock.as_str());
         let grade = if is_good { Grade::Good } else { Grade::Warning };
-        findings.push(CLOCK.found(clock, grade, change.into_iter().collect()));
+        findings.push(CLOCK.finding(clock, grade, change.into_iter().collect()));
     }
+
     let cpus = host.names("/sys/devices/system/cpu").into_iter();
     let governors = cpus.filter(|name| name.starts_with("cpu")).filter_map(|name| {
         let path = format!("/sys/devices/system/cpu/{name}/cpufreq/scaling_governor");
@@ -41,35 +42,41 @@ pub(super) fn look(host: &Host, disk: Option<&Disk>, findings: &mut Vec<Finding>
     if let Some((first, _)) = governors.first() {
         let slow = governors.iter().filter(|(governor, _)| governor != "performance");
         let slow: Vec<&(String, String)> = slow.collect();
-        let found = slow.first().map_or(first, |(governor, _)| governor);
+        let current = slow.first().map_or(first, |(governor, _)| governor);
         let grade = if slow.is_empty() { Grade::Good } else { Grade::Advice };
         let changes = slow.iter().map(|(_, path)| Change::file(path, "performance")).collect();
-        findings.push(GOVERNOR.found(found, grade, changes));
+        findings.push(GOVERNOR.finding(current, grade, changes));
     }
-    look_at_nodes(host, disk, findings);
+
+    check_numa(host, disk, findings);
 }
 
-/// Memory of one node, and the disk and the network at others.
-fn look_at_nodes(host: &Host, disk: Option<&Disk>, findings: &mut Vec<Finding>) {
+/// Checks that the disk and the first network card are on the same NUMA node.
+fn check_numa(host: &Host, disk: Option<&Disk>, findings: &mut Vec<Finding>) {
     const NODES: Recommendation = Recommendation {
         name: "NUMA",
-        wanted: "disk and network card on the same NUMA node",
-        why: "otherwise all data crosses NUMA nodes; run the shards on the node of the network card",
-        who: Who::User,
+        recommended: "disk and network card on the same NUMA node",
+        reason: "otherwise all data crosses NUMA nodes; run the shards on the node of the network card",
+        role: Role::User,
     };
+
     let nodes = host.names("/sys/devices/system/node").into_iter();
     let count = nodes.filter(|name| name.trim_start_matches("node").parse::<u32>().is_ok()).count();
     if count < 2 {
         return;
     }
+
     let node = |path: String| host.text(&path)?.parse::<i64>().ok().filter(|node| *node >= 0);
-    let of_disk = disk.and_then(|disk| disk.queue.as_ref());
-    let of_disk = of_disk.and_then(|queue| node(format!("{queue}/../device/numa_node")));
+    let queue = disk.and_then(|disk| disk.queue.as_ref());
+    let disk_node = queue.and_then(|queue| node(format!("{queue}/../device/numa_node")));
     let cards = host.names("/sys/class/net").into_iter();
-    let mut of_cards =
+    let mut card_nodes =
         cards.filter_map(|card| node(format!("/sys/class/net/{card}/device/numa_node")));
-    let (Some(of_disk), Some(of_card)) = (of_disk, of_cards.next()) else { return };
-    let grade = if of_disk == of_card { Grade::Good } else { Grade::Advice };
-    let found = format!("disk on node {of_disk}, network card on node {of_card}");
-    findings.push(NODES.found(found, grade, Vec::new()));
+    // Virtual devices have no node.
+    let Some(disk_node) = disk_node else { return };
+    let Some(card_node) = card_nodes.next() else { return };
+
+    let grade = if disk_node == card_node { Grade::Good } else { Grade::Advice };
+    let current = format!("disk on node {disk_node}, network card on node {card_node}");
+    findings.push(NODES.finding(current, grade, Vec::new()));
 }

@@ -4,48 +4,52 @@
 
 use std::collections::BTreeSet;
 
-use super::network::SPREAD_FROM;
-use crate::finding::{Change, Finding, Grade, Recommendation, Who};
+use super::network::MANY_CPUS;
+use crate::finding::{Change, Finding, Grade, Recommendation, Role};
 use crate::host::Host;
 
-/// One queue in each direction, and a line of its own for the card itself.
-const QUEUED_FROM: usize = 3;
+/// A card with queue interrupts has at least one for each direction, and one for the card itself.
+const QUEUE_IRQS_MIN: usize = 3;
 
-pub(super) fn look(host: &Host, findings: &mut Vec<Finding>) {
+pub(super) fn check(host: &Host, findings: &mut Vec<Finding>) {
     const SPREAD: Recommendation = Recommendation {
         name: "interrupts",
-        wanted: "NIC queue interrupts spread over several CPUs",
-        why: "a single CPU processes the incoming packets of all shards",
-        who: Who::Root,
+        recommended: "NIC queue interrupts spread over several CPUs",
+        reason: "a single CPU processes the incoming packets of all shards",
+        role: Role::Root,
     };
+
     let cpus = host.cpus();
-    if cpus < SPREAD_FROM {
+    if cpus < MANY_CPUS {
         return;
     }
     for card in host.names("/sys/class/net") {
-        // Of a virtual card they belong to the device below it.
+        // The interrupts of a virtio card belong to its parent device.
         let directories = ["msi_irqs", "../msi_irqs"];
-        let mut lines =
-            directories.iter().map(|it| host.names(&format!("/sys/class/net/{card}/device/{it}")));
-        let Some(lines) = lines.find(|lines| !lines.is_empty()) else { continue };
-        let at = lines.iter().filter_map(|line| {
-            let cpu = host.text(&format!("/proc/irq/{line}/effective_affinity_list"))?;
-            (!cpu.is_empty()).then_some((line, cpu))
+        let mut irqs = directories
+            .iter()
+            .map(|directory| host.names(&format!("/sys/class/net/{card}/device/{directory}")));
+        let Some(irqs) = irqs.find(|irqs| !irqs.is_empty()) else { continue };
+
+        let affinities = irqs.iter().filter_map(|irq| {
+            let cpu = host.text(&format!("/proc/irq/{irq}/effective_affinity_list"))?;
+            (!cpu.is_empty()).then_some((irq, cpu))
         });
-        let at: Vec<(&String, String)> = at.collect();
-        if at.len() < QUEUED_FROM {
+        let affinities: Vec<(&String, String)> = affinities.collect();
+        if affinities.len() < QUEUE_IRQS_MIN {
             continue;
         }
-        let used: BTreeSet<&String> = at.iter().map(|(_, cpu)| cpu).collect();
-        let (found, grade) = match used.first() {
+
+        let used: BTreeSet<&String> = affinities.iter().map(|(_, cpu)| cpu).collect();
+        let (current, grade) = match used.first() {
             Some(cpu) if used.len() == 1 => {
-                (format!("all {} queues of {card} on CPU {cpu}", at.len()), Grade::Warning)
+                (format!("all {} queues of {card} on CPU {cpu}", affinities.len()), Grade::Warning)
             }
             _ => (format!("{card}: on {} CPUs", used.len()), Grade::Good),
         };
-        let changes = at.iter().enumerate().map(|(index, (line, _))| {
-            Change::file(format!("/proc/irq/{line}/smp_affinity_list"), index % cpus)
+        let changes = affinities.iter().enumerate().map(|(index, (irq, _))| {
+            Change::file(format!("/proc/irq/{irq}/smp_affinity_list"), index % cpus)
         });
-        findings.push(SPREAD.found(found, grade, changes.collect()));
+        findings.push(SPREAD.finding(current, grade, changes.collect()));
     }
 }

@@ -1,136 +1,163 @@
 //! Checks congestion control, connection backlogs and socket buffers.
 
-use crate::finding::{Change, Finding, Grade, Recommendation, Who, bytes_text};
+use crate::finding::{Change, Finding, Grade, Recommendation, Role, bytes_text, sysctl_path};
 use crate::host::{CONGESTION_CONTROL, Host};
 
-/// Connections that may wait to be accepted.
+/// At least this many connections should be able to wait for `accept`.
 const BACKLOG_MIN: u64 = 1024;
 const BACKLOG_WANTED: u64 = 4096;
-/// The most data that one connection may have in flight: 1 Gbit/s over 30 ms.
+/// One connection has this much data in flight at 1 Gbit/s and a round trip of 30 ms.
 const BUFFER_MIN: u64 = 4 << 20;
-/// What the broker asks for, for each connection.
+/// The broker requests a send buffer of this size for each connection.
 const SEND_MIN: u64 = 1 << 20;
-/// Processors from which on one queue of a card keeps one of them busy for all.
-pub(super) const SPREAD_FROM: usize = 4;
+/// With this many CPUs or more, one of them cannot process the packets for all the others.
+pub(super) const MANY_CPUS: usize = 4;
 
-pub(super) fn look(host: &Host, findings: &mut Vec<Finding>) {
+pub(super) fn check(host: &Host, findings: &mut Vec<Finding>) {
+    check_congestion_control(host, findings);
+    check_backlog(host, findings);
+    check_buffers(host, findings);
+    check_window_scaling(host, findings);
+    check_queues(host, findings);
+}
+
+fn check_congestion_control(host: &Host, findings: &mut Vec<Finding>) {
     const CONGESTION: Recommendation = Recommendation {
         name: "congestion control",
-        wanted: "cubic",
-        why: "BBR paces with timers, even on loopback, which costs several times the CPU time per byte",
-        who: Who::Root,
+        recommended: "cubic",
+        reason: "BBR paces with timers, even on loopback, which costs several times the CPU time per byte",
+        role: Role::Root,
     };
+
+    if let Some(control) = host.text(CONGESTION_CONTROL) {
+        let grade = if control.starts_with("bbr") { Grade::Warning } else { Grade::Good };
+        let change = Change::file(CONGESTION_CONTROL, "cubic");
+        findings.push(CONGESTION.finding(control, grade, vec![change]));
+    }
+}
+
+fn check_backlog(host: &Host, findings: &mut Vec<Finding>) {
     const BACKLOG: Recommendation = Recommendation {
         name: "connection backlog",
-        wanted: "1024 or more",
-        why: "when a broker starts, all its clients connect at once",
-        who: Who::Root,
+        recommended: "1024 or more",
+        reason: "when a broker starts, all its clients connect at once",
+        role: Role::Root,
     };
+
+    let mut low = Vec::new();
+    for name in ["net.core.somaxconn", "net.ipv4.tcp_max_syn_backlog"] {
+        if let Some(value) = host.number(&sysctl_path(name))
+            && value < BACKLOG_MIN
+        {
+            low.push((name, value));
+        }
+    }
+
+    let current =
+        low.first().map_or("enough".to_owned(), |(name, value)| format!("{name} {value}"));
+    let grade = if low.is_empty() { Grade::Good } else { Grade::Warning };
+    let changes = low.iter().map(|(name, _)| Change::sysctl(name, BACKLOG_WANTED)).collect();
+    findings.push(BACKLOG.finding(current, grade, changes));
+}
+
+fn check_buffers(host: &Host, findings: &mut Vec<Finding>) {
     const BUFFERS: Recommendation = Recommendation {
         name: "socket buffers",
-        wanted: "a maximum of at least 4 MiB",
-        why: "a distant client can transfer at most one buffer per round trip",
-        who: Who::Root,
+        recommended: "a maximum of at least 4 MiB",
+        reason: "a distant client can transfer at most one buffer per round trip",
+        role: Role::Root,
     };
     const SEND: Recommendation = Recommendation {
         name: "send buffers",
-        wanted: "a maximum of at least 1 MiB",
-        why: "a large fetch response then fits in one send instead of several",
-        who: Who::Root,
+        recommended: "a maximum of at least 1 MiB",
+        reason: "a large fetch response then fits in one send instead of several",
+        role: Role::Root,
     };
-    const CONTROL: &str = "net.ipv4.tcp_congestion_control";
-    if let Some(control) = host.text(CONGESTION_CONTROL) {
-        let grade = if control.starts_with("bbr") { Grade::Warning } else { Grade::Good };
-        findings.push(CONGESTION.found(control, grade, vec![Change::sysctl(CONTROL, "cubic")]));
-    }
-    let limits = ["net.core.somaxconn", "net.ipv4.tcp_max_syn_backlog"].map(|name| {
-        let value = host.number(&format!("/proc/sys/{}", name.replace('.', "/")));
-        (name, value.unwrap_or(u64::MAX))
-    });
-    let low: Vec<_> = limits.iter().filter(|(_, value)| *value < BACKLOG_MIN).collect();
-    let found = low.first().map_or("enough".to_owned(), |(name, value)| format!("{name} {value}"));
-    let grade = if low.is_empty() { Grade::Good } else { Grade::Warning };
-    let changes = low.iter().map(|(name, _)| Change::sysctl(name, BACKLOG_WANTED)).collect();
-    findings.push(BACKLOG.found(found, grade, changes));
-    let mut least = u64::MAX;
+
+    let mut smallest_max = u64::MAX;
     let mut changes = Vec::new();
     for name in ["tcp_rmem", "tcp_wmem"] {
         let Some(text) = host.text(&format!("/proc/sys/net/ipv4/{name}")) else { continue };
-        let sizes: Vec<u64> = text.split_whitespace().filter_map(|it| it.parse().ok()).collect();
-        let &[low, first, most] = &sizes[..] else { continue };
-        least = least.min(most);
-        if most < BUFFER_MIN {
-            let value = format!("{low}\t{first}\t{BUFFER_MIN}");
+        let sizes: Vec<u64> =
+            text.split_whitespace().filter_map(|size| size.parse().ok()).collect();
+        let &[min, initial, max] = &sizes[..] else { continue };
+        smallest_max = smallest_max.min(max);
+        if max < BUFFER_MIN {
+            let value = format!("{min}\t{initial}\t{BUFFER_MIN}");
             changes.push(Change::sysctl(&format!("net.ipv4.{name}"), value));
         }
     }
-    if least < u64::MAX {
+    if smallest_max < u64::MAX {
         let grade = if changes.is_empty() { Grade::Good } else { Grade::Advice };
-        findings.push(BUFFERS.found(bytes_text(least), grade, changes));
+        findings.push(BUFFERS.finding(bytes_text(smallest_max), grade, changes));
     }
+
     if let Some(bytes) = host.number("/proc/sys/net/core/wmem_max") {
         let grade = if bytes < SEND_MIN { Grade::Advice } else { Grade::Good };
         let change = Change::sysctl("net.core.wmem_max", BUFFER_MIN);
-        findings.push(SEND.found(bytes_text(bytes), grade, vec![change]));
+        findings.push(SEND.finding(bytes_text(bytes), grade, vec![change]));
     }
-    look_at_windows(host, findings);
-    look_at_queues(host, findings);
 }
 
-fn look_at_windows(host: &Host, findings: &mut Vec<Finding>) {
+fn check_window_scaling(host: &Host, findings: &mut Vec<Finding>) {
     const SCALING: Recommendation = Recommendation {
         name: "window scaling",
-        wanted: "on",
-        why: "without window scaling, a client can transfer at most 64 KiB per round trip",
-        who: Who::Root,
+        recommended: "on",
+        reason: "without window scaling, a client can transfer at most 64 KiB per round trip",
+        role: Role::Root,
     };
+
     if let Some(scaling) = host.number("/proc/sys/net/ipv4/tcp_window_scaling") {
-        let (found, grade) =
+        let (current, grade) =
             if scaling == 0 { ("off", Grade::Warning) } else { ("on", Grade::Good) };
-        findings.push(SCALING.found(
-            found,
+        findings.push(SCALING.finding(
+            current,
             grade,
             vec![Change::sysctl("net.ipv4.tcp_window_scaling", 1)],
         ));
     }
 }
 
-/// A card with one queue interrupts one processor for all.
-fn look_at_queues(host: &Host, findings: &mut Vec<Finding>) {
+/// Finds the cards that have a single receive queue and no packet steering.
+fn check_queues(host: &Host, findings: &mut Vec<Finding>) {
     const QUEUES: Recommendation = Recommendation {
         name: "receive queues",
-        wanted: "several queues, or receive packet steering (RPS)",
-        why: "a single CPU processes the incoming packets of all shards",
-        who: Who::Root,
+        recommended: "several queues, or receive packet steering (RPS)",
+        reason: "a single CPU processes the incoming packets of all shards",
+        role: Role::Root,
     };
+
     let cpus = host.cpus();
-    let mut lone = Vec::new();
+    let mut unsteered = Vec::new();
     for card in host.names("/sys/class/net") {
         let queues = host.names(&format!("/sys/class/net/{card}/queues")).into_iter();
-        let mut received = queues.filter(|queue| queue.starts_with("rx-"));
-        let (Some(first), None) = (received.next(), received.next()) else { continue };
-        let spread = format!("/sys/class/net/{card}/queues/{first}/rps_cpus");
-        let is_alone =
-            host.text(&spread).is_some_and(|mask| mask.chars().all(|it| "0,".contains(it)));
-        if host.has(&format!("/sys/class/net/{card}/device")) && is_alone {
-            lone.push((card, spread));
+        let rx_queues: Vec<_> = queues.filter(|queue| queue.starts_with("rx-")).collect();
+        let [queue] = rx_queues.as_slice() else { continue };
+        let rps_path = format!("/sys/class/net/{card}/queues/{queue}/rps_cpus");
+        let is_rps_off =
+            host.text(&rps_path).is_some_and(|mask| mask.chars().all(|c| "0,".contains(c)));
+        if host.has(&format!("/sys/class/net/{card}/device")) && is_rps_off {
+            unsteered.push((card, rps_path));
         }
     }
-    if cpus < SPREAD_FROM || lone.is_empty() {
+
+    if cpus < MANY_CPUS || unsteered.is_empty() {
         return;
     }
-    let found = format!("{} has one queue", lone[0].0);
-    let changes = lone.into_iter().map(|(_, path)| Change::file(path, cpu_mask(cpus))).collect();
-    findings.push(QUEUES.found(found, Grade::Advice, changes));
+    let current = format!("{} has one queue", unsteered[0].0);
+    let changes =
+        unsteered.into_iter().map(|(_, path)| Change::file(path, cpu_mask(cpus))).collect();
+    findings.push(QUEUES.finding(current, Grade::Advice, changes));
 }
 
-/// The first processors as the kernel writes a set of them: hexadecimal, 32 to a word.
+/// Formats the set of the first `count` CPUs as the kernel does: in hexadecimal words of 32 bits.
 fn cpu_mask(count: usize) -> String {
-    let word = |count: usize| if count >= 32 { u32::MAX } else { (1 << count) - 1 };
-    let (full, rest) = (count / 32, count % 32);
-    let first = (rest > 0).then(|| format!("{:x}", word(rest)));
-    let others = std::iter::repeat_n(format!("{:08x}", word(32)), full);
-    first.into_iter().chain(others).collect::<Vec<_>>().join(",")
+    let mut words = vec!["ffffffff".to_owned(); count / 32];
+    let rest = count % 32;
+    if rest > 0 {
+        words.insert(0, format!("{:x}", (1_u32 << rest) - 1));
+    }
+    words.join(",")
 }
 
 #[cfg(test)]
@@ -138,7 +165,7 @@ mod tests {
     use super::cpu_mask;
 
     #[test]
-    fn sets_of_processors_are_written_in_words() {
+    fn cpu_masks_have_32_bit_words() {
         let masks = [1, 4, 32, 36].map(cpu_mask);
         assert_eq!(masks, ["1", "f", "ffffffff", "f,ffffffff"]);
     }

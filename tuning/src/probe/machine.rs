@@ -9,7 +9,7 @@ use crc_fast::CrcAlgorithm::Crc32Iscsi;
 use millrace_bench::stats::median;
 use serde::{Deserialize, Serialize};
 
-/// Memory that is taken, copied and summed at a time: more than caches hold.
+/// The size of the memory to allocate, copy and checksum. It exceeds the CPU's caches.
 const BYTES: usize = 64 << 20;
 const ROUNDS: usize = 5;
 const WAKE_UPS: usize = 2_000;
@@ -30,19 +30,21 @@ pub struct MachineSpeed {
 pub(super) fn measure() -> MachineSpeed {
     let rate = |step: &mut dyn FnMut()| {
         let rates = (0..ROUNDS).map(|_| {
-            let begun = Instant::now();
+            let started = Instant::now();
             step();
-            BYTES as f64 / begun.elapsed().as_secs_f64()
+            BYTES as f64 / started.elapsed().as_secs_f64()
         });
         median(&rates.collect::<Vec<_>>())
     };
+
     let new_pages = rate(&mut || {
         let mut memory = vec![0_u8; BYTES];
-        for at in (0..BYTES).step_by(millrace_uring::sys::page_bytes()) {
-            memory[at] = 1;
+        for page_start in (0..BYTES).step_by(millrace_uring::sys::page_bytes()) {
+            memory[page_start] = 1;
         }
         black_box(&memory);
     });
+
     let from = vec![1_u8; BYTES];
     let mut to = vec![2_u8; BYTES];
     let copy = rate(&mut || black_box(&mut to).copy_from_slice(black_box(&from)));
@@ -52,22 +54,24 @@ pub(super) fn measure() -> MachineSpeed {
     MachineSpeed { new_pages, copy, checksum, wake_up_us: wake_up_us().unwrap_or_default() }
 }
 
-/// Half of what a byte takes there and back again, each end asleep until it comes.
+/// Returns half the median round trip of a byte between two threads that sleep until it arrives.
 fn wake_up_us() -> std::io::Result<f64> {
-    let (mut here, mut there) = UnixStream::pair()?;
-    let other = std::thread::spawn(move || {
+    let (mut near, mut far) = UnixStream::pair()?;
+    let echo = std::thread::spawn(move || {
         let mut byte = [0];
-        while there.read_exact(&mut byte).is_ok() && there.write_all(&byte).is_ok() {}
+        while far.read_exact(&mut byte).is_ok() && far.write_all(&byte).is_ok() {}
     });
+
     let mut times = Vec::new();
     let mut byte = [0];
     for _ in 0..WAKE_UPS {
-        let begun = Instant::now();
-        here.write_all(&byte)?;
-        here.read_exact(&mut byte)?;
-        times.push(begun.elapsed().as_secs_f64() * 1e6 / 2.0);
+        let started = Instant::now();
+        near.write_all(&byte)?;
+        near.read_exact(&mut byte)?;
+        times.push(started.elapsed().as_secs_f64() * 1e6 / 2.0);
     }
-    drop(here);
-    let _ = other.join();
+
+    drop(near);
+    let _ = echo.join();
     Ok(median(&times))
 }

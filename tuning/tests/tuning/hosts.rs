@@ -50,11 +50,11 @@ const GOOD: &[(&str, &str)] = &[
 ];
 
 fn host(changed: &[(&str, &str)]) -> (TempDir, Host) {
-    let root = tempfile::tempdir().expect("a folder");
+    let root = tempfile::tempdir().expect("a directory");
     let host = Host::at(root.path());
     for (path, text) in GOOD.iter().chain(changed) {
         let path = host.path(path);
-        fs::create_dir_all(path.parent().expect("below the root")).expect("a folder");
+        fs::create_dir_all(path.parent().expect("below the root")).expect("a directory");
         fs::write(path, text).expect("a file");
     }
     (root, host)
@@ -62,34 +62,36 @@ fn host(changed: &[(&str, &str)]) -> (TempDir, Host) {
 
 const SPACE: Space = Space { total: 1 << 40, free: 1 << 39, files_free: Some(1 << 26) };
 
-fn found_with(host: &Host, has_uring: bool, space: Space) -> Vec<Finding> {
-    let kernel = Kernel { has_uring, why: "as it was tried".to_owned() };
+fn problems_with(host: &Host, has_uring: bool, space: Space) -> Vec<Finding> {
+    let kernel = Kernel { has_uring, reason: "as it was tried".to_owned() };
     let findings = check(host, Path::new("/var/lib/millrace/data"), &kernel, Some(space));
     findings.into_iter().filter(|finding| finding.grade > Grade::Good).collect()
 }
 
-fn found(host: &Host) -> Vec<Finding> {
-    found_with(host, true, SPACE)
+fn problems(host: &Host) -> Vec<Finding> {
+    problems_with(host, true, SPACE)
 }
 
 #[test]
-fn there_is_nothing_to_say_about_a_good_host_and_much_was_looked_at() {
+fn healthy_host_passes_all_checks() {
     let (_root, host) = host(&[]);
-    assert_eq!(found(&host), []);
-    let kernel = Kernel { has_uring: true, why: String::new() };
+    assert_eq!(problems(&host), []);
+
+    let kernel = Kernel { has_uring: true, reason: String::new() };
     let all = check(&host, Path::new("/var/lib/millrace/data"), &kernel, Some(SPACE));
     assert!(all.len() >= 20, "{} things were looked at", all.len());
 }
 
 #[test]
-fn each_fault_is_found_alone_and_by_its_name() {
+fn each_fault_causes_exactly_its_finding() {
     const CPU: &str = "/sys/fs/cgroup/system.slice/cpu.max";
     const MEMORY: &str = "/sys/fs/cgroup/system.slice/millrace.service/memory.max";
     const THROTTLE: &str = "/sys/fs/cgroup/blkio/blkio.throttle.write_bps_device";
     const CLOCK: &str = "/sys/devices/system/clocksource/clocksource0/current_clocksource";
-    let on = |options: &str| format!("30 22 259:3 / /var/lib/millrace rw - {options}\n");
-    let unsafe_mount = on("ext4 /dev/nvme0n1p3 rw,barrier=0");
-    let (in_memory, shared) = (on("tmpfs tmpfs rw"), on("nfs4 store:/ rw"));
+    let mount = |options: &str| format!("30 22 259:3 / /var/lib/millrace rw - {options}\n");
+    let unsafe_mount = mount("ext4 /dev/nvme0n1p3 rw,barrier=0");
+    let in_memory = mount("tmpfs tmpfs rw");
+    let shared = mount("nfs4 store:/ rw");
     let faults: &[(&str, Grade, &str, &str)] = &[
         ("dirty limit", Grade::Warning, "/proc/sys/vm/dirty_bytes", "33554432"),
         ("background writing", Grade::Warning, "/proc/sys/vm/dirty_writeback_centisecs", "0"),
@@ -118,35 +120,39 @@ fn each_fault_is_found_alone_and_by_its_name() {
         ),
         ("swap", Grade::Advice, "/proc/meminfo", "MemTotal: 32768000 kB\nSwapTotal: 999 kB\n"),
     ];
+
     for (name, grade, path, text) in faults {
         let (_root, host) = host(&[(path, text)]);
-        let found: Vec<_> = found(&host).iter().map(|it| (it.name, it.grade)).collect();
-        assert_eq!(found, [(*name, *grade)], "{path}: {text}");
+        let problems: Vec<_> =
+            problems(&host).iter().map(|finding| (finding.name, finding.grade)).collect();
+        assert_eq!(problems, [(*name, *grade)], "{path}: {text}");
     }
 }
 
 #[test]
-fn limits_of_older_control_groups_count_as_well() {
+fn cgroup_v1_limits_are_reported() {
     let groups = [
         ("/proc/self/cgroup", "4:memory:/docker/1f\n1:cpu,cpuacct:/docker/1f\n0::/\n"),
         ("/sys/fs/cgroup/cpu/cpu.cfs_quota_us", "-1"),
         ("/sys/fs/cgroup/cpu/cpu.cfs_period_us", "100000"),
         ("/sys/fs/cgroup/memory/memory.limit_in_bytes", "9223372036854771712"),
     ];
-    assert_eq!(found(&host(&groups).1), []);
+    assert_eq!(problems(&host(&groups).1), []);
+
     let limits = [
         ("/sys/fs/cgroup/cpu/docker/1f/cpu.cfs_quota_us", "50000"),
         ("/sys/fs/cgroup/cpu/docker/1f/cpu.cfs_period_us", "100000"),
         ("/sys/fs/cgroup/memory/docker/1f/memory.limit_in_bytes", "536870912"),
     ];
     let (_root, limited) = host(&[&groups[..], &limits[..]].concat());
-    let found: Vec<_> = found(&limited).into_iter().map(|it| (it.name, it.found)).collect();
+    let problems: Vec<_> =
+        problems(&limited).into_iter().map(|finding| (finding.name, finding.found)).collect();
     let expected = [("CPU quota", "0.50 CPUs"), ("memory limit", "512 MiB")];
-    assert_eq!(found, expected.map(|(name, found)| (name, found.to_owned())));
+    assert_eq!(problems, expected.map(|(name, current)| (name, current.to_owned())));
 }
 
 #[test]
-fn a_card_that_interrupts_one_processor_for_all_its_queues_is_found() {
+fn interrupts_on_a_single_cpu_are_reported() {
     let card: Vec<(String, String)> = (0..4)
         .flat_map(|index| {
             [
@@ -157,29 +163,37 @@ fn a_card_that_interrupts_one_processor_for_all_its_queues_is_found() {
         })
         .collect();
     let card: Vec<(&str, &str)> = card.iter().map(|(path, text)| (&**path, &**text)).collect();
+
     let (_root, lone) = host(&card);
-    let findings = found(&lone);
+    let findings = problems(&lone);
     assert_eq!((findings.len(), findings[0].name), (1, "interrupts"));
     assert_eq!(findings[0].changes[3], Change::file("/proc/irq/43/smp_affinity_list", 3));
+
     let spread = [card, vec![("/proc/irq/41/effective_affinity_list", "1")]].concat();
-    assert_eq!(found(&host(&spread).1), []);
+    assert_eq!(problems(&host(&spread).1), []);
 }
 
 #[test]
-fn what_only_trying_tells_is_told_with_its_cause() {
+fn probed_problems_are_reported_with_their_cause() {
     let (_root, filtered) = host(&[("/proc/self/status", "Seccomp:\t2\n")]);
-    let findings = found_with(&filtered, false, SPACE);
+    let findings = problems_with(&filtered, false, SPACE);
     assert_eq!((findings.len(), findings[0].name), (1, "io_uring"));
     assert!(findings[0].found.contains("seccomp") && findings[0].changes.is_empty());
+
     let (_root, off) = host(&[("/proc/sys/kernel/io_uring_disabled", "2\n")]);
-    let findings = found_with(&off, false, SPACE);
+    let findings = problems_with(&off, false, SPACE);
     assert_eq!(findings[0].changes, [Change::sysctl("kernel.io_uring_disabled", 0)]);
+
     let full = Space { free: 100 << 20, ..SPACE };
-    let findings = found_with(&host(&[]).1, true, full);
-    assert!(findings.iter().any(|it| it.name == "free space" && it.grade == Grade::Fault));
+    let findings = problems_with(&host(&[]).1, true, full);
+    assert!(
+        findings
+            .iter()
+            .any(|finding| finding.name == "free space" && finding.grade == Grade::Fault)
+    );
 }
 
-/// What is chosen in each file of the kernel's.
+/// Returns the value of each kernel file.
 fn state(host: &Host) -> BTreeMap<String, Option<String>> {
     GOOD.iter().map(|(path, _)| ((*path).to_owned(), host.choice(path))).collect()
 }
@@ -193,42 +207,47 @@ const POOR: &[(&str, &str)] = &[
 ];
 
 #[test]
-fn what_is_applied_helps_and_is_taken_back_wherever_it_ended() {
+fn apply_fixes_findings_and_rolls_back_after_any_crash() {
     let (root, host) = host(POOR);
     let journal = root.path().join("lib/tuning.json");
     let before = state(&host);
-    let plan = Plan::of(&found(&host));
+    let plan = Plan::of(&problems(&host));
     let changes: Vec<Change> = plan.changes.iter().map(|(change, _)| change.clone()).collect();
     assert_eq!(changes.len(), 4, "{changes:?}");
     let writes = changes.iter().filter(|change| matches!(change, Change::Write { .. })).count();
-    // It may die before any of the writes, or behind each of them.
+
+    // The process may crash before the first write, or after any of them.
     for done in 0..=writes {
         let applied = apply(&host, &changes, &journal).expect("a journal");
-        assert!(applied.len() == writes && applied.iter().all(|it| it.refused.is_none()));
-        let names: Vec<_> = found(&host).iter().map(|it| it.name).collect();
+        assert!(applied.len() == writes && applied.iter().all(|change| change.refused.is_none()));
+        let names: Vec<_> = problems(&host).iter().map(|finding| finding.name).collect();
         assert_eq!(names, ["open files"], "that is for the unit");
-        for it in &applied[done..] {
-            let was = before[&it.path].as_deref().expect("it was there");
-            fs::write(host.path(&it.path), was).expect("written");
+
+        for change in &applied[done..] {
+            let original = before[&change.path].as_deref().expect("it was there");
+            fs::write(host.path(&change.path), original).expect("written");
         }
         rollback(&host, &journal).expect("taken back");
         assert_eq!(state(&host), before, "after {done} writes");
         assert!(!journal.exists());
     }
+
     assert_eq!(rollback(&host, &journal).expect("nothing to do"), []);
 }
 
 #[test]
-fn a_second_apply_remembers_what_was_there_first() {
+fn second_apply_keeps_the_original_values() {
     let (root, host) = host(POOR);
     let journal = root.path().join("tuning.json");
     let before = state(&host);
+
     for value in [100, 200] {
         let change = Change::sysctl("net.core.somaxconn", value);
         apply(&host, &[change], &journal).expect("a journal");
     }
     rollback(&host, &journal).expect("taken back");
     assert_eq!(state(&host), before);
+
     fs::write(&journal, "{").expect("written");
     let change = Change::sysctl("net.core.somaxconn", 1);
     assert!(apply(&host, &[change], &journal).is_err(), "nothing is changed without a journal");
@@ -236,14 +255,15 @@ fn a_second_apply_remembers_what_was_there_first() {
 }
 
 #[test]
-fn a_plan_is_written_for_each_place_where_it_can_be_kept() {
+fn plan_renders_in_every_form() {
     let (_root, host) = host(POOR);
-    let plan = Plan::of(&found(&host));
+    let plan = Plan::of(&problems(&host));
     let lines = |form| {
-        let text = plan.written(form);
+        let text = plan.render(form);
         let lines = text.lines().filter(|line| !line.starts_with('#')).map(str::to_owned);
         lines.collect::<Vec<_>>()
     };
+
     let sysctl = lines(Form::Sysctl);
     assert_eq!(sysctl, ["vm.dirty_bytes = 4294967296", "net.ipv4.tcp_congestion_control = cubic"]);
     assert_eq!(lines(Form::Tmpfiles), ["w /sys/dev/block/259:3/queue/scheduler - - - - none"]);
@@ -252,7 +272,7 @@ fn a_plan_is_written_for_each_place_where_it_can_be_kept() {
 }
 
 #[test]
-fn the_disks_below_a_volume_are_looked_at_and_one_that_is_gone_holds_no_rollback_up() {
+fn disks_below_a_volume_are_checked_and_rollback_skips_removed_ones() {
     const SCHEDULER: &str = "/sys/class/block/sdb/queue/scheduler";
     let (root, host) = host(&[
         ("/sys/dev/block/259:3/slaves/md0", ""),
@@ -262,8 +282,10 @@ fn the_disks_below_a_volume_are_looked_at_and_one_that_is_gone_holds_no_rollback
         ("/sys/class/block/sda/queue/scheduler", "[none] bfq"),
         (SCHEDULER, "none [bfq]"),
     ]);
-    let changes: Vec<Change> = found(&host).into_iter().flat_map(|it| it.changes).collect();
+    let changes: Vec<Change> =
+        problems(&host).into_iter().flat_map(|finding| finding.changes).collect();
     assert_eq!(changes, [Change::file(SCHEDULER, "none")]);
+
     let journal = root.path().join("journal");
     apply(&host, &changes, &journal).expect("applied");
     fs::remove_dir_all(host.path("/sys/class/block/sdb")).expect("removed");
@@ -272,20 +294,22 @@ fn the_disks_below_a_volume_are_looked_at_and_one_that_is_gone_holds_no_rollback
 }
 
 #[test]
-fn the_congestion_control_that_was_tried_is_not_left_allowed() {
+fn rollback_restores_the_allowed_congestion_controls() {
     const ALLOWED: &str = "/proc/sys/net/ipv4/tcp_allowed_congestion_control";
     let (root, host) =
         host(&[("/proc/sys/net/ipv4/tcp_congestion_control", "bbr"), (ALLOWED, "reno bbr")]);
-    let changes: Vec<Change> = found(&host).into_iter().flat_map(|it| it.changes).collect();
+    let changes: Vec<Change> =
+        problems(&host).into_iter().flat_map(|finding| finding.changes).collect();
+
     let journal = root.path().join("journal");
     apply(&host, &changes, &journal).expect("applied");
-    // As the kernel does.
+    // The kernel adds the new default to the list.
     fs::write(host.path(ALLOWED), "reno bbr cubic").expect("written");
     rollback(&host, &journal).expect("rolled back");
     assert_eq!(host.text(ALLOWED).as_deref(), Some("reno bbr"));
 }
 
-/// Hosts on which people have seen a broker's tuner fail, or say nothing.
+/// These hosts are from bug reports in which another tuner failed or missed a problem.
 mod reported {
     use super::*;
 
@@ -297,36 +321,36 @@ mod reported {
         ("/sys/devices/system/cpu/cpu3/online", "1"),
     ];
 
-    fn named(changed: &[(&str, &str)]) -> Vec<(&'static str, Vec<Change>)> {
+    fn problems_on_four_cpus(changed: &[(&str, &str)]) -> Vec<(&'static str, Vec<Change>)> {
         let (_root, host) = host(&[&FOUR_CPUS[..], changed].concat());
-        found(&host).into_iter().map(|it| (it.name, it.changes)).collect()
+        problems(&host).into_iter().map(|finding| (finding.name, finding.changes)).collect()
     }
 
     /// <https://github.com/redpanda-data/redpanda/issues/10838>
     #[test]
-    fn a_device_lists_no_interrupts() {
+    fn device_without_interrupts_is_ignored() {
         let (_root, host) = host(&FOUR_CPUS);
-        fs::create_dir_all(host.path("/sys/class/net/eth0/device/msi_irqs")).expect("a folder");
-        assert_eq!(found(&host), []);
+        fs::create_dir_all(host.path("/sys/class/net/eth0/device/msi_irqs")).expect("a directory");
+        assert_eq!(problems(&host), []);
     }
 
     /// <https://github.com/redpanda-data/redpanda/issues/22856>
     #[test]
-    fn bridges_and_the_ends_of_containers_are_no_cards() {
+    fn bridges_and_veth_devices_are_ignored() {
         let card = "/sys/class/net/eth0/queues/rx-0/rps_cpus";
-        let found = named(&[
+        let problems = problems_on_four_cpus(&[
             ("/sys/class/net/bonding_masters", ""),
             ("/sys/class/net/veth5421a81/queues/rx-0/rps_cpus", "0"),
             ("/sys/class/net/br-5ce485394f2d/queues/rx-0/rps_cpus", "0"),
             ("/sys/class/net/eth0/device/vendor", "0x1414"),
             (card, "0"),
         ]);
-        assert_eq!(found, [("receive queues", vec![Change::file(card, "f")])]);
+        assert_eq!(problems, [("receive queues", vec![Change::file(card, "f")])]);
     }
 
     /// <https://github.com/redpanda-data/redpanda/issues/6809>
     #[test]
-    fn the_data_lies_on_a_partition_of_a_disk_of_xen() {
+    fn xen_partition_uses_the_queue_of_its_disk() {
         let (_root, host) = host(&[
             ("/proc/self/mountinfo", "22 1 202:1 / / rw - ext4 /dev/xvda1 rw"),
             ("/sys/devices/vbd-768/block/xvda/xvda1/partition", "1"),
@@ -334,54 +358,57 @@ mod reported {
         ]);
         let partition = host.path("/sys/devices/vbd-768/block/xvda/xvda1");
         std::os::unix::fs::symlink(partition, host.path("/sys/dev/block/202:1")).expect("a link");
-        let changes: Vec<Change> = found(&host).into_iter().flat_map(|it| it.changes).collect();
+
+        let changes: Vec<Change> =
+            problems(&host).into_iter().flat_map(|finding| finding.changes).collect();
         assert_eq!(changes, [Change::file("/sys/dev/block/202:1/../queue/scheduler", "none")]);
     }
 
     /// <https://github.com/redpanda-data/redpanda/issues/308>
     #[test]
-    fn a_container_has_a_volume_whose_device_it_does_not_see() {
+    fn volume_with_a_hidden_device_causes_no_finding() {
         let mounts = "900 800 0:90 / / rw - overlay overlay rw\n\
                       901 900 259:9 /pvc-1 /var/lib/millrace/data rw - ext4 /dev/nvme1n1 rw";
-        assert_eq!(named(&[("/proc/self/mountinfo", mounts)]), []);
+        assert_eq!(problems_on_four_cpus(&[("/proc/self/mountinfo", mounts)]), []);
     }
 
     /// <https://github.com/redpanda-data/redpanda/issues/6446>
     #[test]
     fn the_clocks_of_arm_and_of_azure_are_good() {
         for clock in ["arch_sys_counter", "hyperv_clocksource_tsc_page"] {
-            assert_eq!(named(&[(CLOCK, clock), (CLOCKS, clock)]), [], "{clock}");
+            assert_eq!(problems_on_four_cpus(&[(CLOCK, clock), (CLOCKS, clock)]), [], "{clock}");
         }
     }
 
     /// <https://github.com/redpanda-data/redpanda/issues/7403>
     #[test]
-    fn a_clock_that_the_machine_does_not_have_is_not_asked_for() {
+    fn unavailable_clock_is_not_recommended() {
         assert_eq!(
-            named(&[(CLOCK, "xen"), (CLOCKS, "xen hpet acpi_pm")]),
+            problems_on_four_cpus(&[(CLOCK, "xen"), (CLOCKS, "xen hpet acpi_pm")]),
             [("clock source", vec![])]
         );
     }
 
     /// <https://github.com/camunda/camunda/issues/6038>: no space left on a disk that is a fifth full.
     #[test]
-    fn a_disk_has_room_and_no_inodes() {
+    fn lack_of_inodes_is_reported() {
         let (_root, host) = host(&[]);
         let grades = |files_free| {
-            let found = found_with(&host, true, Space { files_free, ..SPACE });
-            found.iter().map(|it| (it.name, it.grade)).collect::<Vec<_>>()
+            let problems = problems_with(&host, true, Space { files_free, ..SPACE });
+            problems.iter().map(|finding| (finding.name, finding.grade)).collect::<Vec<_>>()
         };
+
         assert_eq!(grades(Some(3)), [("free inodes", Grade::Fault)]);
         assert_eq!(grades(Some(9_000)), [("free inodes", Grade::Warning)]);
         assert_eq!(grades(None), []);
     }
 
-    /// KAFKA-9648: connections without it stay slow for as long as they last.
+    /// KAFKA-9648: a connection without window scaling stays slow until it is closed.
     #[test]
-    fn windows_are_not_scaled() {
-        let found = named(&[("/proc/sys/net/ipv4/tcp_window_scaling", "0")]);
+    fn disabled_window_scaling_is_reported() {
+        let problems = problems_on_four_cpus(&[("/proc/sys/net/ipv4/tcp_window_scaling", "0")]);
         assert_eq!(
-            found,
+            problems,
             [("window scaling", vec![Change::sysctl("net.ipv4.tcp_window_scaling", 1)])]
         );
     }

@@ -11,7 +11,7 @@ const KNOBS: [(&str, &[&str]); 4] = [
     ("receive", &["small", "large", "huge"]),
 ];
 
-/// What each value costs, over the default.
+/// The cost of each value, relative to the default.
 type Costs = [&'static [f64]; 4];
 
 const WORKLOADS: [(&str, Costs); 6] = [
@@ -23,17 +23,19 @@ const WORKLOADS: [(&str, Costs); 6] = [
     ("all of it", [&[0.70, 0.78, 0.9], &[0.90], &[1.2, 0.88, 0.95], &[1.2, 0.94, 0.86]]),
 ];
 
-/// Without noise. Two settings that are no default together cost a little more than each alone.
+/// Returns the cost without noise. Changing several settings has a small extra cost.
 fn cost(costs: &Costs, settings: &[String]) -> f64 {
-    let mut all = 1.0;
+    let mut total = 1.0;
     for ((name, values), costs) in KNOBS.iter().zip(costs) {
-        let set = settings.iter().rev().find_map(|it| it.strip_prefix(name)?.strip_prefix('='));
-        let at = set.and_then(|set| values.iter().position(|value| *value == set));
-        all *= at.map_or(1.0, |at| costs[at]);
+        let set =
+            settings.iter().rev().find_map(|setting| setting.strip_prefix(name)?.strip_prefix('='));
+        let index = set.and_then(|set| values.iter().position(|value| *value == set));
+        total *= index.map_or(1.0, |index| costs[index]);
     }
-    if settings.len() > 1 { all * 1.01 } else { all }
+    if settings.len() > 1 { total * 1.01 } else { total }
 }
 
+/// Returns the lowest cost of any combination, and the number of combinations.
 fn best(costs: &Costs) -> (f64, usize) {
     let mut all = vec![Vec::new()];
     for (name, values) in KNOBS {
@@ -45,6 +47,7 @@ fn best(costs: &Costs) -> (f64, usize) {
         let with: Vec<Vec<String>> = with.collect();
         all.extend(with);
     }
+
     let least = all.iter().map(|settings| cost(costs, settings)).fold(f64::INFINITY, f64::min);
     (least, all.len())
 }
@@ -56,21 +59,22 @@ fn knobs() -> [Knob; 4] {
     })
 }
 
-/// A machine that measures up to four parts in a hundred up or down, and one time in thirty far too much.
+/// Returns a measurement with up to 4 % of noise, and a large outlier one time in thirty.
 fn machine(costs: &Costs, mut noise: u64) -> impl FnMut(&[String]) -> anyhow::Result<f64> {
     move |settings| {
         noise = noise.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         let parts = u32::try_from((noise >> 33) % 801).expect("below 801");
-        let corrupted = if (noise >> 48).is_multiple_of(30) { 1.4 } else { 1.0 };
-        Ok(cost(costs, settings) * corrupted * (0.96 + f64::from(parts) / 10_000.0))
+        let outlier = if (noise >> 48).is_multiple_of(30) { 1.4 } else { 1.0 };
+        Ok(cost(costs, settings) * outlier * (0.96 + f64::from(parts) / 10_000.0))
     }
 }
 
 #[test]
-fn all_combinations_tell_the_best_one_and_how_far_the_defaults_are_from_it() {
+fn exhaustive_search_finds_the_best_combination_and_its_gain() {
     let costs = &WORKLOADS[5].1;
     let nothing = search(&[], machine(costs, 1)).expect("nothing to measure");
     let graded = grade(&knobs(), &nothing, machine(costs, 1)).expect("all of it can be measured");
+
     let (least, combinations) = best(costs);
     assert_eq!(graded.combinations, combinations);
     assert!(cost(costs, &graded.best) < least * 1.03, "{graded:?}");
@@ -78,47 +82,52 @@ fn all_combinations_tell_the_best_one_and_how_far_the_defaults_are_from_it() {
 }
 
 #[test]
-fn it_comes_near_to_the_best_of_all_combinations_on_a_noisy_machine() {
+fn search_approaches_the_optimum_despite_noise() {
     let knobs = knobs();
     for seed in 1..=10_u64 {
         for (workload, costs) in &WORKLOADS {
-            let found = search(&knobs, machine(costs, seed));
-            let found = found.expect("all of it can be measured");
-            let (reached, (best, _)) = (cost(costs, &found.settings), best(costs));
-            let reported = format!("{workload}, seed {seed}: {:?} costs {reached}", found.settings);
-            assert!(best / reached >= 0.97, "{reported}, the best {best}");
-            assert!(reached <= 1.0, "{reported}: the defaults are better");
-            assert!(found.measured <= 96, "{} measurements", found.measured);
+            let result = search(&knobs, machine(costs, seed));
+            let result = result.expect("all of it can be measured");
+
+            let reached = cost(costs, &result.settings);
+            let (best, _) = best(costs);
+            let context = format!("{workload}, seed {seed}: {:?} costs {reached}", result.settings);
+            assert!(best / reached >= 0.97, "{context}, the best {best}");
+            assert!(reached <= 1.0, "{context}: the defaults are better");
+            assert!(result.measured <= 96, "{} measurements", result.measured);
         }
     }
 }
 
 #[test]
-fn a_setting_that_only_makes_a_bad_one_harmless_does_not_spoil_the_choice() {
-    // With epoll no receive buffer counts, and two of them are dear without it.
+fn search_is_not_misled_by_a_setting_that_masks_a_bad_one() {
+    // With epoll the receive buffer has no effect. Without it, two of its values are expensive.
     let costs: Costs = [&[1.2, 1.3, 1.4], &[1.15], &[1.0, 0.85, 1.0], &[2.5, 2.5, 1.0]];
     for seed in 1..=10 {
         let mut measure = machine(&costs, seed);
-        let found = search(&knobs(), |settings| {
-            let is_epoll = settings.iter().any(|it| it == "backend=epoll");
-            let counting = settings.iter().filter(|it| !is_epoll || !it.starts_with("receive"));
-            measure(&counting.cloned().collect::<Vec<String>>())
+        let result = search(&knobs(), |settings| {
+            let is_epoll = settings.iter().any(|setting| setting == "backend=epoll");
+            let effective =
+                settings.iter().filter(|setting| !is_epoll || !setting.starts_with("receive"));
+            measure(&effective.cloned().collect::<Vec<String>>())
         });
-        let settings = found.expect("all of it can be measured").settings;
+
+        let settings = result.expect("all of it can be measured").settings;
         assert!(cost(&costs, &settings) < 0.88, "seed {seed}: {settings:?}");
     }
 }
 
 #[test]
-fn what_brings_nothing_is_left_at_its_default() {
+fn ineffective_setting_keeps_its_default() {
     let knobs = [Knob { name: "send", values: vec!["small".to_owned(), "large".to_owned()] }];
     let mut requested: BTreeMap<Vec<String>, usize> = BTreeMap::new();
-    let found = search(&knobs, |settings| {
+    let result = search(&knobs, |settings| {
         *requested.entry(settings.to_vec()).or_default() += 1;
         Ok(1.0)
     });
-    let found = found.expect("all of it can be measured");
-    assert!(found.settings.is_empty() && !found.steps[0].is_kept);
-    assert_eq!(requested.values().sum::<usize>(), found.measured);
+    let result = result.expect("all of it can be measured");
+
+    assert!(result.settings.is_empty() && !result.steps[0].is_kept);
+    assert_eq!(requested.values().sum::<usize>(), result.measured);
     assert!(search(&knobs, |_| anyhow::bail!("the broker did not start")).is_err());
 }

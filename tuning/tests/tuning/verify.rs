@@ -6,11 +6,11 @@ use std::fs;
 
 use millrace_tuning::{Change, Cost, Host, Verdict, rollback, verify};
 
-/// xorshift64*: noise that is the same every time.
+/// A deterministic xorshift64* generator.
 struct Noise(u64);
 
 impl Noise {
-    /// About 1, by a tenth to either side.
+    /// Returns a factor between 0.9 and 1.1.
     fn factor(&mut self) -> f64 {
         self.0 ^= self.0 >> 12;
         self.0 ^= self.0 << 25;
@@ -21,32 +21,36 @@ impl Noise {
 }
 
 #[test]
-fn help_is_told_from_harm_and_from_nothing_ten_times_of_ten() {
+fn verdicts_are_correct_despite_noise() {
     const NAMES: [&str; 3] = ["vm.helps", "vm.harms", "vm.nothing"];
     let changes = NAMES.map(|name| Change::sysctl(name, 1));
     for seed in 1..=10 {
-        let root = tempfile::tempdir().expect("a folder");
+        let root = tempfile::tempdir().expect("a directory");
         let host = Host::at(root.path());
-        fs::create_dir_all(host.path("/proc/sys/vm")).expect("a folder");
+        fs::create_dir_all(host.path("/proc/sys/vm")).expect("a directory");
         let paths = NAMES.map(|name| format!("/proc/sys/{}", name.replace('.', "/")));
         for path in &paths {
             fs::write(host.path(path), "7").expect("a file");
         }
+
         let journal = root.path().join("tuning.json");
         let mut noise = Noise(0x9e37_79b9_7f4a_7c15_u64.wrapping_mul(seed));
-        let mut done = 0;
+        let mut runs = 0;
         let measure = || {
             let is_on = |path: &String| host.number(path) == Some(1);
             let cpu = if is_on(&paths[0]) { 80.0 } else { 100.0 };
             let wall = if is_on(&paths[1]) { 60.0 } else { 50.0 };
             Ok(Cost { cpu: cpu * noise.factor(), wall: wall * noise.factor() })
         };
-        let verified = verify(&host, &changes, &journal, 12, measure, || done += 1);
+
+        let verified = verify(&host, &changes, &journal, 12, measure, || runs += 1);
         let (verified, _) = verified.expect("measured");
-        assert!([4, 5, 6].map(|rounds| changes.len() + rounds * 2 * 12).contains(&done), "{done}");
-        let verdicts: Vec<Verdict> = verified.iter().map(|it| it.verdict).collect();
+        assert!([4, 5, 6].map(|rounds| changes.len() + rounds * 2 * 12).contains(&runs), "{runs}");
+
+        let verdicts: Vec<Verdict> = verified.iter().map(|change| change.verdict).collect();
         let expected = [Verdict::Helps, Verdict::Harms, Verdict::Nothing];
         assert_eq!(verdicts, expected, "seed {seed}: {verified:?}");
+
         let kept = paths.each_ref().map(|path| host.number(path));
         assert_eq!(kept, [Some(1), Some(7), Some(7)], "only what helps stays");
         rollback(&host, &journal).expect("taken back");
@@ -56,16 +60,19 @@ fn help_is_told_from_harm_and_from_nothing_ten_times_of_ten() {
 
 #[test]
 fn a_useless_change_is_not_kept_for_some_lucky_pairs() {
-    let root = tempfile::tempdir().expect("a folder");
-    let (host, path) = (Host::at(root.path()), "/proc/sys/net/core/somaxconn");
-    fs::create_dir_all(host.path("/proc/sys/net/core")).expect("a folder");
+    let root = tempfile::tempdir().expect("a directory");
+    let host = Host::at(root.path());
+    let path = "/proc/sys/net/core/somaxconn";
+    fs::create_dir_all(host.path("/proc/sys/net/core")).expect("a directory");
     fs::write(host.path(path), "4096").expect("a file");
+
     let mut count = 0;
     let measure = || {
         count += 1;
         let is_lucky = count <= 25 && fs::read_to_string(host.path(path))?.trim() == "8192";
         Ok(Cost { cpu: 1.0, wall: if is_lucky { 0.95 } else { 1.0 } })
     };
+
     let changes = [Change::sysctl("net.core.somaxconn", "8192")];
     let verified = verify(&host, &changes, &root.path().join("journal"), 12, measure, || ());
     assert_eq!(verified.expect("it is measured").0[0].verdict, Verdict::Nothing);
@@ -73,16 +80,18 @@ fn a_useless_change_is_not_kept_for_some_lucky_pairs() {
 
 #[test]
 fn a_change_that_is_refused_is_named_and_the_others_are_measured() {
-    let root = tempfile::tempdir().expect("a folder");
+    let root = tempfile::tempdir().expect("a directory");
     let host = Host::at(root.path());
-    fs::create_dir_all(host.path("/proc/sys/vm")).expect("a folder");
-    // It can be read, and not even root can write it.
+    fs::create_dir_all(host.path("/proc/sys/vm")).expect("a directory");
+    // This file can be read, but not even root can write it.
     std::os::unix::fs::symlink("/proc/version", host.path("/proc/sys/vm/fixed")).expect("a link");
     fs::write(host.path("/proc/sys/vm/free"), "7").expect("a file");
+
     let changes = ["vm.fixed", "vm.free"].map(|name| Change::sysctl(name, 1));
     let measure = || Ok(Cost { cpu: 1.0, wall: 1.0 });
     let verified = verify(&host, &changes, &root.path().join("journal"), 5, measure, || ());
     let (verified, refused) = verified.expect("measured");
+
     assert_eq!((verified.len(), refused.len()), (1, 1));
     assert!(verified[0].path.ends_with("free") && refused[0].path.ends_with("fixed"));
 }

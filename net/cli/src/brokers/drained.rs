@@ -25,10 +25,11 @@ pub(super) fn update(
     let before = read(cluster).unwrap_or_default();
     let mut after = before.clone();
     change(&mut after);
+
     if after != before
         && let Err(error) = write(cluster, &after)
     {
-        output::warn(&format!("{SETTING} was not updated: {}", error.what()));
+        output::warn(&format!("{SETTING} was not updated: {}", error.message()));
     }
     before
 }
@@ -48,8 +49,13 @@ fn read(cluster: &mut Cluster) -> Result<BTreeSet<i32>, CliError> {
         configuration_keys: Some(vec![SETTING.to_owned()]),
     };
     let request = DescribeConfigsRequest { resources: vec![resource], ..Default::default() };
-    let configs = cluster.bootstrap.call(&request)?.results.into_iter().flat_map(|it| it.configs);
-    let value = configs.filter(|it| it.name == SETTING).find_map(|it| it.value).unwrap_or_default();
+    let configs =
+        cluster.bootstrap.call(&request)?.results.into_iter().flat_map(|result| result.configs);
+
+    let value = configs
+        .filter(|config| config.name == SETTING)
+        .find_map(|config| config.value)
+        .unwrap_or_default();
     Ok(value.split(',').filter_map(|id| id.trim().parse().ok()).collect())
 }
 
@@ -70,7 +76,7 @@ pub(super) fn set_list(
     let config = AlterableConfig {
         name: name.to_owned(),
         config_operation: if list.is_empty() { DELETE } else { SET },
-        value: (!list.is_empty()).then(|| list.join(",")),
+        value: if list.is_empty() { None } else { Some(list.join(",")) },
     };
     let resource = AlterConfigsResource {
         resource_type: ResourceType::Broker.id(),
@@ -79,7 +85,10 @@ pub(super) fn set_list(
     };
     let request =
         IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: false };
-    let place = broker.map_or_else(|| "the cluster".to_owned(), |id| format!("broker {id}"));
+
+    let subject = broker.map_or_else(|| "the cluster".to_owned(), |id| format!("broker {id}"));
     let responses = client.call(&request)?.responses;
-    responses.iter().try_for_each(|it| check(&place, it.error_code, it.error_message.as_deref()))
+    responses.iter().try_for_each(|response| {
+        check(&subject, response.error_code, response.error_message.as_deref())
+    })
 }

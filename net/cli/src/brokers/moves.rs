@@ -15,7 +15,7 @@ use super::throttle::Throttle;
 use super::usage::Sizes;
 use crate::cluster::{Cluster, is_same_node};
 use crate::error::{CliError, Failures, check};
-use crate::outage::persist;
+use crate::outage::retry_for;
 use crate::output;
 use crate::partition::{elect, move_json};
 use crate::progress::Progress;
@@ -69,13 +69,15 @@ impl Execution {
         if !self.execute {
             return if moves.is_empty() { Ok(()) } else { output.not_executed() };
         }
+
         let throttle = self.throttle.map(|rate| Throttle::set(cluster, moves, rate)).transpose()?;
         let own: BTreeSet<_> = moves.iter().map(Move::key).collect();
         let is_awaited = |key: &TopicPartition| wait == Wait::All || own.contains(key);
-        let mut result = submit(cluster, moves, |it| Some(it.to.clone())).map(|()| 0);
+        let mut result = submit(cluster, moves, |planned| Some(planned.to.clone())).map(|()| 0);
         if result.is_ok() && wait != Wait::None {
             result = await_end(cluster, moves.len(), is_awaited);
         }
+
         if let Some(throttle) = throttle {
             if list(cluster).is_ok_and(|moving| !moving.keys().any(|key| own.contains(key))) {
                 throttle.restore(cluster)?;
@@ -85,18 +87,20 @@ impl Execution {
                 );
             }
         }
+
         let count = result?;
         if wait == Wait::None {
             return output.note("`millrace partition moves` shows the progress");
         }
+
         verify(cluster, moves)?;
         // Elect the preferred leaders now instead of waiting for the controller's periodic check.
-        elect::request(cluster, (wait == Wait::Own).then_some(own), false)?;
+        let partitions = if wait == Wait::Own { Some(own) } else { None };
+        elect::request(cluster, partitions, false)?;
         if count > 0 {
-            output.note(&format!("{count} of {count} partitions moved"))
-        } else {
-            Ok(())
+            output.note(&format!("{count} of {count} partitions moved"))?;
         }
+        Ok(())
     }
 }
 
@@ -107,11 +111,14 @@ pub(crate) fn submit(
     target: impl Fn(&Move) -> Option<Vec<i32>>,
 ) -> Result<(), CliError> {
     let mut failures = Failures::default();
-    for part in moves.chunks(MOVES_MAX) {
-        let partitions = part.iter().map(|it| {
+    for chunk in moves.chunks(MOVES_MAX) {
+        let partitions = chunk.iter().map(|planned| {
             (
-                it.from.topic.clone(),
-                ReassignablePartition { partition_index: it.from.partition, replicas: target(it) },
+                planned.from.topic.clone(),
+                ReassignablePartition {
+                    partition_index: planned.from.partition,
+                    replicas: target(planned),
+                },
             )
         });
         let response = cluster.bootstrap.call(&AlterPartitionReassignmentsRequest {
@@ -122,15 +129,16 @@ pub(crate) fn submit(
                 .collect(),
         })?;
         check("partition reassignment", response.error_code, response.error_message.as_deref())?;
+
         for topic in response.responses {
-            for it in topic.partitions {
-                let place = format!("{}-{}", topic.name, it.partition_index);
-                check(place, it.error_code, it.error_message.as_deref())
-                    .or_else(|error| failures.keep(error))?;
+            for partition in topic.partitions {
+                let subject = format!("{}-{}", topic.name, partition.partition_index);
+                check(subject, partition.error_code, partition.error_message.as_deref())
+                    .or_else(|error| failures.record(error))?;
             }
         }
     }
-    failures.end()
+    failures.into_result()
 }
 
 /// Waits until the chosen reassignments have ended. Returns their number, which is at least `count`.
@@ -139,24 +147,28 @@ pub(crate) fn await_end(
     mut count: usize,
     is_awaited: impl Fn(&TopicPartition) -> bool,
 ) -> Result<usize, CliError> {
-    let (mut progress, mut measured_at) = (Progress::new(), Instant::now());
+    let mut progress = Progress::new();
+    let mut measured_at = Instant::now();
     loop {
-        let mut left = in_flight(cluster)?;
-        left.retain(|key, _| is_awaited(key));
-        count = count.max(left.len());
-        let text = format!("{} of {count} partitions moved", count - left.len());
-        if left.is_empty() {
+        let mut pending = in_flight(cluster)?;
+        pending.retain(|key, _| is_awaited(key));
+        count = count.max(pending.len());
+        let text = format!("{} of {count} partitions moved", count - pending.len());
+        if pending.is_empty() {
             return Ok(count);
         }
+
         if measured_at.elapsed() >= SIZE_INTERVAL {
-            let sizes = Sizes::of(cluster, left.keys());
-            let bytes: Option<u64> = left
+            let sizes = Sizes::of(cluster, pending.keys());
+            let bytes: Option<u64> = pending
                 .values()
-                .map(|it| sizes.copied(it).map(|(copied, total)| total - copied))
+                .map(|reassignment| {
+                    sizes.copied(reassignment).map(|(copied, total)| total - copied)
+                })
                 .sum();
             let bytes =
-                bytes.map_or("an unknown amount".to_owned(), |it| HumanBytes(it).to_string());
-            let mut targets = left.values().flat_map(|it| &it.to);
+                bytes.map_or("an unknown amount".to_owned(), |bytes| HumanBytes(bytes).to_string());
+            let mut targets = pending.values().flat_map(|reassignment| &reassignment.to);
             let down = targets.find(|id| !cluster.brokers().contains_key(id));
             let down = down.map(|id| format!("; broker {id} is down")).unwrap_or_default();
             progress.show(&format!("{text}, {bytes} left to copy{down}"));
@@ -168,22 +180,19 @@ pub(crate) fn await_end(
 
 /// Fails unless the ended moves have taken effect. Partitions that were deleted are ignored.
 fn verify(cluster: &mut Cluster, moves: &[Move]) -> Result<(), CliError> {
-    let topics: BTreeSet<_> = moves.iter().map(|it| it.from.topic.clone()).collect();
-    let (topics, started) = (Vec::from_iter(topics), Instant::now());
+    let topics: BTreeSet<_> = moves.iter().map(|planned| planned.from.topic.clone()).collect();
+    let topics = Vec::from_iter(topics);
+    let started = Instant::now();
     loop {
-        let now = flatten(cluster.metadata(Some(&topics))?.topics);
-        let is_undone = |it: &&Move| {
-            let Some(now) = now.get(&it.key()) else { return false };
-            let has = |ids: &[i32], id: &i32| ids.iter().any(|other| is_same_node(*other, *id));
-            it.from
-                .replicas
-                .iter()
-                .chain(&it.to)
-                .any(|id| has(&now.replica_nodes, id) != has(&it.to, id))
-        };
-        let Some((topic, index)) = moves.iter().find(is_undone).map(Move::key) else {
+        let partitions = flatten(cluster.metadata(Some(&topics))?.topics);
+        let unapplied = moves.iter().find(|planned| {
+            let state = partitions.get(&planned.key());
+            state.is_some_and(|state| !is_applied(planned, &state.replica_nodes))
+        });
+        let Some((topic, index)) = unapplied.map(Move::key) else {
             return Ok(());
         };
+
         if started.elapsed() > METADATA_LAG_MAX {
             return Err(CliError::refused(format!(
                 "the move of {topic}-{index} was cancelled or replaced by another"
@@ -193,9 +202,16 @@ fn verify(cluster: &mut Cluster, moves: &[Move]) -> Result<(), CliError> {
     }
 }
 
+/// Whether `replicas` has all targets of the move, and none of the brokers that the move removes.
+fn is_applied(planned: &Move, replicas: &[i32]) -> bool {
+    let contains = |ids: &[i32], id: i32| ids.iter().any(|other| is_same_node(*other, id));
+    let mut involved = planned.from.replicas.iter().chain(&planned.to).copied();
+    involved.all(|id| contains(replicas, id) == contains(&planned.to, id))
+}
+
 /// Like [`list`], but waits for a controller and reconnects.
 pub(crate) fn in_flight(cluster: &mut Cluster) -> Result<BTreeMap<TopicPartition, Move>, CliError> {
-    persist(OUTAGE_TIME_MAX, || cluster.running().and_then(|_| list(cluster)))
+    retry_for(OUTAGE_TIME_MAX, || cluster.running().and_then(|_| list(cluster)))
 }
 
 /// Returns the reassignments in progress.
@@ -204,14 +220,21 @@ pub(crate) fn list(cluster: &mut Cluster) -> Result<BTreeMap<TopicPartition, Mov
         .bootstrap
         .call(&ListPartitionReassignmentsRequest { timeout_ms: TIMEOUT_MS, topics: None })?;
     check("partition reassignment", response.error_code, response.error_message.as_deref())?;
-    let each = response.topics.iter().flat_map(|topic| {
-        topic.partitions.iter().map(|it| {
-            let without =
-                |ids: &[i32]| it.replicas.iter().copied().filter(|id| !ids.contains(id)).collect();
-            let (topic, partition) = (topic.name.clone(), it.partition_index);
-            let from = Placed { topic, partition, replicas: without(&it.adding_replicas) };
-            Move { from, to: without(&it.removing_replicas) }
-        })
-    });
-    Ok(each.map(|it| (it.key(), it)).collect())
+
+    let mut moves = BTreeMap::new();
+    for topic in &response.topics {
+        for partition in &topic.partitions {
+            let replicas_without = |ids: &[i32]| {
+                partition.replicas.iter().copied().filter(|id| !ids.contains(id)).collect()
+            };
+            let from = Placed {
+                topic: topic.name.clone(),
+                partition: partition.partition_index,
+                replicas: replicas_without(&partition.adding_replicas),
+            };
+            let reassignment = Move { from, to: replicas_without(&partition.removing_replicas) };
+            moves.insert(reassignment.key(), reassignment);
+        }
+    }
+    Ok(moves)
 }

@@ -56,12 +56,13 @@ impl Move {
 /// A leader is never removed. Out-of-sync replicas are removed first, then those that add no rack.
 pub(crate) fn replicate(
     hosts: &[Host],
-    placed: &[Placed],
+    assignments: &[Placed],
     chosen: &Partitions,
     factor: usize,
 ) -> Option<Vec<Move>> {
-    let (mut plan, mut moves) = (Plan::new(hosts, placed, 1), Vec::new());
-    for from in placed {
+    let mut plan = Plan::new(hosts, assignments, 1);
+    let mut moves = Vec::new();
+    for from in assignments {
         let Some(state) = chosen.get(&(from.topic.clone(), from.partition)) else { continue };
         let mut to = from.replicas.clone();
         while to.len() < factor {
@@ -69,16 +70,18 @@ pub(crate) fn replicate(
             plan.add(id);
             to.push(id);
         }
+
         while to.len() > factor {
             let without =
                 |id: i32| to.iter().copied().filter(|other| *other != id).collect::<Vec<_>>();
             let rank = |id: &i32| {
-                (!state.isr_nodes.contains(id), plan.racks_of(&without(*id)), plan.counts.get(id))
+                (!state.isr_nodes.contains(id), plan.rack_count(&without(*id)), plan.counts.get(id))
             };
             let id = to.iter().copied().filter(|id| *id != state.leader_id).max_by_key(rank)?;
             plan.counts.entry(id).and_modify(|count| *count -= 1);
             to = without(id);
         }
+
         if to != from.replicas {
             moves.push(Move { from: from.clone(), to });
         }
@@ -88,44 +91,57 @@ pub(crate) fn replicate(
 
 /// Evens out replicas and leaders. Each partition gets at least `replicas_min` replicas if there
 /// are enough hosts.
-pub fn balance(hosts: &[Host], placed: &[Placed], replicas_min: usize) -> Vec<Move> {
-    let mut plan = Plan::new(hosts, placed, replicas_min);
+pub fn balance(hosts: &[Host], assignments: &[Placed], replicas_min: usize) -> Vec<Move> {
+    let mut plan = Plan::new(hosts, assignments, replicas_min);
     plan.even_replicas();
     plan.even_leaders();
-    plan.moves(placed)
+    plan.moves(assignments)
 }
 
 /// Moves the replicas of `broker` to `hosts`, which must not include it.
-pub fn drain(hosts: &[Host], placed: &[Placed], broker: i32) -> Vec<Move> {
-    let mut moves = Plan::new(hosts, placed, 1).moves(placed);
-    moves.retain(|it| it.from.replicas.contains(&broker));
+pub fn drain(hosts: &[Host], assignments: &[Placed], broker: i32) -> Vec<Move> {
+    let mut moves = Plan::new(hosts, assignments, 1).moves(assignments);
+    moves.retain(|planned| planned.from.replicas.contains(&broker));
     moves
+}
+
+/// The move of one replica to another host.
+struct Shift {
+    /// The index in `Plan::targets`.
+    partition: usize,
+    /// The position in the partition's replica list.
+    position: usize,
+    to: i32,
 }
 
 struct Plan<'a> {
     racks: BTreeMap<i32, Option<&'a str>>,
     /// The number of replicas on each host that is up.
     counts: BTreeMap<i32, usize>,
+    /// The planned replicas of each partition, in the order of the assignments.
     targets: Vec<Vec<i32>>,
 }
 
 impl<'a> Plan<'a> {
     /// Keeps existing replicas where possible, and places missing ones on the least loaded hosts.
-    fn new(hosts: &'a [Host], placed: &[Placed], replicas_min: usize) -> Self {
+    fn new(hosts: &'a [Host], assignments: &[Placed], replicas_min: usize) -> Self {
         let racks: BTreeMap<i32, Option<&str>> =
             hosts.iter().map(|host| (host.id, host.rack.as_deref())).collect();
         let counts = hosts.iter().filter(|host| host.is_up).map(|host| (host.id, 0)).collect();
         let mut plan = Self { racks, counts, targets: Vec::new() };
-        for it in placed {
-            let staying = it.replicas.iter().copied().filter(|id| plan.racks.contains_key(id));
+
+        for assignment in assignments {
+            let staying =
+                assignment.replicas.iter().copied().filter(|id| plan.racks.contains_key(id));
             let staying: Vec<i32> = staying.collect();
             for id in &staying {
                 plan.add(*id);
             }
             plan.targets.push(staying);
         }
-        for (index, it) in placed.iter().enumerate() {
-            let wanted = it.replicas.len().max(replicas_min);
+
+        for (index, assignment) in assignments.iter().enumerate() {
+            let wanted = assignment.replicas.len().max(replicas_min);
             while plan.targets[index].len() < wanted
                 && let Some(id) = plan.emptiest(&plan.targets[index])
             {
@@ -143,16 +159,18 @@ impl<'a> Plan<'a> {
     /// Chooses the host for another replica. It prefers a rack without a replica, then the least
     /// loaded host.
     fn emptiest(&self, replicas: &[i32]) -> Option<i32> {
-        let used: BTreeSet<_> = replicas.iter().filter_map(|id| *self.racks.get(id)?).collect();
-        let free = self.counts.iter().filter(|(id, _)| !replicas.contains(id));
+        let used_racks: BTreeSet<_> =
+            replicas.iter().filter_map(|id| *self.racks.get(id)?).collect();
+        let candidates = self.counts.iter().filter(|(id, _)| !replicas.contains(id));
         let rank = |(id, count): &(&i32, &usize)| {
-            let is_used = self.racks.get(id).copied().flatten().is_some_and(|it| used.contains(it));
+            let is_used =
+                self.racks.get(id).copied().flatten().is_some_and(|rack| used_racks.contains(rack));
             (is_used, **count, **id)
         };
-        free.min_by_key(rank).map(|(id, _)| *id)
+        candidates.min_by_key(rank).map(|(id, _)| *id)
     }
 
-    fn racks_of(&self, replicas: &[i32]) -> usize {
+    fn rack_count(&self, replicas: &[i32]) -> usize {
         let racks = replicas.iter().map(|id| self.racks.get(id).copied().flatten());
         racks.collect::<BTreeSet<_>>().len()
     }
@@ -160,31 +178,32 @@ impl<'a> Plan<'a> {
     /// Moves one replica at a time to the least loaded host, until the counts differ by at most
     /// one.
     fn even_replicas(&mut self) {
-        while let Some((index, place, to)) = self.next_shift() {
-            let from = std::mem::replace(&mut self.targets[index][place], to);
+        while let Some(Shift { partition, position, to }) = self.next_shift() {
+            let from = std::mem::replace(&mut self.targets[partition][position], to);
             *self.counts.entry(from).or_default() -= 1;
             self.add(to);
         }
     }
 
-    /// Returns the next replica to move: its partition, its position in the replica list, and the
-    /// new host.
-    fn next_shift(&self) -> Option<(usize, usize, i32)> {
-        let (least, empty) = self.counts.iter().map(|(id, count)| (*count, *id)).min()?;
+    /// Finds a replica for the least loaded host, and tries the most loaded hosts first.
+    fn next_shift(&self) -> Option<Shift> {
+        let (least, to) = self.counts.iter().map(|(id, count)| (*count, *id)).min()?;
         let fuller = self.counts.iter().filter(|(_, count)| **count > least + 1);
         let mut fuller: Vec<(usize, i32)> = fuller.map(|(id, count)| (*count, *id)).collect();
         fuller.sort_unstable();
-        fuller.into_iter().rev().find_map(|(_, full)| {
-            let fits = |target: &Vec<i32>| {
-                let place = target.iter().position(|id| *id == full)?;
-                let mut moved = target.clone();
-                moved[place] = empty;
-                let is_spread = self.racks_of(&moved) >= self.racks_of(target);
-                (is_spread && !target.contains(&empty)).then_some(place)
-            };
-            let mut found = self.targets.iter().enumerate();
-            found.find_map(|(index, target)| Some((index, fits(target)?, empty)))
-        })
+
+        for (_, from) in fuller.into_iter().rev() {
+            for (partition, target) in self.targets.iter().enumerate() {
+                let Some(position) = target.iter().position(|id| *id == from) else { continue };
+                let mut shifted = target.clone();
+                shifted[position] = to;
+                let keeps_racks = self.rack_count(&shifted) >= self.rack_count(target);
+                if keeps_racks && !target.contains(&to) {
+                    return Some(Shift { partition, position, to });
+                }
+            }
+        }
+        None
     }
 
     /// Reorders replica lists so that the hosts are the preferred leader about equally often.
@@ -193,27 +212,44 @@ impl<'a> Plan<'a> {
         for first in self.targets.iter().filter_map(|target| target.first()) {
             leads.entry(*first).and_modify(|count| *count += 1);
         }
+
         let mut has_changed = true;
-        while std::mem::take(&mut has_changed) {
+        while has_changed {
+            has_changed = false;
             for target in &mut self.targets {
-                let count = |id: &i32| leads.get(id).copied().unwrap_or(0);
-                let up = (0..target.len()).filter(|at| leads.contains_key(&target[*at]));
-                let least = up.min_by_key(|at| (count(&target[*at]), *at));
-                let Some(at) = least.filter(|at| count(&target[0]) > count(&target[*at]) + 1)
-                else {
+                let leads_at = |position: usize| leads.get(&target[position]).copied().unwrap_or(0);
+                let best = (0..target.len())
+                    .filter(|position| leads.contains_key(&target[*position]))
+                    .min_by_key(|position| (leads_at(*position), *position));
+                // There is no candidate if all of the partition's hosts are down.
+                let Some(best) = best else { continue };
+                if leads_at(0) <= leads_at(best) + 1 {
                     continue;
-                };
+                }
+
                 *leads.entry(target[0]).or_default() -= 1;
-                *leads.entry(target[at]).or_default() += 1;
-                target.swap(0, at);
+                *leads.entry(target[best]).or_default() += 1;
+                target.swap(0, best);
                 has_changed = true;
             }
         }
     }
 
-    fn moves(self, placed: &[Placed]) -> Vec<Move> {
-        let each = placed.iter().zip(self.targets);
-        let changed = each.filter(|(from, to)| from.replicas != *to && !to.is_empty());
+    /// Asserts that the count of each host matches the planned replicas.
+    fn check_invariants(&self) {
+        for (host, count) in &self.counts {
+            debug_assert_eq!(
+                *count,
+                self.targets.iter().flatten().filter(|id| *id == host).count()
+            );
+        }
+    }
+
+    fn moves(self, assignments: &[Placed]) -> Vec<Move> {
+        self.check_invariants();
+
+        let pairs = assignments.iter().zip(self.targets);
+        let changed = pairs.filter(|(from, to)| from.replicas != *to && !to.is_empty());
         changed.map(|(from, to)| Move { from: from.clone(), to }).collect()
     }
 }
@@ -231,60 +267,64 @@ mod tests {
         racks.iter().map(host).collect()
     }
 
-    fn placed(replicas: &[&[i32]]) -> Vec<Placed> {
-        let one = |(partition, replicas): (i32, &&[i32])| Placed {
+    fn assignments(replicas: &[&[i32]]) -> Vec<Placed> {
+        let assignment = |(partition, replicas): (i32, &&[i32])| Placed {
             topic: "t".to_owned(),
             partition,
             replicas: replicas.to_vec(),
         };
-        (0..).zip(replicas).map(one).collect()
+        (0..).zip(replicas).map(assignment).collect()
     }
 
     /// Counts the replicas and preferred leaderships of each broker after the moves.
-    fn after(placed: &[Placed], moves: &[Move]) -> BTreeMap<i32, (usize, usize)> {
+    fn after(assignments: &[Placed], moves: &[Move]) -> BTreeMap<i32, (usize, usize)> {
         let mut counts: BTreeMap<i32, (usize, usize)> = BTreeMap::new();
-        for it in placed {
-            let moved = moves.iter().find(|one| one.from == *it).map(|one| &one.to);
-            for (place, id) in moved.unwrap_or(&it.replicas).iter().enumerate() {
-                let count = counts.entry(*id).or_default();
-                (count.0, count.1) = (count.0 + 1, count.1 + usize::from(place == 0));
+        for assignment in assignments {
+            let planned = moves.iter().find(|planned| planned.from == *assignment);
+            let replicas = planned.map_or(&assignment.replicas, |planned| &planned.to);
+            for (position, id) in replicas.iter().enumerate() {
+                let (replica_count, leader_count) = counts.entry(*id).or_default();
+                *replica_count += 1;
+                *leader_count += usize::from(position == 0);
             }
         }
         counts
     }
 
     #[test]
-    fn new_brokers_get_their_share_and_a_second_look_finds_nothing() {
+    fn balance_fills_new_brokers_and_is_idempotent() {
         let hosts = hosts(&[(1, None), (2, None), (3, None)]);
-        let before = placed(&[&[1][..]; 9]);
+        let before = assignments(&[&[1][..]; 9]);
         let moves = balance(&hosts, &before, 1);
         assert_eq!(moves.len(), 6, "{moves:?}");
         assert!(after(&before, &moves).values().all(|count| *count == (3, 3)));
+
         let moves = balance(&hosts, &before, 3);
         assert!(after(&before, &moves).values().all(|count| *count == (9, 3)), "{moves:?}");
-        let done: Vec<Placed> = moves.iter().fold(before, |mut all, one| {
-            let at = all.iter().position(|it| *it == one.from).expect("it was there");
-            all[at].replicas.clone_from(&one.to);
-            all
-        });
-        assert_eq!(balance(&hosts, &done, 3), []);
+
+        let mut balanced = before;
+        for planned in moves {
+            let assignment = balanced.iter_mut().find(|assignment| **assignment == planned.from);
+            assignment.unwrap().replicas = planned.to;
+        }
+        assert_eq!(balance(&hosts, &balanced, 3), []);
     }
 
     #[test]
     fn replicas_stay_in_as_many_racks() {
         let hosts = hosts(&[(1, Some("a")), (2, Some("a")), (3, Some("b"))]);
-        let before = placed(&[&[1][..]; 6]);
+        let before = assignments(&[&[1][..]; 6]);
         let moves = balance(&hosts, &before, 2);
-        assert!(moves.iter().all(|one| one.to.contains(&3)), "{moves:?}");
+        assert!(moves.iter().all(|planned| planned.to.contains(&3)), "{moves:?}");
         // The two brokers of one rack share that rack's replicas.
         let after: Vec<usize> = after(&before, &moves).values().map(|count| count.0).collect();
         assert_eq!(after, [3, 3, 6]);
     }
 
     #[test]
-    fn a_drained_broker_has_nothing_left_and_others_keep_what_they_have() {
+    fn drain_moves_only_the_drained_brokers_replicas() {
         let hosts = hosts(&[(1, None), (3, None)]);
-        let before = placed(&[&[1, 2], &[2, 3], &[3, 1], &[2]]);
+        let before = assignments(&[&[1, 2], &[2, 3], &[3, 1], &[2]]);
         let moves = drain(&hosts, &before, 2);
         assert_eq!(moves.len(), 3);
         assert!(!after(&before, &moves).contains_key(&2), "{moves:?}");
@@ -296,9 +336,11 @@ mod tests {
         let target = |replicas: &[i32], isr: &[i32], factor| {
             let mut chosen = Partitions::new();
             let state = chosen.entry(("t".to_owned(), 0)).or_default();
-            (state.leader_id, state.isr_nodes) = (isr[0], isr.to_vec());
-            Some(replicate(&hosts, &placed(&[replicas, &[3]]), &chosen, factor)?.remove(0).to)
+            state.leader_id = isr[0];
+            state.isr_nodes = isr.to_vec();
+            Some(replicate(&hosts, &assignments(&[replicas, &[3]]), &chosen, factor)?.remove(0).to)
         };
+
         assert_eq!(target(&[1], &[1], 2), Some(vec![1, 3]));
         assert_eq!(target(&[1], &[1], 4), None);
         assert_eq!(target(&[1, 2, 3], &[2, 1, 3], 2), Some(vec![2, 3]));
@@ -310,10 +352,11 @@ mod tests {
     fn a_broker_that_is_down_keeps_its_replicas_and_gets_none() {
         let mut hosts = hosts(&[(1, None), (2, None), (3, None)]);
         hosts[2].is_up = false;
-        let before = placed(&[&[1, 3, 2], &[1, 3, 2], &[3, 1, 2], &[1], &[1]]);
+        let before = assignments(&[&[1, 3, 2], &[1, 3, 2], &[3, 1, 2], &[1], &[1]]);
         let after = after(&before, &balance(&hosts, &before, 1));
         assert_eq!(after, [(1, (4, 2)), (2, (4, 2)), (3, (3, 1))].into());
-        let moves = drain(&hosts[1..], &placed(&[&[1, 3]]), 1);
-        assert_eq!(moves.iter().map(|one| &one.to[..]).collect::<Vec<_>>(), [[3, 2]]);
+
+        let moves = drain(&hosts[1..], &assignments(&[&[1, 3]]), 1);
+        assert_eq!(moves.iter().map(|planned| &planned.to[..]).collect::<Vec<_>>(), [[3, 2]]);
     }
 }

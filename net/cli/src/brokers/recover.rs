@@ -57,9 +57,9 @@ impl Recover {
             RecoverError::Unregistered(_) | RecoverError::Corrupt(_) => failed(error.to_string()),
         })?;
 
-        let me = properties.node_id;
+        let node_id = properties.node_id;
         output::line(&format!(
-            "node {me} has the metadata of cluster {} up to offset {}; later changes to topics, settings, users \
+            "node {node_id} has the metadata of cluster {} up to offset {}; later changes to topics, settings, users \
              and ACLs are lost",
             properties.cluster_id, plan.end_offset
         ))?;
@@ -76,7 +76,7 @@ impl Recover {
                 .map_err(|error| failed(format!("{name}: {error}")))?;
         }
         output::line(&format!(
-            "node {me} is now the only voter. Start it, then start the replacements on empty directories. A topic \
+            "node {node_id} is now the only voter. Start it, then start the replacements on empty directories. A topic \
              whose min.insync.replicas is above 1 takes no writes with acks=all until they are in sync"
         ))
     }
@@ -97,7 +97,7 @@ fn show_losses(plan: &Plan) -> Result<(), CliError> {
     let none = "every partition has a surviving replica that was in sync at that offset";
     Output::new(false).rows(&["topic", "partition", "loss"], rows.collect(), none)?;
 
-    let unknown = plan.losses.iter().filter(|it| it.loss == Loss::Unknown).count();
+    let unknown = plan.losses.iter().filter(|partition| partition.loss == Loss::Unknown).count();
     if unknown > 0 {
         output::line(&format!(
             "not checked: {unknown} partition(s) with a survivor that was in sync at that offset \
@@ -110,6 +110,7 @@ fn show_losses(plan: &Plan) -> Result<(), CliError> {
              until millrace.tier.superseded.backup is set",
         )?;
     }
+
     output::line(
         "not checked: a transaction whose marker or state is lost stays open, even if it was \
          committed. Once the node runs, find it with `millrace doctor`, and give up its records \
@@ -139,7 +140,7 @@ fn read_files(directory: &Path) -> io::Result<BTreeMap<String, Bytes>> {
 fn write_file(directory: &Path, name: &str, content: &[u8]) -> io::Result<()> {
     let mut file = NamedTempFile::new_in(directory)?;
     file.write_all(content)?;
-    same_owner(file.path(), directory)?;
+    inherit_owner(file.path(), directory)?;
     file.as_file().sync_all()?;
 
     file.persist(directory.join(name))?;
@@ -147,7 +148,7 @@ fn write_file(directory: &Path, name: &str, content: &[u8]) -> io::Result<()> {
 }
 
 /// An operator may run the command as root, and the broker must be able to replace the file later.
-fn same_owner(file: &Path, directory: &Path) -> io::Result<()> {
+fn inherit_owner(file: &Path, directory: &Path) -> io::Result<()> {
     use std::os::unix::fs::{MetadataExt, chown};
     let owner = fs::metadata(directory)?;
     if fs::metadata(file)?.uid() == owner.uid() {

@@ -13,23 +13,30 @@ use crate::config::min_isrs;
 use crate::error::{CliError, check};
 use crate::{Common, output};
 
+const COLUMNS: [&str; 7] =
+    ["broker", "address", "rack", "state", "leads", "replicas", "not in sync"];
+/// A broker holds a request for the controller until one is elected, so the wait is limited to
+/// this.
+const ELECTION_TIME_MAX: Duration = Duration::from_secs(6);
+
 /// The partition counts of one broker.
 #[derive(Clone, Copy, Debug, Default)]
-struct Share {
+struct PartitionCounts {
     leads: u64,
     replicas: u64,
     lagging: u64,
     /// Partitions for which this broker is the only in-sync replica.
-    alone: u64,
+    sole_in_sync: u64,
     /// Partitions that would fall below `min.insync.replicas` without this broker.
-    needed: u64,
+    needed_for_min_isr: u64,
 }
 
 /// Prints the partition counts of each broker.
 pub(super) fn show_brokers(common: &Common) -> Result<(), CliError> {
     let mut cluster = common.connect()?;
-    let shares = shares(&cluster.metadata(None)?, &BTreeMap::new());
-    let row = |it: &DescribeClusterBroker| cells(it, shares.get(&it.broker_id));
+    let counts_by_broker = counts_by_broker(&cluster.metadata(None)?, &BTreeMap::new());
+    let row =
+        |broker: &DescribeClusterBroker| cells(broker, counts_by_broker.get(&broker.broker_id));
     let rows = cluster.bootstrap.describe_cluster()?.brokers.iter().map(row).collect();
     common.output().rows(&COLUMNS, rows, "no brokers")
 }
@@ -38,21 +45,28 @@ pub(super) fn show_brokers(common: &Common) -> Result<(), CliError> {
 pub(super) fn show_status(common: &Common) -> Result<(), CliError> {
     let mut cluster = common.connect()?;
     let metadata = cluster.metadata(None)?;
-    let shares = shares(&metadata, &min_isrs(&mut cluster, &metadata)?);
+    let counts_by_broker = counts_by_broker(&metadata, &min_isrs(&mut cluster, &metadata)?);
     let brokers = cluster.bootstrap.describe_cluster()?.brokers;
+
     cluster.bootstrap.set_timeout(ELECTION_TIME_MAX)?;
     // A user who is not authorized to describe the quorum still sees the other columns.
     let quorum = cluster.bootstrap.describe_quorum().ok().flatten();
+
     let row = |broker: &DescribeClusterBroker| {
-        let share = shares.get(&broker.broker_id);
-        let mut row = cells(broker, share);
-        row.push(json!(share.map_or(0, |it| it.alone)));
-        row.push(json!(share.map_or(0, |it| it.needed)));
-        row.push(json!(quorum.as_ref().and_then(|it| part_in(it, &brokers, broker.broker_id))));
+        let counts = counts_by_broker.get(&broker.broker_id);
+        let mut row = cells(broker, counts);
+        row.push(json!(counts.map_or(0, |counts| counts.sole_in_sync)));
+        row.push(json!(counts.map_or(0, |counts| counts.needed_for_min_isr)));
+        row.push(json!(quorum.as_ref().and_then(|quorum| quorum_role(
+            quorum,
+            &brokers,
+            broker.broker_id
+        ))));
         row
     };
     let names = [&COLUMNS[..], &["halt without it", "no acks=all without it", "quorum"]].concat();
     common.output().rows(&names, brokers.iter().map(row).collect(), "no brokers")?;
+
     if !common.output().is_json() {
         warn_of_single_copies(&metadata, quorum.as_ref(), brokers.len());
     }
@@ -75,10 +89,10 @@ fn warn_of_single_copies(
     if brokers < 2 {
         return;
     }
-    let single = metadata
-        .topics
-        .iter()
-        .filter(|topic| topic.partitions.iter().any(|it| it.replica_nodes.len() == 1));
+
+    let single = metadata.topics.iter().filter(|topic| {
+        topic.partitions.iter().any(|partition| partition.replica_nodes.len() == 1)
+    });
     let names: Vec<_> = single.filter_map(|topic| topic.name.as_deref()).collect();
     if !names.is_empty() {
         let more = if names.len() > NAMES_MAX { ", ..." } else { "" };
@@ -90,7 +104,8 @@ fn warn_of_single_copies(
             brokers.min(3)
         ));
     }
-    if let Some([only]) = quorum.map(|it| &it.current_voters[..]) {
+
+    if let Some([only]) = quorum.map(|quorum| &quorum.current_voters[..]) {
         output::warn(&format!(
             "node {} is the only voter, so the cluster has no controller while it is down",
             only.replica_id
@@ -98,39 +113,42 @@ fn warn_of_single_copies(
     }
 }
 
-fn cells(broker: &DescribeClusterBroker, share: Option<&Share>) -> Vec<Value> {
-    let share = share.copied().unwrap_or_default();
+fn cells(broker: &DescribeClusterBroker, counts: Option<&PartitionCounts>) -> Vec<Value> {
+    let counts = counts.copied().unwrap_or_default();
     vec![
         json!(broker.broker_id),
         json!(format!("{}:{}", broker.host, broker.port)),
         json!(broker.rack),
         json!(if broker.is_fenced { "fenced" } else { "serving" }),
-        json!(share.leads),
-        json!(share.replicas),
-        json!(share.lagging),
+        json!(counts.leads),
+        json!(counts.replicas),
+        json!(counts.lagging),
     ]
 }
 
 /// Counts the partitions of each broker. A topic that is missing from `min_isrs` has a minimum of
 /// 1.
-fn shares(metadata: &MetadataResponse, min_isrs: &BTreeMap<String, usize>) -> BTreeMap<i32, Share> {
-    let mut shares: BTreeMap<i32, Share> = BTreeMap::new();
+fn counts_by_broker(
+    metadata: &MetadataResponse,
+    min_isrs: &BTreeMap<String, usize>,
+) -> BTreeMap<i32, PartitionCounts> {
+    let mut counts_by_broker: BTreeMap<i32, PartitionCounts> = BTreeMap::new();
     for topic in &metadata.topics {
-        let min_isr = topic.name.as_ref().and_then(|name| min_isrs.get(name)).map_or(1, |it| *it);
+        let min_isr = topic.name.as_ref().and_then(|name| min_isrs.get(name)).copied().unwrap_or(1);
         for partition in &topic.partitions {
             let isr = &partition.isr_nodes;
             let has_none_to_spare = isr.len() <= min_isr.min(partition.replica_nodes.len());
-            shares.entry(partition.leader_id).or_default().leads += 1;
+            counts_by_broker.entry(partition.leader_id).or_default().leads += 1;
             for replica in &partition.replica_nodes {
-                let share = shares.entry(*replica).or_default();
-                share.replicas += 1;
-                share.lagging += u64::from(!isr.contains(replica));
-                share.alone += u64::from(*isr == [*replica]);
-                share.needed += u64::from(has_none_to_spare && isr.contains(replica));
+                let counts = counts_by_broker.entry(*replica).or_default();
+                counts.replicas += 1;
+                counts.lagging += u64::from(!isr.contains(replica));
+                counts.sole_in_sync += u64::from(*isr == [*replica]);
+                counts.needed_for_min_isr += u64::from(has_none_to_spare && isr.contains(replica));
             }
         }
     }
-    shares
+    counts_by_broker
 }
 
 /// Returns the state of the metadata quorum, as its leader reports it.
@@ -144,12 +162,14 @@ pub(crate) fn quorum(cluster: &mut Cluster) -> Result<ResponsePartitionData, Cli
 
 /// Returns the time since a node last fetched from the quorum's leader, by the leader's clock, if it ever has.
 pub(crate) fn silence_ms(quorum: &ResponsePartitionData, node: &ReplicaState) -> Option<i64> {
-    let now = quorum.current_voters.iter().map(|it| it.last_fetch_timestamp).max()?;
+    let now = quorum.current_voters.iter().map(|voter| voter.last_fetch_timestamp).max()?;
     let is_known = node.last_fetch_timestamp >= 0 || now < 0;
     if node.replica_id == quorum.leader_id {
         Some(0)
+    } else if is_known {
+        Some((now - node.last_fetch_timestamp).max(0))
     } else {
-        is_known.then(|| (now - node.last_fetch_timestamp).max(0))
+        None
     }
 }
 
@@ -157,15 +177,19 @@ pub(crate) fn quorum_json(quorum: &ResponsePartitionData) -> Vec<Value> {
     let voters = quorum
         .current_voters
         .iter()
-        .map(|it| (it, if it.replica_id == quorum.leader_id { "leader" } else { "voter" }));
-    let rows = voters.chain(quorum.observers.iter().map(|it| (it, "observer"))).map(|(it, role)| {
+        .map(|node| (node, if node.replica_id == quorum.leader_id { "leader" } else { "voter" }));
+    let observers = quorum.observers.iter().map(|node| (node, "observer"));
+
+    let rows = voters.chain(observers).map(|(node, role)| {
+        let end = node.log_end_offset;
+        let lag = if end >= 0 { Some((quorum.high_watermark - end).max(0)) } else { None };
         json!({
-            "node": it.replica_id,
+            "node": node.replica_id,
             "role": role,
-            "log_end_offset": it.log_end_offset,
-            "lag": (it.log_end_offset >= 0).then(|| (quorum.high_watermark - it.log_end_offset).max(0)),
-            "ms_since_fetch": silence_ms(quorum, it),
-            "directory_id": it.replica_directory_id.to_string(),
+            "log_end_offset": node.log_end_offset,
+            "lag": lag,
+            "ms_since_fetch": silence_ms(quorum, node),
+            "directory_id": node.replica_directory_id.to_string(),
         })
     });
     rows.collect()
@@ -181,22 +205,21 @@ pub(super) fn show_quorum(common: &Common) -> Result<(), CliError> {
 
 /// Describes a broker's role in the quorum, if it is a voter. Voters that are not brokers count as
 /// up.
-fn part_in(
+fn quorum_role(
     quorum: &ResponsePartitionData,
     brokers: &[DescribeClusterBroker],
     id: i32,
 ) -> Option<String> {
     let voters = &quorum.current_voters;
-    voters.iter().find(|voter| voter.replica_id == id)?;
-    let is_down = |other| brokers.iter().any(|it| it.broker_id == other && it.is_fenced);
-    let staying = voters.iter().filter(|it| it.replica_id != id && !is_down(it.replica_id));
-    let part = if quorum.leader_id == id { "controls" } else { "votes" };
-    let need = if staying.count() * 2 > voters.len() { "" } else { ", no majority without it" };
-    Some(format!("{part}{need}"))
-}
+    if !voters.iter().any(|voter| voter.replica_id == id) {
+        return None;
+    }
 
-const COLUMNS: [&str; 7] =
-    ["broker", "address", "rack", "state", "leads", "replicas", "not in sync"];
-/// A broker holds a request for the controller until one is elected, so the wait is limited to
-/// this.
-const ELECTION_TIME_MAX: Duration = Duration::from_secs(6);
+    let is_down =
+        |other| brokers.iter().any(|broker| broker.broker_id == other && broker.is_fenced);
+    let staying =
+        voters.iter().filter(|voter| voter.replica_id != id && !is_down(voter.replica_id));
+    let role = if quorum.leader_id == id { "controls" } else { "votes" };
+    let warning = if staying.count() * 2 > voters.len() { "" } else { ", no majority without it" };
+    Some(format!("{role}{warning}"))
+}

@@ -9,8 +9,9 @@ use crate::error::{CliError, Failures};
 
 const RATES: [&str; 2] =
     ["leader.replication.throttled.rate", "follower.replication.throttled.rate"];
-pub(crate) const REPLICAS: [&str; 2] =
-    ["leader.replication.throttled.replicas", "follower.replication.throttled.replicas"];
+pub(crate) const LEADER_REPLICAS: &str = "leader.replication.throttled.replicas";
+pub(crate) const FOLLOWER_REPLICAS: &str = "follower.replication.throttled.replicas";
+pub(crate) const REPLICAS: [&str; 2] = [LEADER_REPLICAS, FOLLOWER_REPLICAS];
 /// A setting holds at most 32,767 bytes, so a longer list of replicas is replaced by `*`.
 const LIST_BYTES_MAX: usize = 30_000;
 
@@ -27,17 +28,20 @@ struct Replaced {
 impl Throttle {
     /// Throttles the moves to `rate` bytes per second on each broker. A failure undoes all changes.
     pub(crate) fn set(cluster: &mut Cluster, moves: &[Move], rate: i64) -> Result<Self, CliError> {
-        let (mut lists, mut brokers) = (BTreeMap::<_, BTreeSet<_>>::new(), BTreeSet::new());
-        for it in moves {
-            let sources = it.from.replicas.iter().map(|id| (REPLICAS[0], *id));
-            for (name, id) in sources.chain(it.added().map(|id| (REPLICAS[1], id))) {
+        let mut lists = BTreeMap::<_, BTreeSet<_>>::new();
+        let mut brokers = BTreeSet::new();
+        for planned in moves {
+            let sources = planned.from.replicas.iter().map(|id| (LEADER_REPLICAS, *id));
+            let targets = planned.added().map(|id| (FOLLOWER_REPLICAS, id));
+            for (name, id) in sources.chain(targets) {
                 lists
-                    .entry((&it.from.topic, name))
+                    .entry((&planned.from.topic, name))
                     .or_default()
-                    .insert(format!("{}:{id}", it.from.partition));
+                    .insert(format!("{}:{id}", planned.from.partition));
                 brokers.insert(id);
             }
         }
+
         let mut throttle = Self::default();
         let apply = || {
             for id in cluster.running()?.into_iter().filter(|id| brokers.contains(id)) {
@@ -47,7 +51,7 @@ impl Throttle {
             }
             lists.into_iter().try_for_each(|((topic, name), mut list)| {
                 throttle.replace(cluster, Resource::topic(topic), name, |before| {
-                    list.extend(before.split_terminator(',').map(|it| it.trim().to_owned()));
+                    list.extend(before.split_terminator(',').map(|entry| entry.trim().to_owned()));
                     let text = Vec::from_iter(list).join(",");
                     if text.contains('*') || text.len() > LIST_BYTES_MAX {
                         "*".to_owned()
@@ -57,12 +61,14 @@ impl Throttle {
                 })
             })
         };
+
         match apply() {
             Ok(()) => Ok(throttle),
             Err(error) => throttle.restore(cluster).and(Err(error)),
         }
     }
 
+    /// Sets a setting to `value(previous value)`, and remembers the previous value.
     fn replace(
         &mut self,
         cluster: &mut Cluster,
@@ -72,8 +78,9 @@ impl Throttle {
     ) -> Result<(), CliError> {
         let entry = config::describe(cluster, &resource, Some(vec![name.to_owned()]))?.pop();
         let before = entry
-            .filter(|it| [SOURCE_TOPIC, SOURCE_BROKER].contains(&it.config_source))
-            .and_then(|it| it.value);
+            .filter(|entry| [SOURCE_TOPIC, SOURCE_BROKER].contains(&entry.config_source))
+            .and_then(|entry| entry.value);
+
         config::change(
             cluster,
             &resource,
@@ -93,10 +100,10 @@ impl Throttle {
                 None => config::change(cluster, &resource, &[], &[name.to_owned()]),
             };
             restored.or_else(|error| {
-                failures.keep(error.hint("run `millrace partition throttle --off`"))
+                failures.record(error.hint("run `millrace partition throttle --off`"))
             })?;
         }
-        failures.end()
+        failures.into_result()
     }
 }
 
@@ -104,7 +111,8 @@ impl Throttle {
 pub(crate) fn clear(cluster: &mut Cluster) -> Result<Vec<String>, CliError> {
     let metadata = cluster.metadata(None)?;
     let mut topics = config::of_topics(cluster, &metadata, Some(&REPLICAS))?;
-    topics.retain(|_, entries| entries.iter().any(|it| it.config_source == SOURCE_TOPIC));
+    topics.retain(|_, entries| entries.iter().any(|entry| entry.config_source == SOURCE_TOPIC));
+
     for name in topics.keys() {
         config::change(cluster, &Resource::topic(name), &[], &REPLICAS.map(str::to_owned))?;
     }

@@ -8,7 +8,7 @@ use millrace_net::messages::describe_log_dirs::{
 };
 use serde_json::{Value, json};
 
-use super::disk::replicas;
+use super::disk::current_replicas;
 use super::plan::Move;
 use crate::Common;
 use crate::cluster::Cluster;
@@ -26,7 +26,7 @@ pub(crate) fn log_dirs(
 }
 
 pub(crate) fn dir_json(broker: i32, dir: &DescribeLogDirsResult) -> Value {
-    let sizes = replicas(dir, false);
+    let sizes = current_replicas(dir);
     let is_online = dir.error_code == 0;
     let state = if dir.is_cordoned { "cordoned" } else { "online" };
     json!({
@@ -43,7 +43,8 @@ pub(crate) fn dir_json(broker: i32, dir: &DescribeLogDirsResult) -> Value {
 /// Prints the log directories. A broker that fails does not hide the others.
 pub(super) fn show(common: &Common) -> Result<(), CliError> {
     let mut cluster = common.connect()?;
-    let (mut rows, mut result) = (Vec::new(), Ok(()));
+    let mut rows = Vec::new();
+    let mut result = Ok(());
     for id in cluster.running()? {
         let dirs = cluster.node(id).and_then(|broker| log_dirs(broker, None));
         rows.extend(dirs.iter().flatten().map(|dir| dir_json(id, dir)));
@@ -63,10 +64,15 @@ impl Sizes {
     ) -> Self {
         let topics = group_by(partitions.cloned())
             .map(|(topic, partitions)| DescribableLogDirTopic { topic, partitions });
-        let (topics, mut sizes) = (topics.collect::<Vec<_>>(), Self(BTreeMap::new()));
-        for id in cluster.brokers().clone().into_keys().filter(|_| !topics.is_empty()) {
+        let topics: Vec<_> = topics.collect();
+        let mut sizes = Self(BTreeMap::new());
+        if topics.is_empty() {
+            return sizes;
+        }
+
+        for id in cluster.brokers().clone().into_keys() {
             let dirs = cluster.node(id).and_then(|broker| log_dirs(broker, Some(topics.clone())));
-            for (key, bytes) in dirs.iter().flatten().flat_map(|dir| replicas(dir, false)) {
+            for (key, bytes) in dirs.iter().flatten().flat_map(current_replicas) {
                 sizes.0.entry(key).or_default().insert(id, bytes);
             }
         }
@@ -79,9 +85,9 @@ impl Sizes {
     }
 
     /// Returns the bytes that a move has copied, and those that it must copy in all, if known.
-    pub(crate) fn copied(&self, it: &Move) -> Option<(u64, u64)> {
-        let key = it.key();
-        let copied = it.added().filter_map(|id| self.0.get(&key)?.get(&id)).sum();
-        Some((copied, self.largest(&key)? * it.added().count() as u64))
+    pub(crate) fn copied(&self, planned: &Move) -> Option<(u64, u64)> {
+        let key = planned.key();
+        let copied = planned.added().filter_map(|id| self.0.get(&key)?.get(&id)).sum();
+        Some((copied, self.largest(&key)? * planned.added().count() as u64))
     }
 }

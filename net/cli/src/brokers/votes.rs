@@ -7,12 +7,12 @@ use millrace_net::ErrorCode;
 use millrace_net::messages::add_raft_voter::AddRaftVoterRequest;
 use millrace_net::messages::describe_quorum::{ReplicaState, ResponsePartitionData};
 use millrace_net::messages::remove_raft_voter::RemoveRaftVoterRequest;
+use millrace_quorum::VOTERS_MAX;
 use millrace_wire::Uuid;
 
 use crate::cluster::Cluster;
 use crate::error::{CliError, check};
 use crate::{Common, output};
-use millrace_quorum::VOTERS_MAX;
 
 /// How long a reply from the controller may take. A broker holds the request while there is no controller.
 const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -31,44 +31,52 @@ pub(super) struct Removal {
 /// Plans to remove a broker's vote. Returns `None` if it has none, and an error if no majority would be left.
 pub(super) fn plan_removal(cluster: &mut Cluster, voter: i32) -> Result<Option<Removal>, CliError> {
     let Some(quorum) = quorum(cluster)? else { return Ok(None) };
-    let Some(own) = quorum.current_voters.iter().find(|it| it.replica_id == voter) else {
+    let Some(leaving) = quorum.current_voters.iter().find(|node| node.replica_id == voter) else {
         return Ok(None);
     };
+
     let brokers = cluster.bootstrap.describe_cluster()?.brokers;
-    let is_fenced = |id| brokers.iter().find(|it| it.broker_id == id).map(|it| it.is_fenced);
-    let others: Vec<_> =
-        quorum.current_voters.iter().map(|it| it.replica_id).filter(|id| *id != voter).collect();
+    let is_fenced =
+        |id| brokers.iter().find(|broker| broker.broker_id == id).map(|broker| broker.is_fenced);
+    let others: Vec<_> = quorum
+        .current_voters
+        .iter()
+        .map(|node| node.replica_id)
+        .filter(|id| *id != voter)
+        .collect();
+
     if others.is_empty() {
-        let running = quorum
-            .observers
-            .into_iter()
-            .filter(|it| it.replica_id != voter && is_fenced(it.replica_id) == Some(false));
-        let successor = running.max_by_key(|it| it.last_fetch_timestamp).ok_or_else(|| {
-            CliError::refused(format!(
-                "broker {voter} is the only voter, and no other broker is running"
-            ))
-        })?;
+        let running = quorum.observers.into_iter().filter(|observer| {
+            observer.replica_id != voter && is_fenced(observer.replica_id) == Some(false)
+        });
+        let successor =
+            running.max_by_key(|observer| observer.last_fetch_timestamp).ok_or_else(|| {
+                CliError::refused(format!(
+                    "broker {voter} is the only voter, and no other broker is running"
+                ))
+            })?;
         return Ok(Some(Removal { voter, successor: Some(successor) }));
     }
-    if own.replica_directory_id == Uuid::ZERO {
+
+    if leaving.replica_directory_id == Uuid::ZERO {
         // The voters are fixed by controller.quorum.voters.
         return Ok(None);
     }
+
     let down: Vec<_> = others.iter().filter(|id| is_fenced(**id) == Some(true)).collect();
     if down.len() * 2 >= others.len() {
-        let what = format!(
+        let message = format!(
             "without broker {voter}, too few voters would be running to elect a controller"
         );
-        return Err(
-            CliError::refused(what).hint(format!("start or remove these voters first: {down:?}"))
-        );
+        return Err(CliError::refused(message)
+            .hint(format!("start or remove these voters first: {down:?}")));
     }
     Ok(Some(Removal { voter, successor: None }))
 }
 
 impl Removal {
     /// Shows the change, and makes it if `execute` is set.
-    pub(super) fn show_or_do(
+    pub(super) fn show_or_apply(
         &self,
         common: &Common,
         cluster: &mut Cluster,
@@ -78,6 +86,7 @@ impl Removal {
         if common.output().is_json() || execute && !is_removed {
             return Ok(());
         }
+
         let verb = if execute { "is no longer a voter" } else { "will no longer be a voter" };
         output::line(&format!("broker {} {verb} in the metadata quorum", self.voter))
     }
@@ -93,8 +102,9 @@ impl Removal {
             ));
             return Ok(false);
         }
+
         retry(cluster, self.voter, |cluster, quorum| {
-            let voter = quorum.current_voters.iter().find(|it| it.replica_id == self.voter);
+            let voter = quorum.current_voters.iter().find(|node| node.replica_id == self.voter);
             let Some(voter) = voter else { return Ok(0) };
             let request = RemoveRaftVoterRequest {
                 cluster_id: None,
@@ -111,9 +121,11 @@ impl Removal {
 pub(super) fn restore(cluster: &mut Cluster, broker: i32) -> Result<(), CliError> {
     let Some(quorum) = quorum(cluster)? else { return Ok(()) };
     let count = quorum.current_voters.len();
-    let candidates = quorum.observers.iter().filter(|it| it.replica_id == broker);
-    match candidates.max_by_key(|it| it.last_fetch_timestamp) {
-        Some(it) if count.is_multiple_of(2) && count < VOTERS_MAX => add(cluster, it).map(drop),
+    let candidates = quorum.observers.iter().filter(|observer| observer.replica_id == broker);
+    match candidates.max_by_key(|observer| observer.last_fetch_timestamp) {
+        Some(observer) if count.is_multiple_of(2) && count < VOTERS_MAX => {
+            add(cluster, observer).map(drop)
+        }
         Some(_) | None => Ok(()),
     }
 }
@@ -127,8 +139,10 @@ fn add(cluster: &mut Cluster, observer: &ReplicaState) -> Result<bool, CliError>
         voter_directory_id: observer.replica_directory_id,
         ..AddRaftVoterRequest::default()
     };
+
     let added = retry(cluster, observer.replica_id, |cluster, quorum| {
-        let is_voter = quorum.current_voters.iter().any(|it| it.replica_id == request.voter_id);
+        let is_voter =
+            quorum.current_voters.iter().any(|voter| voter.replica_id == request.voter_id);
         Ok(if is_voter { 0 } else { cluster.bootstrap.call(&request)?.error_code })
     });
     match added {
@@ -157,11 +171,16 @@ fn retry(
         // A leader that removes its own vote resigns, and the request is repeated at its successor.
         ErrorCode::VoterNotFound,
     ];
+
     let started = Instant::now();
     loop {
-        let quorum = quorum(cluster)?.filter(|it| it.error_code == 0);
-        let code = quorum.map_or(Ok(transient[0].code()), |it| change(cluster, &it))?;
-        if transient.iter().all(|it| it.code() != code) || started.elapsed() > CHANGE_TIMEOUT {
+        let code = match quorum(cluster)? {
+            Some(quorum) if quorum.error_code == 0 => change(cluster, &quorum)?,
+            // There is no controller at the moment.
+            Some(_) | None => ErrorCode::RequestTimedOut.code(),
+        };
+        let is_transient = transient.iter().any(|error| error.code() == code);
+        if !is_transient || started.elapsed() > CHANGE_TIMEOUT {
             return check(format_args!("voter change for broker {broker}"), code, None);
         }
         std::thread::sleep(RETRY_PAUSE);
@@ -178,6 +197,7 @@ fn quorum(cluster: &mut Cluster) -> Result<Option<ResponsePartitionData>, CliErr
              cluster recover --help`",
         ));
     }
+
     cluster.bootstrap.set_timeout(Duration::from_mins(1))?;
     Ok(quorum?)
 }

@@ -12,18 +12,19 @@ pub(crate) fn record_json(topic: &str, partition: i32, record: &LogRecord<'_>) -
         "offset": record.offset.0,
         "timestamp": record.timestamp,
     });
-    put(&mut value, "key", record.record.key);
-    put(&mut value, "value", record.record.value);
+    insert_bytes(&mut value, "key", record.record.key);
+    insert_bytes(&mut value, "value", record.record.value);
+
     let header = |header: millrace_engine::Header<'_>| {
         let mut value = json!({ "key": String::from_utf8_lossy(header.key) });
-        put(&mut value, "value", header.value);
+        insert_bytes(&mut value, "value", header.value);
         value
     };
     value["headers"] = record.record.headers.iter().map(header).collect();
     value
 }
 
-fn put(object: &mut Value, name: &str, bytes: Option<&[u8]>) {
+fn insert_bytes(object: &mut Value, name: &str, bytes: Option<&[u8]>) {
     match bytes.map(std::str::from_utf8) {
         None => object[name] = Value::Null,
         Some(Ok(text)) => object[name] = json!(text),
@@ -45,15 +46,17 @@ fn hex(bytes: &[u8]) -> String {
 pub(super) fn format_record(
     out: &mut Vec<u8>,
     format: &str,
-    (topic, partition): (&str, i32),
+    topic: &str,
+    partition: i32,
     record: &LogRecord<'_>,
 ) {
     let mut rest = format;
-    while let Some(at) = rest.find(['{', '\\']) {
-        out.extend_from_slice(&rest.as_bytes()[..at]);
-        rest = &rest[at..];
+    while let Some(start) = rest.find(['{', '\\']) {
+        out.extend_from_slice(&rest.as_bytes()[..start]);
+        rest = &rest[start..];
+
         let name = rest.find('}').map_or("", |end| &rest[..=end]);
-        let taken = match name {
+        let consumed = match name {
             "{topic}" => extend(out, topic.as_bytes(), name),
             "{partition}" => extend(out, partition.to_string().as_bytes(), name),
             "{offset}" => extend(out, record.offset.to_string().as_bytes(), name),
@@ -77,7 +80,7 @@ pub(super) fn format_record(
                 _ => extend(out, &rest.as_bytes()[..1], "{"),
             },
         };
-        rest = &rest[taken..];
+        rest = &rest[consumed..];
     }
     out.extend_from_slice(rest.as_bytes());
 }
@@ -104,18 +107,18 @@ mod tests {
     }
 
     #[test]
-    fn a_format_is_filled_in_and_what_it_does_not_know_stays() {
+    fn format_fills_placeholders_and_keeps_unknown_ones() {
         with_record(|record| {
             let mut out = Vec::new();
             let format =
                 r"{topic}/{partition}@{offset} {timestamp}\t{key}={value}{what} {headers}\n{";
-            format_record(&mut out, format, ("t", 3), record);
+            format_record(&mut out, format, "t", 3, record);
             assert_eq!(out, b"t/3@0 7\tk=\xff\x01{what} h=1\n{");
         });
     }
 
     #[test]
-    fn json_shows_bytes_that_are_no_text_in_hexadecimal() {
+    fn json_shows_invalid_utf8_in_hexadecimal() {
         with_record(|record| {
             let value = record_json("t", 3, record);
             assert_eq!(value["key"], "k");

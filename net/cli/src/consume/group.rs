@@ -13,7 +13,7 @@ use millrace_net::ErrorCode;
 use crate::cluster::Cluster;
 use crate::error::CliError;
 use crate::group::coordinator;
-use crate::outage::persist;
+use crate::outage::retry_for;
 use crate::output;
 
 /// The interval of heartbeats and commits.
@@ -71,6 +71,7 @@ impl Membership {
             must_join: true,
             failure: None,
         }));
+
         let weak = Arc::downgrade(&session);
         std::thread::spawn(move || {
             for count in (0..HEARTBEATS_PER_REFRESH).cycle() {
@@ -102,10 +103,13 @@ impl Membership {
     /// Commits, rejoins and returns the new assignment, or `None` if the coordinator needs another attempt.
     pub(super) fn join(&self, topics: &PartitionCounts) -> Result<Option<Named>, CliError> {
         let mut session = self.lock();
-        session.failure.take().map_or(Ok(()), Err)?;
+        if let Some(error) = session.failure.take() {
+            return Err(error);
+        }
         if let Err(error) = session.commit_last() {
             output::warn(&error.to_string());
         }
+
         match session.call(JOIN_TIMEOUT, |member, client| member.join(client, topics)) {
             Ok(assigned) => {
                 session.must_join = false;
@@ -139,32 +143,39 @@ impl Session {
         timeout: Duration,
         request: impl FnOnce(&mut GroupMember, &mut Client) -> Result<T, millrace_client::Error>,
     ) -> Result<T, CliError> {
-        let node = self
-            .coordinator
-            .take()
-            .map_or_else(|| coordinator(&mut self.cluster, &self.group), Ok)?;
+        let node = match self.coordinator.take() {
+            Some(node) => node,
+            None => coordinator(&mut self.cluster, &self.group)?,
+        };
         let client = self.cluster.node(node)?;
         client.set_timeout(timeout)?;
+
         let result = request(&mut self.member, client).map_err(CliError::from);
-        self.coordinator = result.as_ref().err().is_none_or(is_rebalance).then_some(node);
+        if result.is_ok() || result.as_ref().is_err_and(is_rebalance) {
+            self.coordinator = Some(node);
+        }
         result
     }
 
+    /// Commits and sends a heartbeat. With `is_refresh`, it also checks for new partitions.
     fn tick(&mut self, is_refresh: bool) {
         if !self.member.is_known() {
             return;
         }
+
         let committed = self.commit();
         let is_outdated = self.call(REQUEST_TIMEOUT, |member, client| {
             member.heartbeat(client)?;
             Ok(is_refresh && member.is_assignment_outdated(client)?)
         });
+
         self.must_join |= matches!(is_outdated, Ok(true));
         for error in [committed.err(), is_outdated.err()].into_iter().flatten() {
             if is_rebalance(&error) {
                 self.must_join = true;
             } else if !error.is_retriable() {
-                (self.must_join, self.failure) = (true, Some(error));
+                self.must_join = true;
+                self.failure = Some(error);
             }
         }
     }
@@ -174,9 +185,13 @@ impl Session {
         if printed.is_empty() {
             return Ok(());
         }
+
         let result = self.call(REQUEST_TIMEOUT, |member, client| member.commit(client, &printed));
         // An offset of a deleted topic must not be committed for a new topic of the same name.
-        if result.as_ref().is_err_and(|it| it.code != Some(ErrorCode::UnknownTopicOrPartition)) {
+        if result
+            .as_ref()
+            .is_err_and(|error| error.code != Some(ErrorCode::UnknownTopicOrPartition))
+        {
             self.printed = printed;
         }
         result
@@ -184,7 +199,7 @@ impl Session {
 
     /// Ends an assignment. Its offsets are discarded on failure, because the partitions may get another owner.
     fn commit_last(&mut self) -> Result<(), CliError> {
-        let result = persist(COMMIT_TIMEOUT, || self.commit());
+        let result = retry_for(COMMIT_TIMEOUT, || self.commit());
         self.printed.clear();
         result.map_err(|error| {
             error.hint("the last printed records were not committed and will be delivered again")

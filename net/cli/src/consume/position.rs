@@ -8,7 +8,7 @@ use super::Consume;
 use crate::cluster::Cluster;
 use crate::error::CliError;
 use crate::isolation::Isolation;
-use crate::offsets::{LATEST, known_offsets, visible_offsets};
+use crate::offsets::{LATEST, available_offsets, visible_offsets};
 use crate::output;
 
 /// After this many consecutive empty responses, the partition counts as fully read. The remaining
@@ -69,11 +69,12 @@ impl Range {
         let (ends, unavailable) = ends(options, cluster, topic, wanted, isolation)?;
         let starts = options.from.resolve(cluster, topic, &ends)?;
         let limits = options.until.resolve(cluster, topic, &ends)?;
-        let positions = topic.partitions.iter().filter_map(|it| {
-            let index = it.partition_index;
+
+        let positions = topic.partitions.iter().filter_map(|partition| {
+            let index = partition.partition_index;
             let next = *starts.get(&index)?;
-            let end = (!options.follow).then(|| ends[&index].min(limits[&index]));
-            Some((index, Position { leader: it.leader_id, next, end, empty_responses: 0 }))
+            let end = if options.follow { None } else { Some(ends[&index].min(limits[&index])) };
+            Some((index, Position { leader: partition.leader_id, next, end, empty_responses: 0 }))
         });
         Ok(Self { positions: positions.collect(), ends, unavailable })
     }
@@ -87,10 +88,11 @@ fn ends(
     wanted: &[i32],
     isolation: Isolation,
 ) -> Result<(BTreeMap<i32, i64>, Option<CliError>), CliError> {
-    let (high_watermarks, unavailable) = known_offsets(cluster, topic, wanted, LATEST)?;
+    let (high_watermarks, unavailable) = available_offsets(cluster, topic, wanted, LATEST)?;
     if isolation == Isolation::ReadUncommitted {
         return Ok((high_watermarks, unavailable));
     }
+
     let (stable, unavailable) = visible_offsets(cluster, topic, wanted, LATEST, isolation)?;
     for (index, end) in &stable {
         if !options.follow && high_watermarks.get(index).is_some_and(|high| high > end) {
@@ -108,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_end_behind_which_nothing_is_left_is_reached() {
+    fn consecutive_empty_responses_end_a_partition() {
         // The last records are compacted away, or the log ends in markers.
         let mut position = Position { leader: 1, next: 5, end: Some(9), empty_responses: 0 };
         position.on_response(true, 9);
@@ -117,6 +119,7 @@ mod tests {
         assert!(!position.is_done(), "another partition may have taken the room");
         position.on_response(true, 9);
         assert!(position.is_done());
+
         let mut followed = Position::of_added(1);
         (0..9).for_each(|_| followed.on_response(true, 9));
         assert_eq!((followed.next, followed.is_done()), (0, false));

@@ -58,7 +58,8 @@ pub(super) struct Reader<'a> {
     /// When the leaders were last refreshed, or `None` if they are stale.
     refreshed_at: Option<Instant>,
     positions: BTreeMap<Key<'a>, Position>,
-    left: u64,
+    /// The number of records that may still be printed. Setting it to zero stops the reader.
+    remaining: u64,
     out: Vec<u8>,
     /// The offsets that may be committed once `out` is written.
     buffered: BTreeMap<Key<'a>, i64>,
@@ -66,7 +67,7 @@ pub(super) struct Reader<'a> {
     failure: Option<CliError>,
     group: Option<&'a Membership>,
     /// The assigned or followed partitions that have no position yet.
-    unplaced: Named,
+    unpositioned: Named,
     /// When the partitions were chosen, or `None` during a rebalance.
     assigned_at: Option<Instant>,
     is_stopped: Arc<AtomicBool>,
@@ -85,6 +86,7 @@ impl<'a> Reader<'a> {
             let initial_count = metadata.partitions.len();
             topics.insert(name.as_str(), Topic { metadata, initial_count, is_deleted: false });
         }
+
         Ok(Self {
             options,
             isolation,
@@ -92,12 +94,12 @@ impl<'a> Reader<'a> {
             topics,
             refreshed_at: Some(Instant::now()),
             positions: BTreeMap::new(),
-            left: options.max.unwrap_or(u64::MAX),
+            remaining: options.max.unwrap_or(u64::MAX),
             out: Vec::new(),
             buffered: BTreeMap::new(),
             failure: None,
             group: None,
-            unplaced: Named::new(),
+            unpositioned: Named::new(),
             assigned_at: None,
             is_stopped: Arc::default(),
         })
@@ -105,7 +107,8 @@ impl<'a> Reader<'a> {
 
     /// Reads the partitions that the options select. Without `--follow`, an unavailable one is reported at the end.
     pub(super) fn read_alone(mut self) -> Result<(), CliError> {
-        let (options, isolation) = (self.options, self.isolation);
+        let options = self.options;
+        let isolation = self.isolation;
         for (name, Topic { metadata: topic, initial_count, .. }) in &self.topics {
             if let Some(missing) =
                 options.partition.iter().find(|index| **index as usize >= *initial_count)
@@ -113,26 +116,30 @@ impl<'a> Reader<'a> {
                 return Err(CliError::usage(format!("topic {name} has no partition {missing}"))
                     .hint(format!("its partitions are 0 to {}", initial_count.saturating_sub(1))));
             }
+
             let wanted = if options.partition.is_empty() {
                 indexes(topic)
             } else {
                 options.partition.clone()
             };
             if options.follow {
-                self.unplaced.push(((*name).to_owned(), wanted));
+                self.unpositioned.push(((*name).to_owned(), wanted));
                 continue;
             }
+
             let range = Range::find(options, &mut self.cluster, topic, &wanted, isolation)?;
-            self.positions
-                .extend(range.positions.into_iter().map(|(index, it)| ((*name, index), it)));
+            self.positions.extend(
+                range.positions.into_iter().map(|(index, position)| ((*name, index), position)),
+            );
             self.failure = self.failure.or(range.unavailable);
         }
+
         self.assigned_at = Some(Instant::now());
         self.run()
     }
 
     /// Reads the partitions that a group assigns.
-    pub(super) fn read_in(
+    pub(super) fn read_in_group(
         self,
         group: &'a Membership,
         is_stopped: Arc<AtomicBool>,
@@ -143,10 +150,10 @@ impl<'a> Reader<'a> {
     fn run(mut self) -> Result<(), CliError> {
         let mut outage = Outage::default();
         while !self.is_done() {
-            let done = self.round();
+            let result = self.round();
             // Print what was read before handling any error.
             self.flush();
-            match done {
+            match result {
                 Ok(()) => outage.end(),
                 Err(error) if !error.is_retriable() => return Err(error),
                 Err(error) if !self.options.follow && outage.elapsed() > OUTAGE_TIME_MAX => {
@@ -158,7 +165,8 @@ impl<'a> Reader<'a> {
                 }
             }
         }
-        if self.group.is_some() && self.positions.is_empty() && self.left > 0 {
+
+        if self.group.is_some() && self.positions.is_empty() && self.remaining > 0 {
             output::warn("the group assigned all partitions to its other members");
         }
         self.failure.map_or(Ok(()), Err)
@@ -171,12 +179,13 @@ impl<'a> Reader<'a> {
             }
             self.positions.values().all(Position::is_done)
         };
-        self.left == 0 || self.unplaced.is_empty() && self.assigned_at.is_some_and(is_at_end)
+        self.remaining == 0
+            || self.unpositioned.is_empty() && self.assigned_at.is_some_and(is_at_end)
     }
 
     /// Whether the rest of the fetched records must be discarded.
     const fn is_interrupted(&self) -> bool {
-        self.left == 0 || self.assigned_at.is_none()
+        self.remaining == 0 || self.assigned_at.is_none()
     }
 
     /// Makes one attempt to join the group.
@@ -185,34 +194,44 @@ impl<'a> Reader<'a> {
         if let Some(assigned) =
             group.join(&self.topics.keys().map(|name| ((*name).to_owned(), 0)).collect())?
         {
-            (self.unplaced, self.assigned_at, self.refreshed_at) =
-                (assigned, Some(Instant::now()), None);
+            self.unpositioned = assigned;
+            self.assigned_at = Some(Instant::now());
+            self.refreshed_at = None;
         }
         Ok(())
     }
 
     /// Finds the positions that are missing. An unavailable partition does not hold up the others.
-    fn place(&mut self) -> Result<(), CliError> {
-        let committed = self.group.map(|group| group.committed(&self.unplaced)).transpose()?;
-        let (mut committed, mut result) = (committed.unwrap_or_default(), Ok(()));
-        for (name, mut wanted) in std::mem::take(&mut self.unplaced) {
+    fn find_positions(&mut self) -> Result<(), CliError> {
+        let committed = self.group.map(|group| group.committed(&self.unpositioned)).transpose()?;
+        let mut committed = committed.unwrap_or_default();
+        let mut result = Ok(());
+
+        for (name, mut wanted) in std::mem::take(&mut self.unpositioned) {
+            // The leader of the group may assign a topic that this member did not subscribe to.
             let Some((&key, _)) = self.topics.get_key_value(name.as_str()) else { continue };
-            match self.place_topic(key, &wanted, &committed.remove(key).unwrap_or_default()) {
+            match self.find_topic_positions(
+                key,
+                &wanted,
+                &committed.remove(key).unwrap_or_default(),
+            ) {
                 Err(error) if !error.is_retriable() => return Err(error),
-                placed => result = result.and(placed),
+                positioned => result = result.and(positioned),
             }
+
             wanted.retain(|index| !self.positions.contains_key(&(key, *index)));
             if let Some(index) = wanted.first() {
                 result = result.and(Err(CliError::unreachable(format!(
                     "{name} partition {index} has no leader yet"
                 ))));
-                self.unplaced.push((name, wanted));
+                self.unpositioned.push((name, wanted));
             }
         }
         result
     }
 
-    fn place_topic(
+    /// Positions partitions at their committed offsets, or else according to `--from`.
+    fn find_topic_positions(
         &mut self,
         name: &'a str,
         wanted: &[i32],
@@ -221,6 +240,7 @@ impl<'a> Reader<'a> {
         let topic = &self.topics[name];
         let range =
             Range::find(self.options, &mut self.cluster, &topic.metadata, wanted, self.isolation)?;
+
         for (index, mut position) in range.positions {
             let end = range.ends[&index];
             if let Some(&offset) = committed.get(&index) {
@@ -243,16 +263,20 @@ impl<'a> Reader<'a> {
         range.unavailable.map_or(Ok(()), Err)
     }
 
+    /// Takes the next step: joins the group, finds missing positions, or fetches.
     fn round(&mut self) -> Result<(), CliError> {
-        let is_old = |at: Instant| self.options.follow && at.elapsed() > REFRESH_INTERVAL;
+        let is_old = |refreshed_at: Instant| {
+            self.options.follow && refreshed_at.elapsed() > REFRESH_INTERVAL
+        };
         if self.refreshed_at.is_none_or(is_old) {
             self.refresh()?;
         }
+
         match self.group {
             Some(group) if self.assigned_at.is_none() => self.join(group),
-            _ if !self.unplaced.is_empty() => match self.place() {
+            _ if !self.unpositioned.is_empty() => match self.find_positions() {
                 Err(error) if error.is_retriable() => self.fetch().and(Err(error)),
-                placed => placed,
+                positioned => positioned,
             },
             Some(_) | None => self.fetch(),
         }
@@ -260,28 +284,23 @@ impl<'a> Reader<'a> {
 
     /// Fetches once from every leader. No response is left outstanding, even after an error.
     fn fetch(&mut self) -> Result<(), CliError> {
-        let open = self
-            .positions
-            .iter()
-            .filter(|(key, it)| !it.is_done() && !self.topics[key.0].is_deleted);
-        let open = open.map(|(&(name, partition), it)| {
-            let (fetch_offset, partition_max_bytes) = (it.next, PARTITION_BYTES);
-            (
-                it.leader,
-                (
-                    name,
-                    FetchPartition {
-                        partition,
-                        fetch_offset,
-                        partition_max_bytes,
-                        ..Default::default()
-                    },
-                ),
-            )
-        });
+        let mut unread = Vec::new();
+        for (&(name, index), position) in &self.positions {
+            if position.is_done() || self.topics[name].is_deleted {
+                continue;
+            }
+            let partition = FetchPartition {
+                partition: index,
+                fetch_offset: position.next,
+                partition_max_bytes: PARTITION_BYTES,
+                ..Default::default()
+            };
+            unread.push((position.leader, (name, partition)));
+        }
+
         // Send all requests before waiting for the first response.
         let mut sent = Vec::new();
-        for (leader, partitions) in group_by(open) {
+        for (leader, partitions) in group_by(unread) {
             let topics = group_by(partitions).map(|(name, partitions)| FetchTopic {
                 topic: name.to_owned(),
                 topic_id: self.topics[name].metadata.topic_id,
@@ -306,34 +325,38 @@ impl<'a> Reader<'a> {
         if sent.is_empty() {
             std::thread::sleep(IDLE_PAUSE);
         }
-        let mut last = Ok(());
+
+        let mut result = Ok(());
         for (leader, sent) in sent {
             let response = sent
                 .and_then(|sent| Ok(self.cluster.node(leader)?.receive::<FetchRequest>(sent)?));
-            last = response.and_then(|response| self.on_response(leader, &response)).and(last);
+            result = response.and_then(|response| self.on_response(leader, &response)).and(result);
         }
-        last
+        result
     }
 
     fn on_response(&mut self, leader: i32, response: &FetchResponse) -> Result<(), CliError> {
         check(format_args!("fetch from broker {leader}"), response.error_code, None)?;
+
         let mut partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
         let is_empty = response.throttle_time_ms == 0
-            && partitions.all(|it| it.records.as_deref().unwrap_or_default().is_empty());
+            && partitions
+                .all(|partition| partition.records.as_deref().unwrap_or_default().is_empty());
         // From version 13 on, the response identifies topics by id.
         let names: BTreeMap<_, _> =
-            self.topics.iter().map(|(name, it)| (it.metadata.topic_id, *name)).collect();
-        let mut last = Ok(());
+            self.topics.iter().map(|(name, topic)| (topic.metadata.topic_id, *name)).collect();
+
+        let mut result = Ok(());
         for topic in &response.responses {
-            let name = self.topics.get_key_value(topic.topic.as_str()).map(|it| it.0);
+            let name = self.topics.get_key_value(topic.topic.as_str()).map(|(name, _)| name);
             let Some(&name) = name.or_else(|| names.get(&topic.topic_id)) else { continue };
             for partition in &topic.partitions {
-                last = self
+                result = self
                     .on_partition((name, partition.partition_index), partition, is_empty)
-                    .and(last);
+                    .and(result);
             }
         }
-        last
+        result
     }
 
     /// Handles one partition of a fetch response. `is_empty` refers to the whole response.
@@ -343,19 +366,23 @@ impl<'a> Reader<'a> {
         partition: &PartitionData,
         is_empty: bool,
     ) -> Result<(), CliError> {
+        // A partition that was not requested is ignored.
         let Some(position) = self.positions.get_mut(&key) else { return Ok(()) };
         let readable_end = match self.isolation {
             Isolation::ReadUncommitted => partition.high_watermark,
             Isolation::ReadCommitted => partition.last_stable_offset,
         };
         position.on_response(is_empty, readable_end);
-        let (next, code) = (position.next, partition.error_code);
+
+        let next = position.next;
+        let code = partition.error_code;
         if code == ErrorCode::OffsetOutOfRange.code() && self.skip_deleted(key, next)? {
             return Ok(());
         }
-        let checked =
-            check(format_args!("{} partition {} offset {next}", key.0, key.1), code, None);
-        match checked.and_then(|()| self.batches(key, partition)) {
+
+        let (name, index) = key;
+        let checked = check(format_args!("{name} partition {index} offset {next}"), code, None);
+        match checked.and_then(|()| self.print_batches(key, partition)) {
             Err(error) if error.is_damage() || code == ErrorCode::CorruptMessage.code() => {
                 self.on_damage(key, error);
                 Ok(())
@@ -365,25 +392,27 @@ impl<'a> Reader<'a> {
     }
 
     /// Prints the records of a partition's batches, up to the first corrupt batch.
-    fn batches(&mut self, key: Key<'a>, partition: &PartitionData) -> Result<(), CliError> {
+    fn print_batches(&mut self, key: Key<'a>, partition: &PartitionData) -> Result<(), CliError> {
         let (name, index) = key;
         let mut filter = AbortFilter::new(partition, self.isolation);
         let mut batches = BatchIter::new(partition.records.as_deref().unwrap_or_default());
+
         for view in batches.by_ref() {
             let position = self.positions[&key];
             if self.is_interrupted() || position.is_done() {
                 return Ok(());
             }
+
             let wanted = position.next..position.end.unwrap_or(i64::MAX);
             let after = view.header.next_offset().0;
-            let damaged = |what: &dyn std::fmt::Display| {
+            let damaged = |reason: &dyn std::fmt::Display| {
                 let first = wanted.start.max(view.header.base_offset.0);
-                CliError::damaged(format!("{name} partition {index} offset {first}: {what}")).hint(
-                    format!(
+                CliError::damaged(format!("{name} partition {index} offset {first}: {reason}"))
+                    .hint(format!(
                         "use --partition {index} --from {after} to continue after the corrupt batch"
-                    ),
-                )
+                    ))
             };
+
             if !view.is_crc_right() {
                 return Err(damaged(&"CRC mismatch"));
             }
@@ -402,6 +431,7 @@ impl<'a> Reader<'a> {
             }
             self.advance(key, after.min(wanted.end));
         }
+
         if let Some(BatchEnd::Corrupt { error, .. }) = batches.end() {
             let next = self.positions[&key].next;
             return Err(CliError::damaged(format!(
@@ -413,7 +443,9 @@ impl<'a> Reader<'a> {
 
     /// Records that everything to be printed before `offset` is in the output buffer or written.
     fn advance(&mut self, key: Key<'a>, offset: i64) {
-        if let Some(position) = self.positions.get_mut(&key).filter(|it| it.next < offset) {
+        if let Some(position) =
+            self.positions.get_mut(&key).filter(|position| position.next < offset)
+        {
             position.next = offset;
             self.buffered.insert(key, offset);
         }
@@ -421,7 +453,7 @@ impl<'a> Reader<'a> {
 
     /// Stops reading this partition. The others continue.
     fn on_damage(&mut self, key: Key<'a>, error: CliError) {
-        self.positions.entry(key).and_modify(|it| it.end = Some(it.next));
+        self.positions.entry(key).and_modify(|position| position.end = Some(position.next));
         if self.failure.is_some() || self.options.follow {
             output::warn(&error.to_string());
         }
@@ -429,29 +461,32 @@ impl<'a> Reader<'a> {
     }
 
     /// Skips to the log start offset if the requested records have been deleted. Returns whether they have.
-    fn skip_deleted(&mut self, (name, index): Key<'a>, next: i64) -> Result<bool, CliError> {
+    fn skip_deleted(&mut self, key: Key<'a>, next: i64) -> Result<bool, CliError> {
+        let (name, index) = key;
         let starts = offsets(&mut self.cluster, &self.topics[name].metadata, &[index], EARLIEST)?;
         let Some(&start) = starts.get(&index).filter(|start| **start > next) else {
             return Ok(false);
         };
+
         output::warn(&format!(
             "{name} partition {index}: the records from offset {next} to {} have been deleted",
             start - 1
         ));
-        self.advance((name, index), start);
+        self.advance(key, start);
         Ok(true)
     }
 
     fn print(&mut self, key: Key<'a>, record: &LogRecord<'_>) {
-        self.left -= 1;
+        let (name, index) = key;
+        self.remaining -= 1;
         if self.options.common.json {
-            self.out.extend_from_slice(
-                output::json_line(&record_json(key.0, key.1, record)).as_bytes(),
-            );
+            self.out
+                .extend_from_slice(output::json_line(&record_json(name, index, record)).as_bytes());
         } else {
-            format_record(&mut self.out, &self.options.format, key, record);
+            format_record(&mut self.out, &self.options.format, name, index, record);
         }
-        if self.left == 0 || self.out.len() >= OUTPUT_BYTES {
+
+        if self.remaining == 0 || self.out.len() >= OUTPUT_BYTES {
             self.advance(key, record.offset.0 + 1);
             self.flush();
         }
@@ -462,15 +497,21 @@ impl<'a> Reader<'a> {
     fn flush(&mut self) {
         let written = if self.out.is_empty() { Ok(()) } else { output::data(&self.out) };
         self.out.clear();
+
         let offsets = std::mem::take(&mut self.buffered);
-        if let Some(group) = self.group.filter(|_| written.is_ok()) {
+        if written.is_ok()
+            && let Some(group) = self.group
+        {
             group.on_printed(
                 offsets.into_iter().map(|((name, index), offset)| (name, index, offset)),
             );
-            self.assigned_at.take_if(|_| group.must_join());
+            if self.assigned_at.is_some() && group.must_join() {
+                self.assigned_at = None;
+            }
         }
+
         if written.is_err() || self.is_stopped.load(Ordering::Relaxed) {
-            self.left = 0;
+            self.remaining = 0;
             self.failure = written.err().or(self.failure.take());
         }
     }
@@ -480,41 +521,53 @@ impl<'a> Reader<'a> {
         let options = self.options;
         let takes_all = options.follow && options.partition.is_empty() && self.group.is_none();
         let response = self.cluster.metadata(Some(&options.topics))?;
-        let mut found: BTreeMap<_, _> =
-            response.topics.into_iter().filter_map(|it| Some((it.name.clone()?, it))).collect();
-        let has_any = found.values().any(|it| it.error_code == 0);
+        let mut refreshed: BTreeMap<_, _> = response
+            .topics
+            .into_iter()
+            .filter_map(|topic| Some((topic.name.clone()?, topic)))
+            .collect();
+        let is_any_available = refreshed.values().any(|topic| topic.error_code == 0);
+
         for (&name, topic) in &mut self.topics {
-            let Some(metadata) = found.remove(name) else { continue };
+            let Some(metadata) = refreshed.remove(name) else { continue };
             if let Err(error) = check_topic(&metadata) {
-                if !(options.follow && has_any && error.is_retriable()) {
+                if !(options.follow && is_any_available && error.is_retriable()) {
                     return Err(error);
                 }
-                if !std::mem::replace(&mut topic.is_deleted, true) {
-                    output::warn(error.what());
+                if !topic.is_deleted {
+                    topic.is_deleted = true;
+                    output::warn(error.message());
                 }
                 continue;
             }
+
             if metadata.topic_id != topic.metadata.topic_id {
-                let what = format!("topic {name} was deleted and recreated");
+                let message = format!("topic {name} was deleted and recreated");
                 if !options.follow {
-                    return Err(CliError::refused(what));
+                    return Err(CliError::refused(message));
                 }
-                output::warn(&what);
-                self.positions.retain(|key, _| key.0 != name || !takes_all);
+                output::warn(&message);
+                if takes_all {
+                    // The new topic may have fewer partitions. They are added below.
+                    self.positions.retain(|(other, _), _| *other != name);
+                }
                 self.positions
                     .range_mut((name, 0)..=(name, i32::MAX))
-                    .for_each(|(_, it)| it.next = 0);
+                    .for_each(|(_, position)| position.next = 0);
                 topic.initial_count = 0;
             }
-            for it in &metadata.partitions {
-                let entry = self.positions.entry((name, it.partition_index));
-                let entry = entry.and_modify(|position| position.leader = it.leader_id);
-                if takes_all && it.partition_index as usize >= topic.initial_count {
-                    entry.or_insert_with(|| Position::of_added(it.leader_id));
+
+            for partition in &metadata.partitions {
+                let entry = self.positions.entry((name, partition.partition_index));
+                let entry = entry.and_modify(|position| position.leader = partition.leader_id);
+                if takes_all && partition.partition_index as usize >= topic.initial_count {
+                    entry.or_insert_with(|| Position::of_added(partition.leader_id));
                 }
             }
-            (topic.metadata, topic.is_deleted) = (metadata, false);
+            topic.metadata = metadata;
+            topic.is_deleted = false;
         }
+
         self.refreshed_at = Some(Instant::now());
         Ok(())
     }

@@ -37,7 +37,8 @@ struct Worker<'a> {
     sessions: BTreeMap<i32, ShareSession>,
     /// The number of consecutive fetches without records.
     empty_fetches: usize,
-    left: u64,
+    /// The number of records that may still be printed.
+    remaining: u64,
 }
 
 /// Consumes until `--max` is reached or a signal arrives.
@@ -53,10 +54,12 @@ pub(super) fn run(options: &Consume, group: &str, mut cluster: Cluster) -> Resul
         heartbeat_at: Instant::now(),
         sessions: BTreeMap::new(),
         empty_fetches: 0,
-        left: options.max.unwrap_or(u64::MAX),
+        remaining: options.max.unwrap_or(u64::MAX),
     };
-    let (mut outage, mut result) = (Outage::default(), Ok(()));
-    while result.is_ok() && worker.left > 0 && !is_stopped.load(Ordering::Relaxed) {
+
+    let mut outage = Outage::default();
+    let mut result = Ok(());
+    while result.is_ok() && worker.remaining > 0 && !is_stopped.load(Ordering::Relaxed) {
         match worker.round() {
             Ok(()) => outage.end(),
             Err(error) if error.is_retriable() => {
@@ -66,6 +69,7 @@ pub(super) fn run(options: &Consume, group: &str, mut cluster: Cluster) -> Resul
             Err(error) => result = Err(error),
         }
     }
+
     // The sessions end with their connections. If this request fails, the membership times out.
     if let Ok(client) =
         coordinator(&mut worker.cluster, group).and_then(|id| worker.cluster.node(id))
@@ -84,10 +88,11 @@ impl Worker<'_> {
             std::thread::sleep(JOIN_INTERVAL);
             self.heartbeat_at = Instant::now();
         }
+
         let mut sessions = std::mem::take(&mut self.sessions);
         let count = sessions.len();
         for (leader, session) in &mut sessions {
-            if self.left > 0 && result.as_ref().err().is_none_or(CliError::is_retriable) {
+            if self.remaining > 0 && result.as_ref().err().is_none_or(CliError::is_retriable) {
                 // A leader without records must not hold up one that has some.
                 let is_idle = self.empty_fetches >= count;
                 session.max_wait_ms =
@@ -112,6 +117,7 @@ impl Worker<'_> {
             );
         }
         self.heartbeat_at = Instant::now() + self.member.interval;
+
         let mut by_leader: BTreeMap<i32, Vec<Partition>> = BTreeMap::new();
         for topic in self.cluster.metadata(Some(&self.options.topics))?.topics {
             self.names.insert(topic.topic_id, topic.name.unwrap_or_default());
@@ -122,6 +128,7 @@ impl Worker<'_> {
                 }
             }
         }
+
         self.sessions.retain(|leader, _| by_leader.contains_key(leader));
         for (leader, partitions) in by_leader {
             self.sessions
@@ -134,9 +141,10 @@ impl Worker<'_> {
 
     fn fetch(&mut self, leader: i32, session: &mut ShareSession) -> Result<(), CliError> {
         session.is_record_limit = true;
-        session.max_records = i32::try_from(self.left).unwrap_or(i32::MAX).min(RECORDS_MAX);
+        session.max_records = i32::try_from(self.remaining).unwrap_or(i32::MAX).min(RECORDS_MAX);
         let response = self.cluster.node(leader)?.call(&session.fetch_request())?;
         let outcome = session.on_fetch(response);
+
         self.empty_fetches += 1;
         if !outcome.deliveries.is_empty() {
             self.empty_fetches = 0;
@@ -145,9 +153,12 @@ impl Worker<'_> {
                 self.print(&mut out, session, delivery)?;
             }
             output::data(&out)?;
+
             let response = self.cluster.node(leader)?.call(&session.acknowledge_request(false));
-            let errors = response
-                .map_or(vec![ErrorCode::NetworkException], |it| session.on_acknowledge(it).errors);
+            let errors = match response {
+                Ok(response) => session.on_acknowledge(response).errors,
+                Err(_) => vec![ErrorCode::NetworkException],
+            };
             if let Some(error) = errors.first() {
                 output::warn(&format!(
                     "printed records may be delivered again, because their acknowledgement failed: {}",
@@ -155,6 +166,7 @@ impl Worker<'_> {
                 ));
             }
         }
+
         let code = outcome.errors.first().map_or(0, |error| error.code());
         check(format_args!("share fetch from broker {leader}"), code, None)
     }
@@ -167,17 +179,19 @@ impl Worker<'_> {
         delivery: &Delivery,
     ) -> Result<(), CliError> {
         let partition = delivery.partition;
-        let topic = self.names.get(&partition.0).map_or("", String::as_str);
-        let damaged = |what: &dyn std::fmt::Display| {
-            let first = delivery.acquired.first().map_or(0, |it| it.first_offset);
-            CliError::damaged(format!(
-                "{topic} partition {} from offset {first}: {what}",
-                partition.1
-            ))
+        let (topic_id, index) = partition;
+        let topic = self.names.get(&topic_id).map_or("", String::as_str);
+        let damaged = |reason: &dyn std::fmt::Display| {
+            let first = delivery.acquired.first().map_or(0, |range| range.first_offset);
+            CliError::damaged(format!("{topic} partition {index} from offset {first}: {reason}"))
         };
+
         let ranges = delivery.acquired.iter();
         let mut acquired = ranges
-            .flat_map(|it| (it.first_offset..=it.last_offset).map(|at| (at, it.delivery_count)))
+            .flat_map(|range| {
+                (range.first_offset..=range.last_offset)
+                    .map(|offset| (offset, range.delivery_count))
+            })
             .peekable();
         let mut batches = BatchIter::new(&delivery.records);
         for view in batches.by_ref() {
@@ -186,29 +200,39 @@ impl Worker<'_> {
             }
             let open =
                 OpenBatch::open(&view, UNPACKED_BYTES_MAX).map_err(|error| damaged(&error))?;
-            for record in open.records().filter(|_| !view.header.is_control()) {
+            if view.header.is_control() {
+                continue;
+            }
+
+            for record in open.records() {
                 let record = record.map_err(|error| damaged(&error))?;
-                while let Some((gap, _)) = acquired.next_if(|(at, _)| *at < record.offset.0) {
+
+                while let Some((gap, _)) = acquired.next_if(|(offset, _)| *offset < record.offset.0)
+                {
                     session.acknowledge(partition, gap..=gap, Acknowledgement::Gap);
                 }
-                let Some((at, count)) = acquired.next_if(|(at, _)| *at == record.offset.0) else {
+                let Some((offset, count)) =
+                    acquired.next_if(|(offset, _)| *offset == record.offset.0)
+                else {
                     continue;
                 };
                 // A broker that has only version 1 of ShareFetch exceeds the limit.
-                if self.left == 0 {
+                if self.remaining == 0 {
                     return Ok(());
                 }
-                self.left -= 1;
+                self.remaining -= 1;
+
                 if self.options.common.json {
-                    let mut value = record_json(topic, partition.1, &record);
+                    let mut value = record_json(topic, index, &record);
                     value["delivery_count"] = count.into();
                     out.extend_from_slice(output::json_line(&value).as_bytes());
                 } else {
-                    format_record(out, &self.options.format, (topic, partition.1), &record);
+                    format_record(out, &self.options.format, topic, index, &record);
                 }
-                session.acknowledge(partition, at..=at, Acknowledgement::Accept);
+                session.acknowledge(partition, offset..=offset, Acknowledgement::Accept);
             }
         }
+
         if batches.end() != Some(BatchEnd::Clean) {
             return Err(damaged(&"a batch is incomplete or has an invalid header"));
         }

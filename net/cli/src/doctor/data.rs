@@ -75,32 +75,38 @@ const REBALANCING: Check = warning(
 );
 
 pub(super) fn partitions(report: &mut Report, cluster: &ClusterState) {
-    let settings = report.known("topic settings", &cluster.settings);
+    let settings = report.require("topic settings", &cluster.settings);
     let rack = |id: &i32| cluster.brokers.get(id)?.rack.as_ref();
     let has_racks = cluster.brokers.keys().filter_map(rack).collect::<BTreeSet<_>>().len() > 1;
-    let (has_several_nodes, mut reported) = (cluster.has_several_nodes(), BTreeSet::new());
-    for (key @ (topic, index), it) in &cluster.partitions {
+    let has_several_nodes = cluster.has_several_nodes();
+    let mut reported = BTreeSet::new();
+
+    for (key @ (topic, index), partition) in &cluster.partitions {
         // The replicas that a move adds are expected to lag.
         let moving = cluster.moves.as_ref().ok().and_then(|moves| moves.get(key));
-        let (replicas, isr) =
-            (moving.map_or(&it.replica_nodes, |it| &it.from.replicas), &it.isr_nodes);
-        let minimum =
-            settings.and_then(|all| min_isr(all.get(topic)?)).unwrap_or(1).min(replicas.len());
+        let replicas = moving.map_or(&partition.replica_nodes, |moving| &moving.from.replicas);
+        let isr = &partition.isr_nodes;
+        let minimum = settings
+            .and_then(|settings| min_isr(settings.get(topic)?))
+            .unwrap_or(1)
+            .min(replicas.len());
         let subject = format_args!(
             "{topic}:{index} has leader {}, replicas {replicas:?}, in sync {isr:?}",
-            it.leader_id
+            partition.leader_id
         );
-        let leader = cluster.brokers.get(&it.leader_id);
+
+        let leader = cluster.brokers.get(&partition.leader_id);
         // Without a controller, the metadata keeps naming a dead leader.
-        if leader.is_none_or(|it| cluster.moves.is_err() && !cluster.reaches(it)) {
+        if leader.is_none_or(|broker| cluster.moves.is_err() && !cluster.reaches(broker)) {
             report.add(OFFLINE, subject);
         } else if isr.len() < minimum {
             report.add(UNDER_MIN_ISR, subject);
         } else if isr.len() < replicas.len() {
             report.add(UNDER_REPLICATED, subject);
-        } else if moving.is_none() && replicas.first() != Some(&it.leader_id) {
+        } else if moving.is_none() && replicas.first() != Some(&partition.leader_id) {
             report.add(NOT_PREFERRED, subject);
         }
+
         if has_several_nodes && minimum == replicas.len() && reported.insert(topic) {
             report.add(if minimum == 1 { SINGLE_REPLICA } else { NO_SPARE }, topic);
         }
@@ -114,15 +120,20 @@ pub(super) fn partitions(report: &mut Report, cluster: &ClusterState) {
 }
 
 pub(super) fn moves(report: &mut Report, cluster: &ClusterState) {
-    let Some(moves) = report.known("moves", &cluster.moves) else { return };
-    for ((topic, index), it) in moves {
-        for id in it.added().filter(|id| !cluster.brokers.contains_key(id)) {
+    let Some(moves) = report.require("moves", &cluster.moves) else { return };
+    for ((topic, index), reassignment) in moves {
+        for id in reassignment.added().filter(|id| !cluster.brokers.contains_key(id)) {
             report.add(MOVE_BLOCKED, format_args!("{topic}:{index} waits for broker {id}"));
         }
     }
-    for (topic, entries) in cluster.settings.iter().flatten().filter(|_| moves.is_empty()) {
-        let lists = entries.iter().filter(|it| REPLICAS.contains(&it.name.as_str()));
-        if lists.filter_map(|it| it.value.as_ref()).any(|it| !it.is_empty()) {
+
+    // A throttle is expected while there are moves.
+    if !moves.is_empty() {
+        return;
+    }
+    for (topic, entries) in cluster.settings.iter().flatten() {
+        let lists = entries.iter().filter(|entry| REPLICAS.contains(&entry.name.as_str()));
+        if lists.filter_map(|entry| entry.value.as_ref()).any(|list| !list.is_empty()) {
             report.add(THROTTLED, topic);
         }
     }
@@ -130,8 +141,8 @@ pub(super) fn moves(report: &mut Report, cluster: &ClusterState) {
 
 /// Reports the transactions that were already open at `before_ms`.
 pub(super) fn transactions(report: &mut Report, cluster: &ClusterState, before_ms: i64) {
-    for it in report.known("transactions", &cluster.transactions).into_iter().flatten() {
-        let OpenTransaction { partition: (topic, index), producer, tracked } = it;
+    for transaction in report.require("transactions", &cluster.transactions).into_iter().flatten() {
+        let OpenTransaction { partition: (topic, index), producer, tracked } = transaction;
         let (check, owner, since) = match tracked {
             Some((id, since)) => (LONG_TRANSACTION, format!("transactional id {id}"), *since),
             None => {
@@ -139,7 +150,8 @@ pub(super) fn transactions(report: &mut Report, cluster: &ClusterState, before_m
             }
         };
         if since <= before_ms {
-            let (offset, since) = (producer.current_txn_start_offset, format_timestamp(since));
+            let offset = producer.current_txn_start_offset;
+            let since = format_timestamp(since);
             report.add(
                 check,
                 format_args!("{topic}:{index} from offset {offset}, {owner}, since {since}"),
@@ -149,13 +161,13 @@ pub(super) fn transactions(report: &mut Report, cluster: &ClusterState, before_m
 }
 
 pub(super) fn groups(report: &mut Report, cluster: &ClusterState) {
-    for (id, broker) in cluster.brokers.iter().filter(|(_, it)| cluster.reaches(it)) {
+    for (id, broker) in cluster.brokers.iter().filter(|(_, broker)| cluster.reaches(broker)) {
         let groups =
-            report.known(format!("groups of broker {id}"), &broker.groups).into_iter().flatten();
-        for it in groups
-            .filter(|it| it.group_state.ends_with("Rebalance") || it.group_state == "Reconciling")
-        {
-            report.add(REBALANCING, &it.group_id);
+            report.require(format!("groups of broker {id}"), &broker.groups).into_iter().flatten();
+        for group in groups {
+            if group.group_state.ends_with("Rebalance") || group.group_state == "Reconciling" {
+                report.add(REBALANCING, &group.group_id);
+            }
         }
     }
 }

@@ -8,8 +8,8 @@ use millrace_net::messages::describe_log_dirs::DescribeLogDirsResult;
 use millrace_text::{format_timestamp, host_and_port};
 
 use super::report::{Check, Report, error, warning};
-use super::snapshot::{ClusterState, Snapshot};
-use crate::brokers::disk::replicas;
+use super::snapshot::{ClusterState, Identity, Snapshot};
+use crate::brokers::disk::current_replicas;
 use crate::brokers::status::silence_ms;
 use crate::selector::group_by;
 
@@ -185,9 +185,9 @@ const CERTIFICATE_NOTICE_MS: i64 = 30 * 86_400_000;
 pub(super) fn seeds(report: &mut Report, snapshot: &Snapshot) {
     for seed in &snapshot.seeds {
         match (&seed.metadata, &snapshot.cluster) {
-            (Err(error), _) if seed.is_connected => report.add(NOT_SERVING, error.what()),
-            (Err(error), None) => report.add(UNREACHABLE, error.what()),
-            (Err(error), Some(_)) => report.add(SEED_DOWN, error.what()),
+            (Err(error), _) if seed.is_connected => report.add(NOT_SERVING, error.message()),
+            (Err(error), None) => report.add(UNREACHABLE, error.message()),
+            (Err(error), Some(_)) => report.add(SEED_DOWN, error.message()),
             (Ok(metadata), Some(cluster)) if metadata.cluster_id != cluster.id => {
                 report.add(
                     SEVERAL_CLUSTERS,
@@ -203,34 +203,40 @@ fn is_local(address: &str) -> bool {
     address.starts_with("localhost:")
         || address
             .parse::<SocketAddr>()
-            .is_ok_and(|it| it.ip().is_loopback() || it.ip().is_unspecified())
+            .is_ok_and(|socket| socket.ip().is_loopback() || socket.ip().is_unspecified())
 }
 
 pub(super) fn brokers(report: &mut Report, cluster: &ClusterState, now_ms: i64) {
     // Before Kafka 4.0, a fenced broker appears only in the lists of replicas.
-    let holders = cluster.partitions.values().flat_map(|it| &it.replica_nodes);
-    let mut known: BTreeMap<_, _> = holders.map(|id| (*id, String::new())).collect();
-    for it in report.known("registered brokers", &cluster.registered).into_iter().flatten() {
-        known.insert(it.broker_id, format!(" at {}", host_and_port(&it.host, it.port)));
+    let holders = cluster.partitions.values().flat_map(|partition| &partition.replica_nodes);
+    let mut locations: BTreeMap<_, _> = holders.map(|id| (*id, String::new())).collect();
+    for broker in report.require("registered brokers", &cluster.registered).into_iter().flatten() {
+        locations
+            .insert(broker.broker_id, format!(" at {}", host_and_port(&broker.host, broker.port)));
     }
-    for (id, at) in known.iter().filter(|(id, _)| !cluster.brokers.contains_key(id)) {
-        report.add(BROKER_DOWN, format_args!("broker {id}{at}"));
+    for (id, location) in locations.iter().filter(|(id, _)| !cluster.brokers.contains_key(id)) {
+        report.add(BROKER_DOWN, format_args!("broker {id}{location}"));
     }
-    for (address, ids) in group_by(cluster.brokers.iter().map(|(id, it)| (&it.address, id)))
-        .filter(|it| it.1.len() > 1)
-    {
-        report.add(WRONG_ADDRESS, format_args!("the brokers {ids:?} all advertise {address}"));
+
+    let addresses = cluster.brokers.iter().map(|(id, broker)| (&broker.address, id));
+    for (address, ids) in group_by(addresses) {
+        if ids.len() > 1 {
+            report.add(WRONG_ADDRESS, format_args!("the brokers {ids:?} all advertise {address}"));
+        }
     }
+
     // One of the brokers has just responded at the bootstrap address.
-    let reaches_none =
-        !cluster.brokers.values().any(|it| cluster.reaches(it) || it.address == cluster.address);
+    let reaches_none = !cluster
+        .brokers
+        .values()
+        .any(|broker| cluster.reaches(broker) || broker.address == cluster.address);
     for (id, broker) in &cluster.brokers {
         let address = &broker.address;
         match &broker.identity {
             Err(error) => {
                 let is_wrong = reaches_none || is_local(address) && !is_local(&cluster.address);
                 let check = if is_wrong { WRONG_ADDRESS } else { BROKER_UNREACHABLE };
-                report.add(check, format_args!("broker {id}: {}", error.what()));
+                report.add(check, format_args!("broker {id}: {}", error.message()));
             }
             Ok(_) if !cluster.reaches(broker) => {
                 report.add(
@@ -238,21 +244,20 @@ pub(super) fn brokers(report: &mut Report, cluster: &ClusterState, now_ms: i64) 
                     format_args!("broker {id}: {address} belongs to another cluster"),
                 );
             }
-            Ok((_, certificates)) => {
-                for it in
-                    certificates.iter().filter(|it| it.not_after.0 < now_ms + CERTIFICATE_NOTICE_MS)
+            Ok(Identity { certificates, .. }) => {
+                for certificate in certificates
+                    .iter()
+                    .filter(|certificate| certificate.not_after.0 < now_ms + CERTIFICATE_NOTICE_MS)
                 {
-                    let end = format_timestamp(it.not_after.0);
+                    let end = format_timestamp(certificate.not_after.0);
                     report.add(
                         CERTIFICATE,
-                        format_args!("broker {id}: {} is valid until {end}", it.subject),
+                        format_args!("broker {id}: {} is valid until {end}", certificate.subject),
                     );
                 }
-                for dir in report
-                    .known(format!("disks of broker {id}"), &broker.log_dirs)
-                    .into_iter()
-                    .flatten()
-                {
+
+                let dirs = report.require(format!("disks of broker {id}"), &broker.log_dirs);
+                for dir in dirs.into_iter().flatten() {
                     disk(report, *id, dir);
                 }
             }
@@ -261,27 +266,30 @@ pub(super) fn brokers(report: &mut Report, cluster: &ClusterState, now_ms: i64) 
 }
 
 fn disk(report: &mut Report, broker: i32, dir: &DescribeLogDirsResult) {
-    let place = format!("{} of broker {broker}", dir.log_dir);
+    let subject = format!("{} of broker {broker}", dir.log_dir);
     if dir.error_code != 0 {
-        return report.add(DIR_OFFLINE, place);
+        return report.add(DIR_OFFLINE, subject);
     }
-    let (Ok(free), Ok(total)) = (u64::try_from(dir.usable_bytes), u64::try_from(dir.total_bytes))
-    else {
-        return;
-    };
+
+    // The sizes are negative if the broker does not report them.
+    let Ok(free) = u64::try_from(dir.usable_bytes) else { return };
+    let Ok(total) = u64::try_from(dir.total_bytes) else { return };
     if free >= total / 10 {
         return;
     }
+
     let topics =
-        group_by(replicas(dir, false).into_iter().map(|((topic, _), bytes)| (topic, bytes)));
+        group_by(current_replicas(dir).into_iter().map(|((topic, _), bytes)| (topic, bytes)));
     let largest = topics.map(|(topic, sizes)| (sizes.iter().sum(), topic)).max();
     let largest = largest
         .map(|(bytes, topic)| format!("; its largest topic is {topic} with {}", HumanBytes(bytes)));
+
     let check = if free < (total / 100).clamp(16 << 20, 1 << 30) { DISK_FULL } else { DISK_LOW };
-    let (free, total) = (HumanBytes(free), HumanBytes(total));
+    let free = HumanBytes(free);
+    let total = HumanBytes(total);
     report.add(
         check,
-        format_args!("{place} has {free} of {total} free{}", largest.unwrap_or_default()),
+        format_args!("{subject} has {free} of {total} free{}", largest.unwrap_or_default()),
     );
 }
 
@@ -290,37 +298,41 @@ pub(super) fn quorum(report: &mut Report, cluster: &ClusterState) {
     if let (Err(error), Err(_)) = (&cluster.quorum, &cluster.moves)
         && error.is_retriable()
     {
-        return report.add(NO_CONTROLLER, error.what());
+        return report.add(NO_CONTROLLER, error.message());
     }
-    let Some(quorum) = report.known("metadata quorum", &cluster.quorum) else { return };
+
+    let Some(quorum) = report.require("metadata quorum", &cluster.quorum) else { return };
     let voters = &quorum.current_voters;
-    for it in
-        voters.iter().filter(|it| silence_ms(quorum, it).is_none_or(|ms| ms > VOTER_SILENCE_MS))
+    for voter in voters
+        .iter()
+        .filter(|voter| silence_ms(quorum, voter).is_none_or(|ms| ms > VOTER_SILENCE_MS))
     {
         report.add(
             VOTER_DOWN,
-            format_args!("node {}, one of {} voters", it.replica_id, voters.len()),
+            format_args!("node {}, one of {} voters", voter.replica_id, voters.len()),
         );
     }
+
     if voters.len() < 3 && cluster.has_several_nodes() {
         report.add(
             FEW_VOTERS,
-            format_args!("voters {:?}", voters.iter().map(|it| it.replica_id).collect::<Vec<_>>()),
+            format_args!(
+                "voters {:?}",
+                voters.iter().map(|voter| voter.replica_id).collect::<Vec<_>>()
+            ),
         );
     }
 }
 
 pub(super) fn metrics(report: &mut Report, snapshot: &Snapshot) {
     for (address, text) in &snapshot.metrics {
-        for line in report.known("admin port", text).into_iter().flat_map(|it| it.lines()) {
+        for line in report.require("admin port", text).into_iter().flat_map(|text| text.lines()) {
             let name = line.split(['{', ' ']).next();
-            let Some((_, check)) = METRICS.iter().find(|it| Some(it.0) == name) else { continue };
-            if line
-                .rsplit(' ')
-                .next()
-                .and_then(|it| it.parse::<f64>().ok())
-                .is_some_and(|it| it > 0.0)
-            {
+            let Some((_, check)) = METRICS.iter().find(|(metric, _)| Some(*metric) == name) else {
+                continue;
+            };
+            let value = line.rsplit(' ').next().and_then(|value| value.parse::<f64>().ok());
+            if value.is_some_and(|value| value > 0.0) {
                 report.add(*check, format_args!("{address} reports {line}"));
             }
         }
@@ -339,6 +351,7 @@ mod tests {
             cluster: None,
             metrics: vec![(String::new(), Ok(text.to_owned()))],
         };
+
         let mut report = Report::default();
         metrics(&mut report, &snapshot);
         assert_eq!(report.failed(true), ["segment-corrupt"]);

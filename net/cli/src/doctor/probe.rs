@@ -84,12 +84,12 @@ impl Probe {
     ) -> Pending<T> {
         let (sender, result) = channel();
         std::thread::spawn(move || drop(sender.send(job())));
-        let what =
+        let message =
             format!("a query to {address} got no response within {} s", self.timeout.as_secs());
         Pending {
             result,
             deadline: Instant::now() + self.timeout,
-            on_timeout: CliError::unreachable(what),
+            on_timeout: CliError::unreachable(message),
         }
     }
 
@@ -99,7 +99,8 @@ impl Probe {
         address: &str,
         query: impl FnOnce(&mut Cluster) -> Result<T, CliError> + Send + 'static,
     ) -> Pending<T> {
-        let (target, security) = (address.to_owned(), self.security.clone());
+        let target = address.to_owned();
+        let security = self.security.clone();
         self.spawn(address, move || query(&mut Cluster::connect_to(target, security)?))
     }
 
@@ -114,9 +115,10 @@ impl Probe {
         if let Some(password) = &self.admin_password {
             request = request.header("Authorization", format!("Bearer {password}"));
         }
+
         self.spawn(address, move || {
-            let body = request.call().and_then(|mut it| {
-                it.body_mut().with_config().limit(BODY_BYTES_MAX).read_to_string()
+            let body = request.call().and_then(|mut response| {
+                response.body_mut().with_config().limit(BODY_BYTES_MAX).read_to_string()
             });
             body.map_err(|error| {
                 let advice = if matches!(error, ureq::Error::StatusCode(401)) {

@@ -59,34 +59,43 @@ pub(crate) struct Report {
 impl Report {
     /// Errors precede warnings. Otherwise the order is that of the checks, which puts causes before their effects.
     pub(super) fn add(&mut self, check: Check, subject: impl Display) {
-        if let Some((_, subjects)) = self.findings.iter_mut().find(|it| it.0.id == check.id) {
+        if let Some((_, subjects)) =
+            self.findings.iter_mut().find(|(other, _)| other.id == check.id)
+        {
             subjects.push(subject.to_string());
         } else {
             self.findings.push((check, vec![subject.to_string()]));
-            self.findings.sort_by_key(|it| (!it.0.is_error, it.0.id == INCOMPLETE.id));
+            self.findings.sort_by_key(|(check, _)| (!check.is_error, check.id == INCOMPLETE.id));
         }
     }
 
     /// Returns the result of a query, or reports that it is missing.
-    pub(super) fn known<'a, T>(
+    pub(super) fn require<'a, T>(
         &mut self,
-        what: impl Display,
+        query: impl Display,
         outcome: &'a Outcome<T>,
     ) -> Option<&'a T> {
         outcome
             .as_ref()
-            .inspect_err(|error| self.add(INCOMPLETE, format_args!("{what}: {}", error.what())))
+            .inspect_err(|error| self.add(INCOMPLETE, format_args!("{query}: {}", error.message())))
             .ok()
     }
 
     /// Returns the names of the errors, and with `is_strict` also of the warnings.
     pub(super) fn failed(&self, is_strict: bool) -> Vec<&'static str> {
-        self.findings.iter().filter(|it| is_strict || it.0.is_error).map(|it| it.0.id).collect()
+        let checks = self.findings.iter().map(|(check, _)| check);
+        checks.filter(|check| is_strict || check.is_error).map(|check| check.id).collect()
     }
 
     pub(crate) fn json(&self) -> Value {
-        let findings = self.findings.iter().map(|(it, subjects)| {
-            json!({ "check": it.id, "severity": it.severity(), "problem": it.problem, "subjects": subjects, "remedy": it.remedy })
+        let findings = self.findings.iter().map(|(check, subjects)| {
+            json!({
+                "check": check.id,
+                "severity": check.severity(),
+                "problem": check.problem,
+                "subjects": subjects,
+                "remedy": check.remedy,
+            })
         });
         json!({
             "healthy": self.failed(false).is_empty(),
@@ -101,6 +110,7 @@ impl Report {
         if output.is_json() {
             return output::json(&self.json());
         }
+
         let mut lines = Vec::new();
         for (check, subjects) in &self.findings {
             lines.push(format!(
@@ -109,7 +119,8 @@ impl Report {
                 check.id,
                 check.problem
             ));
-            lines.extend(subjects.iter().take(SUBJECTS_MAX).map(|it| format!("  - {it}")));
+            lines
+                .extend(subjects.iter().take(SUBJECTS_MAX).map(|subject| format!("  - {subject}")));
             if subjects.len() > SUBJECTS_MAX {
                 lines.push(format!(
                     "  - and {} more, which --json lists",
@@ -118,11 +129,15 @@ impl Report {
             }
             lines.extend([format!("  What to do: {}", check.remedy), String::new()]);
         }
-        let (errors, Self { brokers, partitions, .. }) = (self.failed(false).len(), self);
+
+        let Self { brokers, partitions, .. } = self;
+        let errors = self.failed(false).len();
         let warnings = self.findings.len() - errors;
-        lines.extend(self.cluster_id.iter().map(|id| {
-            format!("cluster {id}  brokers {brokers}  partitions {partitions}  errors {errors}  warnings {warnings}")
-        }));
+        if let Some(id) = &self.cluster_id {
+            lines.push(format!(
+                "cluster {id}  brokers {brokers}  partitions {partitions}  errors {errors}  warnings {warnings}"
+            ));
+        }
         lines.iter().try_for_each(output::line)
     }
 }

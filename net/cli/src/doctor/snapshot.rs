@@ -59,23 +59,33 @@ pub(crate) struct ClusterState {
 pub(crate) struct Broker {
     pub address: String,
     pub rack: Option<String>,
-    /// The cluster id and the certificates that were found at the address.
-    pub identity: Outcome<(Option<String>, Vec<Certificate>)>,
+    pub identity: Outcome<Identity>,
     pub log_dirs: Outcome<Vec<DescribeLogDirsResult>>,
     pub groups: Outcome<Vec<ListedGroup>>,
 }
 
+/// Identifies the server that responds at a broker's address.
+pub(crate) struct Identity {
+    pub cluster_id: Option<String>,
+    pub certificates: Vec<Certificate>,
+}
+
 impl Snapshot {
     pub(crate) fn take(probe: &Probe) -> Self {
-        let metrics: Vec<_> = probe.admins.iter().map(|it| probe.get(it, "metrics")).collect();
+        let metrics: Vec<_> =
+            probe.admins.iter().map(|admin| probe.get(admin, "metrics")).collect();
+
+        // This starts the queries of a seed, and returns a closure that waits for them.
         let start = |address: &String| {
             let connected = probe.query(address, |_| Ok(()));
-            let (metadata, address) =
-                (probe.query(address, |it| it.metadata(None).map(Arc::new)), address.clone());
+            let metadata = probe.query(address, |cluster| cluster.metadata(None).map(Arc::new));
+            let address = address.clone();
             || Seed { address, is_connected: connected.wait().is_ok(), metadata: metadata.wait() }
         };
         let seeds: Vec<_> = finish(probe.seeds.iter().map(start).collect());
-        let first = seeds.iter().find_map(|it| Some((&it.address, it.metadata.as_ref().ok()?)));
+
+        let first =
+            seeds.iter().find_map(|seed| Some((&seed.address, seed.metadata.as_ref().ok()?)));
         let cluster = first.map(|(address, metadata)| ClusterState::take(probe, address, metadata));
         let metrics = probe.admins.iter().cloned().zip(metrics.into_iter().map(Pending::wait));
         Self { seeds, cluster, metrics: metrics.collect() }
@@ -89,39 +99,45 @@ fn finish<T, C: FromIterator<T>>(started: Vec<impl FnOnce() -> T>) -> C {
 
 impl ClusterState {
     fn take(probe: &Probe, address: &str, metadata: &Arc<MetadataResponse>) -> Self {
-        let registered = probe.query(address, |it| Ok(it.bootstrap.describe_cluster()?.brokers));
+        let registered =
+            probe.query(address, |cluster| Ok(cluster.bootstrap.describe_cluster()?.brokers));
         let quorum = probe.query(address, status::quorum);
         let moves = probe.query(address, moves::list);
-        let (topics, [leaders, followers]) = (Arc::clone(metadata), throttle::REPLICAS);
-        let settings = probe.query(address, move |it| {
-            config::of_topics(it, &topics, Some(&[MIN_ISR, leaders, followers]))
+        let topics = Arc::clone(metadata);
+        let settings = probe.query(address, move |cluster| {
+            let keys = [MIN_ISR, throttle::LEADER_REPLICAS, throttle::FOLLOWER_REPLICAS];
+            config::of_topics(cluster, &topics, Some(&keys))
         });
         let transactions = probe.query(address, |cluster| {
             let mut partitions = select(cluster, &[])?;
-            partitions.retain(|_, it| it.leader_id >= 0);
+            partitions.retain(|_, partition| partition.leader_id >= 0);
             open_transactions(cluster, &partitions)
         });
+
+        // Each item starts the queries of a broker, and is a closure that waits for them.
         let brokers = metadata.brokers.iter().map(|broker| {
-            let (id, address, rack) =
-                (broker.node_id, host_and_port(&broker.host, broker.port), broker.rack.clone());
-            let identity = probe.query(&address, |it| {
-                Ok((it.metadata(Some(&[]))?.cluster_id, it.bootstrap.certificates()))
+            let id = broker.node_id;
+            let address = host_and_port(&broker.host, broker.port);
+            let rack = broker.rack.clone();
+            let identity = probe.query(&address, |cluster| {
+                let cluster_id = cluster.metadata(Some(&[]))?.cluster_id;
+                Ok(Identity { cluster_id, certificates: cluster.bootstrap.certificates() })
             });
-            let log_dirs = probe.query(&address, |it| usage::log_dirs(&mut it.bootstrap, None));
-            let groups = probe.query(&address, |it| group::list(&mut it.bootstrap));
+            let log_dirs =
+                probe.query(&address, |cluster| usage::log_dirs(&mut cluster.bootstrap, None));
+            let groups = probe.query(&address, |cluster| group::list(&mut cluster.bootstrap));
             move || {
-                (
-                    id,
-                    Broker {
-                        address,
-                        rack,
-                        identity: identity.wait(),
-                        log_dirs: log_dirs.wait(),
-                        groups: groups.wait(),
-                    },
-                )
+                let broker = Broker {
+                    address,
+                    rack,
+                    identity: identity.wait(),
+                    log_dirs: log_dirs.wait(),
+                    groups: groups.wait(),
+                };
+                (id, broker)
             }
         });
+
         Self {
             address: address.to_owned(),
             id: metadata.cluster_id.clone(),
@@ -141,6 +157,6 @@ impl ClusterState {
 
     /// Whether the broker's advertised address leads to this cluster.
     pub(crate) fn reaches(&self, broker: &Broker) -> bool {
-        broker.identity.as_ref().is_ok_and(|it| it.0 == self.id)
+        broker.identity.as_ref().is_ok_and(|identity| identity.cluster_id == self.id)
     }
 }

@@ -9,7 +9,7 @@ use millrace_net::messages::offset_delete::{
 };
 use serde_json::json;
 
-use super::{coordinator, listed, share};
+use super::{coordinator, is_share_group};
 use crate::Common;
 use crate::error::{CliError, check};
 use crate::selector::{SELECTOR, Selector, indexes};
@@ -32,13 +32,13 @@ impl DeleteOffsets {
         let indexes = indexes(&self.topic.resolve(&mut cluster)?);
         crate::irreversible::list_offsets(&cluster, &self.name, Some(self.topic.clone()));
 
-        let (group_id, name) = (self.name, self.topic.topic);
-        let place = format!("offsets of topic {name} in group {group_id}");
+        let group_id = self.name;
+        let name = self.topic.topic;
+        let subject = format!("offsets of topic {name} in group {group_id}");
         let value = json!({ "group": group_id, "topic": name, "partitions": indexes });
+
         let node = coordinator(&mut cluster, &group_id)?;
-        if listed(&mut cluster, node, &group_id)?
-            .is_some_and(|it| it.group_type.eq_ignore_ascii_case(share::TYPE))
-        {
+        if is_share_group(&mut cluster, node, &group_id)? {
             if !self.topic.partitions.is_empty() {
                 return Err(CliError::refused(
                     "a share group's offsets can be deleted only for a whole topic",
@@ -47,24 +47,22 @@ impl DeleteOffsets {
             let topics = vec![DeleteShareGroupOffsetsRequestTopic { topic_name: name }];
             let response =
                 cluster.node(node)?.call(&DeleteShareGroupOffsetsRequest { group_id, topics })?;
-            check(&place, response.error_code, response.error_message.as_deref())?;
-            response
-                .responses
-                .iter()
-                .try_for_each(|it| check(&place, it.error_code, it.error_message.as_deref()))?;
+            check(&subject, response.error_code, response.error_message.as_deref())?;
+            for topic in &response.responses {
+                check(&subject, topic.error_code, topic.error_message.as_deref())?;
+            }
         } else {
             let partitions = indexes
                 .into_iter()
                 .map(|partition_index| OffsetDeleteRequestPartition { partition_index });
             let topics = vec![OffsetDeleteRequestTopic { name, partitions: partitions.collect() }];
             let response = cluster.node(node)?.call(&OffsetDeleteRequest { group_id, topics })?;
-            check(&place, response.error_code, None)?;
-            response
-                .topics
-                .iter()
-                .flat_map(|it| &it.partitions)
-                .try_for_each(|it| check(&place, it.error_code, None))?;
+            check(&subject, response.error_code, None)?;
+            for partition in response.topics.iter().flat_map(|topic| &topic.partitions) {
+                check(&subject, partition.error_code, None)?;
+            }
         }
-        self.common.output().either(&value, &format!("deleted the {place}"))
+
+        self.common.output().json_or_text(&value, &format!("deleted the {subject}"))
     }
 }

@@ -11,12 +11,13 @@ use millrace_net::messages::share_group_describe::ShareGroupDescribeRequest;
 use millrace_net::messages::streams_group_describe::{StreamsGroupDescribeRequest, TaskIds};
 use serde_json::{Value, json};
 
-use super::{committed, coordinator, listed, share};
+use super::{Offsets, committed, coordinator, listed, share};
 use crate::Common;
 use crate::cluster::Cluster;
 use crate::error::{CliError, Failures, check};
-use crate::offsets::{EARLIEST, LATEST, known_offsets};
+use crate::offsets::{EARLIEST, LATEST, available_offsets};
 use crate::output::{self, objects, table};
+use crate::selector::TopicPartition;
 
 #[derive(Debug, Args)]
 pub struct Describe {
@@ -32,6 +33,8 @@ pub struct Describe {
 
 const OFFSET_COLUMNS: [&str; 8] =
     ["topic", "partition", "committed", "high_watermark", "lag", "member", "host", "client"];
+/// A member's partitions have only the leading columns, which do not name the member.
+const MEMBER_OFFSET_COLUMNS: usize = 5;
 const MEMBER_COLUMNS: [&str; 7] =
     ["member", "client", "host", "instance", "partitions", "active", "standby"];
 
@@ -50,8 +53,14 @@ struct Member {
     instance: Option<String>,
     /// The assigned partitions by topic.
     assigned: Vec<(String, Vec<i32>)>,
-    /// The active and the standby tasks of a streams group member, as Kafka Streams names them.
-    tasks: Option<[Vec<String>; 2]>,
+    /// Only the members of streams groups have tasks.
+    tasks: Option<Tasks>,
+}
+
+/// A member's tasks, as Kafka Streams names them.
+struct Tasks {
+    active: Vec<String>,
+    standby: Vec<String>,
 }
 
 /// A partition that has a committed offset or is assigned to a member.
@@ -64,39 +73,46 @@ struct Position {
     readers: Vec<usize>,
 }
 
-type Positions = BTreeMap<(String, i32), Position>;
+type Positions = BTreeMap<TopicPartition, Position>;
 
 impl Describe {
     /// Describes the groups. A missing group is reported and does not stop the others.
     pub(super) fn run(self) -> Result<(), CliError> {
         let mut cluster = self.common.connect()?;
-        let (mut values, mut failed) = (Vec::new(), Failures::default());
+        let mut values = Vec::new();
+        let mut failures = Failures::default();
         for name in &self.names {
-            match self.one(&mut cluster, name) {
+            match self.describe_one(&mut cluster, name) {
                 Ok(value) => values.extend(value),
-                Err(error) => failed.keep(error)?,
+                Err(error) => failures.record(error)?,
             }
         }
+
         if self.common.output().is_json() && !values.is_empty() {
             output::json(&Value::Array(values))?;
         }
-        failed.end()
+        failures.into_result()
     }
 
     /// Prints a group, or returns it as JSON with `--json`.
-    fn one(&self, cluster: &mut Cluster, name: &str) -> Result<Option<Value>, CliError> {
+    fn describe_one(&self, cluster: &mut Cluster, name: &str) -> Result<Option<Value>, CliError> {
         let (node, group, positions) = load(cluster, name)?;
         if self.common.output().is_json() {
             return Ok(Some(group_json(name, node, &group, &positions)));
         }
-        let (state, count) = (&group.state, group.members.len());
+
+        let state = &group.state;
+        let count = group.members.len();
         output::line(&format!("group {name}  {state}  coordinator {node}  {count} members"))?;
         if count > 0 {
             let rows = member_rows(&group.members);
             output::line(&table(&MEMBER_COLUMNS[..rows[0].len()], &rows))?;
         }
         if !positions.is_empty() && !self.members {
-            let rows: Vec<_> = positions.iter().map(|it| row(it, &group.members)).collect();
+            let rows: Vec<_> = positions
+                .iter()
+                .map(|(partition, position)| offset_row(partition, position, &group.members))
+                .collect();
             output::line(&table(&OFFSET_COLUMNS, &rows))?;
         }
         Ok(None)
@@ -106,7 +122,7 @@ impl Describe {
 /// Returns a group's coordinator, members and offsets.
 fn load(cluster: &mut Cluster, name: &str) -> Result<(i32, Group, Positions), CliError> {
     let node = coordinator(cluster, name)?;
-    let kind = listed(cluster, node, name)?.map(|it| it.group_type.to_ascii_lowercase());
+    let kind = listed(cluster, node, name)?.map(|group| group.group_type.to_ascii_lowercase());
     let group = match kind.as_deref() {
         Some("consumer") if cluster.node(node)?.supports::<ConsumerGroupDescribeRequest>() => {
             consumer_group(cluster, node, name)?
@@ -115,6 +131,7 @@ fn load(cluster: &mut Cluster, name: &str) -> Result<(i32, Group, Positions), Cl
         Some("streams") => streams_group(cluster, node, name)?,
         _ => classic_group(cluster, node, name)?,
     };
+
     let (committed, lags) = if kind.as_deref() == Some(share::TYPE) {
         let progress = share::progress(cluster, node, name)?;
         (progress.starts, progress.lags)
@@ -124,6 +141,7 @@ fn load(cluster: &mut Cluster, name: &str) -> Result<(i32, Group, Positions), Cl
     if group.state == "Dead" && committed.is_empty() {
         return Err(missing(name));
     }
+
     let mut positions = positions(cluster, &group.members, &committed)?;
     // Records after a share group's start offset may be finished, which only the broker knows.
     for (partition, lag) in lags {
@@ -143,25 +161,34 @@ fn member_rows(members: &[Member]) -> Vec<Vec<Value>> {
         let partitions: Vec<String> = partitions.iter().map(i32::to_string).collect();
         format!("{topic}({})", partitions.join(","))
     };
-    let row = |it: &Member| {
-        let assigned: Vec<String> = it.assigned.iter().map(assigned).collect();
-        let cells =
-            [json!(it.id), json!(it.client), json!(it.host), json!(it.instance), json!(assigned)];
-        cells.into_iter().chain(it.tasks.iter().flatten().map(|it| json!(it))).collect()
+    let row = |member: &Member| {
+        let assigned: Vec<String> = member.assigned.iter().map(assigned).collect();
+        let mut cells = vec![
+            json!(member.id),
+            json!(member.client),
+            json!(member.host),
+            json!(member.instance),
+            json!(assigned),
+        ];
+        if let Some(tasks) = &member.tasks {
+            cells.extend([json!(tasks.active), json!(tasks.standby)]);
+        }
+        cells
     };
     members.iter().map(row).collect()
 }
 
 /// Returns the cells for [`OFFSET_COLUMNS`].
-fn row(((topic, index), it): (&(String, i32), &Position), members: &[Member]) -> Vec<Value> {
+fn offset_row(partition: &TopicPartition, position: &Position, members: &[Member]) -> Vec<Value> {
+    let (topic, index) = partition;
     // The table of members shows who shares a partition.
-    let reader = if let [only] = it.readers[..] { members.get(only) } else { None };
+    let reader = if let [only] = position.readers[..] { members.get(only) } else { None };
     vec![
         json!(topic),
         json!(index),
-        json!(it.committed),
-        json!(it.high_watermark),
-        json!(it.lag),
+        json!(position.committed),
+        json!(position.high_watermark),
+        json!(position.lag),
         json!(reader.map(|member| &member.id)),
         json!(reader.map(|member| &member.host)),
         json!(reader.map(|member| &member.client)),
@@ -172,29 +199,35 @@ fn row(((topic, index), it): (&(String, i32), &Position), members: &[Member]) ->
 /// partitions, including those without a committed offset.
 fn group_json(name: &str, node: i32, group: &Group, positions: &Positions) -> Value {
     let rows = |keep: &dyn Fn(&Position) -> bool, columns: usize| {
-        let kept = positions.iter().filter(|(_, it)| keep(it));
-        let row = |it| row(it, &group.members).into_iter().take(columns).collect();
+        let kept = positions.iter().filter(|(_, position)| keep(position));
+        let row = |(partition, position)| {
+            offset_row(partition, position, &group.members).into_iter().take(columns).collect()
+        };
         objects(&OFFSET_COLUMNS[..columns], kept.map(row).collect())
     };
-    let member = |(at, it): (usize, &Member)| {
-        let mut member = json!({
-            "member": it.id,
-            "client": it.client,
-            "host": it.host,
-            "instance": it.instance,
-            "partitions": rows(&|position| position.readers.binary_search(&at).is_ok(), 5),
+
+    let member_json = |(index, member): (usize, &Member)| {
+        let is_assigned = |position: &Position| position.readers.binary_search(&index).is_ok();
+        let mut value = json!({
+            "member": member.id,
+            "client": member.client,
+            "host": member.host,
+            "instance": member.instance,
+            "partitions": rows(&is_assigned, MEMBER_OFFSET_COLUMNS),
         });
-        if let Some([active, standby]) = &it.tasks {
-            (member["active"], member["standby"]) = (json!(active), json!(standby));
+        if let Some(tasks) = &member.tasks {
+            value["active"] = json!(tasks.active);
+            value["standby"] = json!(tasks.standby);
         }
-        member
+        value
     };
+
     json!({
         "group": name,
         "state": group.state,
         "protocol": group.protocol,
         "coordinator": node,
-        "members": group.members.iter().enumerate().map(member).collect::<Vec<_>>(),
+        "members": group.members.iter().enumerate().map(member_json).collect::<Vec<_>>(),
         "offsets": rows(&|position| position.committed.is_some(), OFFSET_COLUMNS.len()),
     })
 }
@@ -205,6 +238,7 @@ fn classic_group(cluster: &mut Cluster, node: i32, name: &str) -> Result<Group, 
     let response = cluster.node(node)?.call(&request)?;
     let group = response.groups.into_iter().next().ok_or_else(|| no_result(node, name))?;
     check_group(name, group.error_code, group.error_message.as_deref())?;
+
     let members = group.members.into_iter().map(|member| Member {
         id: member.member_id,
         client: member.client_id,
@@ -230,6 +264,7 @@ fn consumer_group(cluster: &mut Cluster, node: i32, name: &str) -> Result<Group,
     let response = cluster.node(node)?.call(&request)?;
     let group = response.groups.into_iter().next().ok_or_else(|| no_result(node, name))?;
     check_group(name, group.error_code, group.error_message.as_deref())?;
+
     let members = group.members.into_iter().map(|member| {
         let topics = member.assignment.topic_partitions.into_iter();
         Member {
@@ -254,17 +289,14 @@ fn share_group(cluster: &mut Cluster, node: i32, name: &str) -> Result<Group, Cl
     let group =
         cluster.node(node)?.call(&request)?.groups.pop().ok_or_else(|| no_result(node, name))?;
     check_group(name, group.error_code, group.error_message.as_deref())?;
-    let members = group.members.into_iter().map(|it| {
-        let assigned = it
-            .assignment
-            .topic_partitions
-            .into_iter()
-            .map(|it| (it.topic_name, it.partitions))
-            .collect();
+
+    let members = group.members.into_iter().map(|member| {
+        let topics = member.assignment.topic_partitions.into_iter();
+        let assigned = topics.map(|topic| (topic.topic_name, topic.partitions)).collect();
         Member {
-            id: it.member_id,
-            client: it.client_id,
-            host: it.client_host,
+            id: member.member_id,
+            client: member.client_id,
+            host: member.client_host,
             instance: None,
             assigned,
             tasks: None,
@@ -284,23 +316,22 @@ fn streams_group(cluster: &mut Cluster, node: i32, name: &str) -> Result<Group, 
     let group =
         cluster.node(node)?.call(&request)?.groups.pop().ok_or_else(|| no_result(node, name))?;
     check_group(name, group.error_code, group.error_message.as_deref())?;
+
     let topics = cluster.metadata(None)?.topics.into_iter();
     let counts: BTreeMap<_, _> =
-        topics.filter_map(|it| Some((it.name?, it.partitions.len()))).collect();
+        topics.filter_map(|topic| Some((topic.name?, topic.partitions.len()))).collect();
     let mut inputs: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for it in group.topology.and_then(|it| it.subtopologies).unwrap_or_default() {
-        let repartitioned = it.repartition_source_topics.into_iter().map(|it| it.name);
-        inputs
-            .insert(it.subtopology_id, it.source_topics.into_iter().chain(repartitioned).collect());
+    for subtopology in
+        group.topology.and_then(|topology| topology.subtopologies).unwrap_or_default()
+    {
+        let mut topics = subtopology.source_topics;
+        topics.extend(subtopology.repartition_source_topics.into_iter().map(|topic| topic.name));
+        inputs.insert(subtopology.subtopology_id, topics);
     }
-    let names = |all: Vec<TaskIds>| {
-        let tasks =
-            all.iter().flat_map(|it| std::iter::repeat(&it.subtopology_id).zip(&it.partitions));
-        tasks.map(|(id, index)| format!("{id}_{index}")).collect()
-    };
-    let members = group.members.into_iter().map(|it| {
+
+    let members = group.members.into_iter().map(|member| {
         let mut assigned = Vec::new();
-        for tasks in &it.assignment.active_tasks {
+        for tasks in &member.assignment.active_tasks {
             for topic in inputs.get(&tasks.subtopology_id).into_iter().flatten() {
                 let exists =
                     |index: &i32| counts.get(topic).is_some_and(|count| (*index as usize) < *count);
@@ -310,18 +341,30 @@ fn streams_group(cluster: &mut Cluster, node: i32, name: &str) -> Result<Group, 
                 ));
             }
         }
-        let tasks = Some([it.assignment.active_tasks, it.assignment.standby_tasks].map(names));
+
+        let tasks = Some(Tasks {
+            active: task_names(&member.assignment.active_tasks),
+            standby: task_names(&member.assignment.standby_tasks),
+        });
         Member {
-            id: it.member_id,
-            client: it.client_id,
-            host: it.client_host,
-            instance: it.instance_id,
+            id: member.member_id,
+            client: member.client_id,
+            host: member.client_host,
+            instance: member.instance_id,
             assigned,
             tasks,
         }
     });
     let protocol = group.assignor_name.unwrap_or_default();
     Ok(Group { members: members.collect(), state: group.group_state, protocol })
+}
+
+fn task_names(tasks: &[TaskIds]) -> Vec<String> {
+    let mut names = Vec::new();
+    for TaskIds { subtopology_id, partitions, .. } in tasks {
+        names.extend(partitions.iter().map(|index| format!("{subtopology_id}_{index}")));
+    }
+    names
 }
 
 fn check_group(name: &str, code: i16, message: Option<&str>) -> Result<(), CliError> {
@@ -345,7 +388,7 @@ fn no_result(node: i32, name: &str) -> CliError {
 fn positions(
     cluster: &mut Cluster,
     members: &[Member],
-    committed: &BTreeMap<String, BTreeMap<i32, i64>>,
+    committed: &Offsets,
 ) -> Result<Positions, CliError> {
     let mut positions = Positions::new();
     for (topic, partitions) in committed {
@@ -354,25 +397,28 @@ fn positions(
             positions.insert((topic.clone(), *index), position);
         }
     }
-    for (at, member) in members.iter().enumerate() {
+    for (member_index, member) in members.iter().enumerate() {
         for (topic, partitions) in &member.assigned {
             for index in partitions {
-                positions.entry((topic.clone(), *index)).or_default().readers.push(at);
+                positions.entry((topic.clone(), *index)).or_default().readers.push(member_index);
             }
         }
     }
+
     let mut by_topic: BTreeMap<String, Vec<i32>> = BTreeMap::new();
     for (topic, index) in positions.keys() {
         by_topic.entry(topic.clone()).or_default().push(*index);
     }
+
     for (name, wanted) in by_topic {
         // A deleted topic has no end offsets, but its committed offsets are still shown.
         let Ok(topic) = cluster.topic(&name, false) else { continue };
-        let (starts, _) = known_offsets(cluster, &topic, &wanted, EARLIEST)?;
-        let (ends, _) = known_offsets(cluster, &topic, &wanted, LATEST)?;
+        let (starts, _) = available_offsets(cluster, &topic, &wanted, EARLIEST)?;
+        let (ends, _) = available_offsets(cluster, &topic, &wanted, LATEST)?;
         for index in wanted {
             let position = positions.entry((name.clone(), index)).or_default();
-            let (start, end) = (starts.get(&index).copied(), ends.get(&index).copied());
+            let start = starts.get(&index).copied();
+            let end = ends.get(&index).copied();
             position.high_watermark = end;
             position.lag = lag(position.committed, start, end);
         }

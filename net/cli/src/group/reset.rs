@@ -95,7 +95,7 @@ struct To {
 }
 
 /// Partitions by topic.
-type Chosen = BTreeMap<String, Vec<i32>>;
+type PartitionsByTopic = BTreeMap<String, Vec<i32>>;
 
 const COLUMNS: [&str; 5] = ["group", "topic", "partition", "committed", "new_offset"];
 
@@ -103,21 +103,24 @@ impl Reset {
     pub(super) fn run(&self) -> Result<(), CliError> {
         let mut cluster = self.common.connect()?;
         let plan = self.to.read_file(&self.names)?;
-        let (mut rows, mut failed) = (Vec::new(), Failures::default());
+
+        let mut rows = Vec::new();
+        let mut failures = Failures::default();
         for name in &self.names {
-            match self.one(&mut cluster, name, &plan) {
-                Ok(own) => rows.extend(own),
-                Err(error) => failed.keep(error)?,
+            match self.reset_one(&mut cluster, name, &plan) {
+                Ok(group_rows) => rows.extend(group_rows),
+                Err(error) => failures.record(error)?,
             }
         }
-        if !rows.is_empty() || failed.is_empty() {
+
+        if !rows.is_empty() || failures.is_empty() {
             self.show(rows)?;
         }
-        failed.end()
+        failures.into_result()
     }
 
     /// Resets one group, or only plans the reset. Returns rows for [`COLUMNS`].
-    fn one(
+    fn reset_one(
         &self,
         cluster: &mut Cluster,
         name: &str,
@@ -125,34 +128,39 @@ impl Reset {
     ) -> Result<Vec<Vec<Value>>, CliError> {
         let node = coordinator(cluster, name)?;
         let group = listed(cluster, node, name)?;
-        check_inactive(name, group.as_ref().map(|it| it.group_state.as_str()))?;
+        check_inactive(name, group.as_ref().map(|group| group.group_state.as_str()))?;
         let is_share =
-            group.map_or(self.share, |it| it.group_type.eq_ignore_ascii_case(share::TYPE));
+            group.map_or(self.share, |group| group.group_type.eq_ignore_ascii_case(share::TYPE));
         if self.share && !is_share {
             return Err(CliError::refused(format!("group {name} exists and is not a share group")));
         }
-        let (before, known) = if is_share {
-            let (progress, mut known) = (share::progress(cluster, node, name)?, Chosen::new());
+
+        let (before, group_partitions) = if is_share {
+            let progress = share::progress(cluster, node, name)?;
+            let mut group_partitions = PartitionsByTopic::new();
             for (topic, index) in progress.lags.into_keys() {
-                known.entry(topic).or_default().push(index);
+                group_partitions.entry(topic).or_default().push(index);
             }
-            (progress.starts, known)
+            (progress.starts, group_partitions)
         } else {
             let before = committed(cluster, node, name)?;
-            let known = keys(&before);
-            (before, known)
+            let group_partitions = keys(&before);
+            (before, group_partitions)
         };
-        let chosen = self.choose(cluster, name, known, plan)?;
+        let chosen = self.choose(cluster, name, group_partitions, plan)?;
+
         let mut after = Offsets::new();
         for (topic, partitions) in &chosen {
             let selector =
                 Selector { topic: topic.clone(), partitions: partitions.iter().copied().collect() };
             let metadata = selector.resolve(cluster)?;
-            let own = before.get(topic).cloned().unwrap_or_default();
-            let wanted = plan.get(name).and_then(|plan| plan.get(topic));
-            let found = self.to.offsets(cluster, &metadata, partitions, (&own, wanted))?;
-            after.insert(topic.clone(), found);
+            let current = before.get(topic).cloned().unwrap_or_default();
+            let from_file = plan.get(name).and_then(|plan| plan.get(topic));
+            let new_offsets =
+                self.to.offsets(cluster, &metadata, partitions, &current, from_file)?;
+            after.insert(topic.clone(), new_offsets);
         }
+
         if self.execute && is_share {
             if !before.is_empty() {
                 crate::output::warn(&format!(
@@ -163,36 +171,38 @@ impl Reset {
         } else if self.execute {
             GroupMember::new(name).commit(cluster.node(node)?, &after)?;
         }
+
         let mut rows = Vec::new();
         for (topic, partitions) in &after {
             rows.extend(partitions.iter().map(|(index, offset)| {
-                let own = before.get(topic).and_then(|own| own.get(index));
-                vec![json!(name), json!(topic), json!(index), json!(own), json!(offset)]
+                let committed = before.get(topic).and_then(|offsets| offsets.get(index));
+                vec![json!(name), json!(topic), json!(index), json!(committed), json!(offset)]
             }));
         }
         Ok(rows)
     }
 
-    /// Returns the partitions that the options select. `known` has those of the group.
+    /// Returns the partitions that the options select.
     fn choose(
         &self,
         cluster: &mut Cluster,
         group: &str,
-        known: Chosen,
+        group_partitions: PartitionsByTopic,
         plan: &BTreeMap<String, Offsets>,
-    ) -> Result<Chosen, CliError> {
+    ) -> Result<PartitionsByTopic, CliError> {
         if self.to.from_file.is_some() && self.topic.is_empty() {
             return Ok(plan.get(group).map(keys).unwrap_or_default());
         }
         if self.all_topics {
-            return if known.is_empty() {
+            return if group_partitions.is_empty() {
                 Err(CliError::refused(format!("group {group} has no committed offsets"))
                     .hint("name the topics with --topic instead"))
             } else {
-                Ok(known)
+                Ok(group_partitions)
             };
         }
-        let mut chosen = Chosen::new();
+
+        let mut chosen = PartitionsByTopic::new();
         for selector in &self.topic {
             let partitions = chosen.entry(selector.topic.clone()).or_default();
             partitions.extend(indexes(&selector.resolve(cluster)?));
@@ -209,6 +219,7 @@ impl Reset {
         if self.common.output().is_json() {
             return output::json(&objects(&COLUMNS, rows));
         }
+
         output::line(&table(&COLUMNS, &rows))?;
         if !self.execute {
             self.common.output().not_executed()?;
@@ -218,49 +229,51 @@ impl Reset {
 }
 
 impl To {
-    /// Returns the new offsets for some partitions of a topic. `own` holds the committed offsets,
-    /// and `wanted` those from `--from-file`.
+    /// Returns the new offsets for some partitions of a topic. `current` holds the committed offsets.
     fn offsets(
         &self,
         cluster: &mut Cluster,
         topic: &MetadataResponseTopic,
         partitions: &[i32],
-        (own, wanted): (&BTreeMap<i32, i64>, Option<&BTreeMap<i32, i64>>),
+        current: &BTreeMap<i32, i64>,
+        from_file: Option<&BTreeMap<i32, i64>>,
     ) -> Result<BTreeMap<i32, i64>, CliError> {
         let name = topic.name.as_deref().unwrap_or_default();
-        let first = offsets(cluster, topic, partitions, EARLIEST)?;
-        let last = offsets(cluster, topic, partitions, LATEST)?;
+        let starts = offsets(cluster, topic, partitions, EARLIEST)?;
+        let ends = offsets(cluster, topic, partitions, LATEST)?;
         let at_time = match self.time_ms() {
             Some(time) => offsets(cluster, topic, partitions, time)?,
             None => BTreeMap::new(),
         };
-        let mut found = BTreeMap::new();
+
+        let mut new_offsets = BTreeMap::new();
         for index in partitions {
-            let (first, last) = (first[index], last[index]);
-            let committed = own.get(index).copied();
+            let first = starts[index];
+            let last = ends[index];
+            let committed = current.get(index).copied();
             let offset = if self.to_earliest {
                 first
             } else if self.to_latest {
                 last
             } else if self.to_current {
                 committed.unwrap_or(last)
-            } else if let Some(by) = self.shift_by {
+            } else if let Some(shift) = self.shift_by {
                 let committed = committed.ok_or_else(|| {
                     CliError::refused(format!(
                         "{name} partition {index} has no committed offset to shift"
                     ))
                 })?;
-                committed.saturating_add(by)
-            } else if let Some(at) = at_time.get(index) {
+                committed.saturating_add(shift)
+            } else if let Some(offset) = at_time.get(index) {
                 // A negative offset means that no record is that recent.
-                if *at < 0 { last } else { *at }
+                if *offset < 0 { last } else { *offset }
             } else {
-                let given = wanted.and_then(|wanted| wanted.get(index)).copied();
+                let given = from_file.and_then(|offsets| offsets.get(index)).copied();
                 self.to_offset.or(given).or(committed).unwrap_or(last)
             };
-            found.insert(*index, clamp((name, *index), offset, (first, last)));
+            new_offsets.insert(*index, clamp(name, *index, offset, first, last));
         }
-        Ok(found)
+        Ok(new_offsets)
     }
 
     /// Returns the timestamp that `--by-duration` or `--to-datetime` selects.
@@ -283,8 +296,11 @@ impl To {
     }
 }
 
-fn keys(offsets: &Offsets) -> Chosen {
-    offsets.iter().map(|(topic, of)| (topic.clone(), of.keys().copied().collect())).collect()
+fn keys(offsets: &Offsets) -> PartitionsByTopic {
+    offsets
+        .iter()
+        .map(|(topic, partitions)| (topic.clone(), partitions.keys().copied().collect()))
+        .collect()
 }
 
 /// Fails if the group has members, because their next commit would overwrite the reset.
@@ -299,7 +315,7 @@ fn check_inactive(name: &str, state: Option<&str>) -> Result<(), CliError> {
 }
 
 /// Clamps an offset to the partition's range, and warns if that changes it.
-fn clamp((topic, index): (&str, i32), offset: i64, (first, last): (i64, i64)) -> i64 {
+fn clamp(topic: &str, index: i32, offset: i64, first: i64, last: i64) -> i64 {
     let clamped = offset.clamp(first, last.max(first));
     if clamped != offset {
         let end = if offset < clamped { "below the first" } else { "beyond the last" };
@@ -314,7 +330,10 @@ fn clamp((topic, index): (&str, i32), offset: i64, (first, last): (i64, i64)) ->
 fn csv(rows: &[Vec<Value>], with_group: bool) -> String {
     let mut out = String::new();
     for row in rows {
-        let [group, topic, partition, _, offset] = row.as_slice() else { continue };
+        let [group, topic, partition, _, offset] = row.as_slice() else {
+            debug_assert!(false, "a row has one cell for each column");
+            continue;
+        };
         if with_group {
             out.push_str(&quoted(group.as_str().unwrap_or_default()));
             out.push(',');
@@ -338,11 +357,12 @@ fn quoted(field: &str) -> String {
 /// Parses the output of [`csv`] or of Kafka's tool into offsets by group. Lines without a group
 /// belong to `only`. The error is the number of the first invalid line.
 fn parse_csv(text: &str, only: Option<&str>) -> Result<BTreeMap<String, Offsets>, usize> {
-    let mut found: BTreeMap<String, Offsets> = BTreeMap::new();
+    let mut offsets: BTreeMap<String, Offsets> = BTreeMap::new();
     for (line, number) in text.lines().zip(1..) {
         if line.trim().is_empty() {
             continue;
         }
+
         let mut fields = line.rsplitn(3, ',');
         let mut next = || fields.next().ok_or(number);
         let offset: i64 = unquoted(next()?).parse().map_err(|_| number)?;
@@ -353,9 +373,10 @@ fn parse_csv(text: &str, only: Option<&str>) -> Result<BTreeMap<String, Offsets>
             (Some(only), None) => (only.to_owned(), unquoted(rest)),
             (None, None) => return Err(number),
         };
-        found.entry(group).or_default().entry(topic).or_default().insert(partition, offset);
+
+        offsets.entry(group).or_default().entry(topic).or_default().insert(partition, offset);
     }
-    Ok(found)
+    Ok(offsets)
 }
 
 fn unquoted(field: &str) -> String {
@@ -369,6 +390,9 @@ fn unquoted(field: &str) -> String {
 /// Parses the ISO 8601 subset of Java's `Duration`, `PnDTnHnMn.nS`, into milliseconds. Each part is
 /// optional.
 fn duration_ms(text: &str) -> Result<i64, String> {
+    const DATE_UNITS: &[(char, i64)] = &[('D', 86_400_000)];
+    const TIME_UNITS: &[(char, i64)] = &[('H', 3_600_000), ('M', 60_000), ('S', 1_000)];
+
     let refuse = || format!("'{text}' is not a duration such as P7D, PT1H30M or PT10.5S");
     let upper = text.to_ascii_uppercase();
     let rest = upper.strip_prefix('P').ok_or_else(refuse)?;
@@ -376,10 +400,9 @@ fn duration_ms(text: &str) -> Result<i64, String> {
     if days.is_empty() && time.is_empty() || rest.ends_with('T') {
         return Err(refuse());
     }
+
     let mut ms = 0_i64;
-    for (part, units) in
-        [(days, &[('D', 86_400_000)][..]), (time, &[('H', 3_600_000), ('M', 60_000), ('S', 1_000)])]
-    {
+    for (part, units) in [(days, DATE_UNITS), (time, TIME_UNITS)] {
         let mut rest = part;
         for (unit, factor) in units {
             if let Some((number, after)) = rest.split_once(*unit) {
@@ -407,6 +430,7 @@ fn scaled(number: &str, factor: i64, may_have_fraction: bool) -> Option<i64> {
     if !is_digits(whole) || !is_digits(fraction) {
         return None;
     }
+
     let digits: String = fraction.chars().chain("000".chars()).take(3).collect();
     whole.parse::<i64>().ok()?.checked_mul(factor)?.checked_add(digits.parse().ok()?)
 }
@@ -424,17 +448,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_are_read_as_iso_8601_says() {
+    fn durations_follow_iso_8601() {
         assert_eq!(duration_ms("P1D"), Ok(86_400_000));
         assert_eq!(duration_ms("PT1H30M"), Ok(5_400_000));
         assert_eq!(duration_ms("p2dt0.25s"), Ok(172_800_250));
-        for wrong in ["", "P", "PT", "1D", "P1H", "PT1D", "PT1.5H", "PT-1S", "P1DT"] {
-            assert!(duration_ms(wrong).is_err(), "{wrong}");
+        for invalid in ["", "P", "PT", "1D", "P1H", "PT1D", "PT1.5H", "PT-1S", "P1DT"] {
+            assert!(duration_ms(invalid).is_err(), "{invalid}");
         }
     }
 
     #[test]
-    fn what_is_exported_is_imported() {
+    fn csv_export_round_trips() {
         let row = |group: &str, offset: i64| {
             vec![json!(group), json!("t"), json!(1), json!(null), json!(offset)]
         };
@@ -442,6 +466,7 @@ mod tests {
         assert_eq!(one, "t,1,5\n");
         assert_eq!(parse_csv(&one, Some("g")).unwrap()["g"]["t"][&1], 5);
         assert_eq!(parse_csv(&one, None), Err(1));
+
         let two = csv(&[row("g", 5), row("a,\"b", 6)], true);
         assert_eq!(two, "g,t,1,5\n\"a,\"\"b\",t,1,6\n");
         let read = parse_csv(&two, None).unwrap();

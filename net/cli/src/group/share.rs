@@ -31,20 +31,27 @@ pub(super) fn progress(
     node: i32,
     group: &str,
 ) -> Result<Progress, CliError> {
-    let all = DescribeShareGroupOffsetsRequestGroup { group_id: group.to_owned(), topics: None };
+    let all_topics =
+        DescribeShareGroupOffsetsRequestGroup { group_id: group.to_owned(), topics: None };
     let response =
-        cluster.node(node)?.call(&DescribeShareGroupOffsetsRequest { groups: vec![all] })?;
+        cluster.node(node)?.call(&DescribeShareGroupOffsetsRequest { groups: vec![all_topics] })?;
+
     let mut progress = Progress::default();
     for result in response.groups {
-        let place = format_args!("offsets of group {group}");
-        check(place, result.error_code, result.error_message.as_deref())?;
+        let subject = format_args!("offsets of group {group}");
+        check(subject, result.error_code, result.error_message.as_deref())?;
         for topic in &result.topics {
-            for it in &topic.partitions {
-                let (name, index) = (topic.topic_name.clone(), it.partition_index);
-                if it.start_offset >= 0 {
-                    progress.starts.entry(name.clone()).or_default().insert(index, it.start_offset);
+            for partition in &topic.partitions {
+                let name = topic.topic_name.clone();
+                let index = partition.partition_index;
+                if partition.start_offset >= 0 {
+                    progress
+                        .starts
+                        .entry(name.clone())
+                        .or_default()
+                        .insert(index, partition.start_offset);
                 }
-                progress.lags.insert((name, index), (it.lag >= 0).then_some(it.lag));
+                progress.lags.insert((name, index), (partition.lag >= 0).then_some(partition.lag));
             }
         }
     }
@@ -68,13 +75,16 @@ pub(super) fn alter(
     });
     let request =
         AlterShareGroupOffsetsRequest { group_id: group.to_owned(), topics: topics.collect() };
+
     let response = cluster.node(node)?.call(&request)?;
     check(format_args!("group {group}"), response.error_code, response.error_message.as_deref())?;
     for topic in &response.responses {
-        for it in &topic.partitions {
-            let place =
-                format!("group {group}, {} partition {}", topic.topic_name, it.partition_index);
-            check(place, it.error_code, it.error_message.as_deref())?;
+        for partition in &topic.partitions {
+            let subject = format!(
+                "group {group}, {} partition {}",
+                topic.topic_name, partition.partition_index
+            );
+            check(subject, partition.error_code, partition.error_message.as_deref())?;
         }
     }
     Ok(())

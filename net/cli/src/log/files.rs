@@ -47,24 +47,27 @@ pub(super) fn directories(path: &Path) -> Result<Vec<Directory>, CliError> {
     if path.is_file() {
         return Ok(vec![Directory::of(path)]);
     }
-    let own = logs_in(path)?;
-    if !own.is_empty() {
-        return Ok(vec![Directory::named(path, own)]);
+
+    let segments = logs_in(path)?;
+    if !segments.is_empty() {
+        return Ok(vec![Directory::named(path, segments)]);
     }
-    let mut found = Vec::new();
+
+    let mut directories = Vec::new();
     for child in entries(path)? {
         if child.is_dir() {
             let logs = logs_in(&child)?;
             if !logs.is_empty() {
-                found.push(Directory::named(&child, logs));
+                directories.push(Directory::named(&child, logs));
             }
         }
     }
-    if found.is_empty() {
+
+    if directories.is_empty() {
         return Err(CliError::refused(format!("{}: no segments were found", path.display()))
             .hint("give a .log file, a partition directory or a data directory (log.dirs)"));
     }
-    Ok(found)
+    Ok(directories)
 }
 
 fn logs_in(directory: &Path) -> Result<Vec<PathBuf>, CliError> {
@@ -77,8 +80,7 @@ fn logs_in(directory: &Path) -> Result<Vec<PathBuf>, CliError> {
 }
 
 pub(super) fn entries(directory: &Path) -> Result<Vec<PathBuf>, CliError> {
-    let failed =
-        |error: std::io::Error| CliError::refused(format!("{}: {error}", directory.display()));
+    let failed = |error| crate::files::failed(directory, &error);
     let entries = std::fs::read_dir(directory).map_err(failed)?;
     let mut paths = entries
         .map(|entry| entry.map(|entry| entry.path()).map_err(failed))

@@ -36,8 +36,8 @@ pub(super) struct Gaps {
 }
 
 impl Gaps {
-    /// Takes the next batch of the segment that starts at `base`.
-    pub(super) fn take(&mut self, base: Offset, header: &BatchHeader) {
+    /// Records the next batch of the segment that starts at `base`.
+    pub(super) fn on_batch(&mut self, base: Offset, header: &BatchHeader) {
         let end = self.end.replace(header.next_offset()).unwrap_or(base);
         if end < base {
             self.between_segments.push(end..base);
@@ -87,6 +87,7 @@ impl Checkpoints {
             // Startup completes the compaction first.
             return Vec::new();
         }
+
         let files = SegmentFiles::new(lengths.iter().map(|(name, length)| (&**name, *length)));
         let is_compacted = gaps.is_compacted || self.compacted.contains(&name);
         let unknown = Inventory::default();
@@ -98,7 +99,7 @@ impl Checkpoints {
             let is_given_up = |gap: &Range<Offset>| {
                 files.list(SKIP_SUFFIX, gap.start).any(|(base, _)| base < gap.end)
             };
-            missing.extend(gaps.between_segments.iter().filter(|it| !is_given_up(it)).cloned());
+            missing.extend(gaps.between_segments.iter().filter(|gap| !is_given_up(gap)).cloned());
         }
 
         let last_base = files.list(LOG_SUFFIX, Offset(0)).next_back().map(|(base, _)| base);

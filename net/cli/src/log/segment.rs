@@ -1,7 +1,7 @@
 //! Reads a segment file batch by batch, with one batch in memory at a time.
 
 use std::fs::File;
-use std::io::{self, BufReader, Read, Seek, SeekFrom};
+use std::io::{BufReader, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
 use millrace_engine::BatchIter;
@@ -13,6 +13,7 @@ use millrace_engine::{BatchEnd, BatchView, Offset};
 use millrace_engine::segment::parse_file_name;
 
 use crate::error::CliError;
+use crate::files;
 
 /// Each read requests this many bytes.
 const READ_BYTES: usize = 1 << 20;
@@ -39,7 +40,7 @@ pub(super) enum Step<'a> {
     /// A whole batch.
     Batch {
         /// The byte position of the batch.
-        at: u64,
+        position: u64,
         /// The batch, whose CRC has not been checked.
         view: BatchView<'a>,
     },
@@ -48,9 +49,9 @@ pub(super) enum Step<'a> {
     /// Bytes that are not a valid batch.
     Damage {
         /// The byte position of the corrupt range.
-        at: u64,
+        position: u64,
         /// A description of the problem.
-        what: String,
+        problem: String,
         /// The record count in the batch header at this position, if there is one.
         records: u64,
     },
@@ -65,7 +66,7 @@ pub(super) fn base_of(path: &Path) -> i64 {
 impl SegmentReader {
     /// Opens a `.log` file.
     pub(super) fn open(path: &Path) -> Result<Self, CliError> {
-        let failed = |error: io::Error| CliError::refused(format!("{}: {error}", path.display()));
+        let failed = |error| files::failed(path, &error);
         let file = File::open(path).map_err(failed)?;
         let bytes = file.metadata().map_err(failed)?.len();
         Ok(Self {
@@ -78,21 +79,22 @@ impl SegmentReader {
         })
     }
 
-    /// Seeks to the next valid batch after the corruption at byte `at`. Returns false if there is
+    /// Seeks to the next valid batch after the corruption at byte `position`. Returns false if there is
     /// none.
-    pub(super) fn pass(&mut self, at: u64) -> Result<bool, CliError> {
-        let mut from = at + 1;
+    pub(super) fn skip_damage(&mut self, position: u64) -> Result<bool, CliError> {
+        let mut from = position + 1;
         while from < self.bytes {
-            self.go_to(from)?;
+            self.seek_to(from)?;
             self.batch.clear();
             self.fill(SEARCH_BYTES)?;
-            let is_all = from + self.batch.len() as u64 >= self.bytes;
+
+            let reaches_end = from + self.batch.len() as u64 >= self.bytes;
             let wanted = (self.base, Offset(i64::MAX));
-            match find_batch(&self.batch, 0, wanted, is_all) {
+            match find_batch(&self.batch, 0, wanted, reaches_end) {
                 Hit::None => break,
-                Hit::Perhaps(behind) => from += behind as u64,
-                Hit::Batch(behind) => {
-                    self.go_to(from + behind as u64)?;
+                Hit::Perhaps(distance) => from += distance as u64,
+                Hit::Batch(distance) => {
+                    self.seek_to(from + distance as u64)?;
                     return Ok(true);
                 }
             }
@@ -100,67 +102,67 @@ impl SegmentReader {
         Ok(false)
     }
 
-    fn go_to(&mut self, position: u64) -> Result<(), CliError> {
+    fn seek_to(&mut self, position: u64) -> Result<(), CliError> {
         self.position = position;
         let moved = self.file.seek(SeekFrom::Start(position));
-        moved
-            .map(drop)
-            .map_err(|error| CliError::refused(format!("{}: {error}", self.path.display())))
+        moved.map(drop).map_err(|error| files::failed(&self.path, &error))
     }
 
-    /// Reads the next batch. After [`Step::Damage`], the caller must stop or call [`Self::pass`].
+    /// Reads the next batch. After [`Step::Damage`], the caller must stop or call [`Self::skip_damage`].
     pub(super) fn next(&mut self) -> Result<Step<'_>, CliError> {
-        let at = self.position;
-        let left = self.bytes.saturating_sub(at);
-        let mut wanted = left.min(HEADER_BYTES as u64);
+        let position = self.position;
+        let remaining = self.bytes.saturating_sub(position);
+        let header_bytes = remaining.min(HEADER_BYTES as u64);
         self.batch.clear();
-        self.fill(wanted)?;
+        self.fill(header_bytes)?;
         if let Ok(header) = stored_header(&self.batch) {
             // A length beyond the end of the file must not cause a larger allocation.
-            let total = left.min(header.bytes_total() as u64);
-            self.fill(total.saturating_sub(wanted))?;
+            let total = remaining.min(header.bytes_total() as u64);
+            self.fill(total.saturating_sub(header_bytes))?;
             // A message in an old format may be shorter than a batch header.
-            wanted = self.batch.len() as u64;
-            if total < wanted {
+            if total < self.batch.len() as u64 {
                 self.batch.truncate(usize::try_from(total).unwrap_or(0));
-                self.go_to(at + total)?;
-                self.position = at;
+                self.seek_to(position + total)?;
+                self.position = position;
             }
         }
         self.position += self.batch.len() as u64;
-        let mut walk = BatchIter::new(&self.batch);
-        let is_whole = walk.next().is_some();
-        let what = match walk.end() {
-            _ if is_whole => return Ok(self.whole(at)),
+
+        let mut batches = BatchIter::new(&self.batch);
+        if batches.next().is_some() {
+            return Ok(self.buffered_batch(position));
+        }
+        let problem = match batches.end() {
             None | Some(BatchEnd::Clean) => return Ok(Step::End),
-            Some(BatchEnd::Blank { .. }) => return self.blank(at),
+            Some(BatchEnd::Blank { .. }) => return self.check_zeros(position),
             // Preallocated space at the end of the file can be shorter than a header.
-            _ if self.batch.iter().all(|byte| *byte == 0) => return self.blank(at),
+            _ if self.batch.iter().all(|byte| *byte == 0) => return self.check_zeros(position),
             Some(BatchEnd::Torn { batch_bytes: Some(bytes), .. }) => {
-                format!("truncated batch: {left} of {bytes} bytes are present")
+                format!("truncated batch: {remaining} of {bytes} bytes are present")
             }
             Some(BatchEnd::Torn { batch_bytes: None, .. }) => {
-                format!("truncated batch: {left} bytes are less than a batch header")
+                format!("truncated batch: {remaining} bytes are less than a batch header")
             }
             Some(BatchEnd::Corrupt { error, .. }) => format!("not a batch: {error}"),
         };
+
+        // A corrupt header may have a negative count.
         let records = stored_header(&self.batch).map_or(0, |header| header.record_count);
-        Ok(Step::Damage { at, what, records: u64::try_from(records).unwrap_or(0) })
+        Ok(Step::Damage { position, problem, records: u64::try_from(records).unwrap_or(0) })
     }
 
     /// Parses the batch in the buffer again, to return a view that borrows from it.
-    fn whole(&self, at: u64) -> Step<'_> {
-        BatchIter::new(&self.batch).next().map_or(Step::End, |view| Step::Batch { at, view })
+    fn buffered_batch(&self, position: u64) -> Step<'_> {
+        BatchIter::new(&self.batch).next().map_or(Step::End, |view| Step::Batch { position, view })
     }
 
     fn fill(&mut self, bytes: u64) -> Result<(), CliError> {
         let read = (&mut self.file).take(bytes).read_to_end(&mut self.batch);
-        let path = self.path.display();
-        read.map(drop).map_err(|error| CliError::refused(format!("{path}: {error}")))
+        read.map(drop).map_err(|error| files::failed(&self.path, &error))
     }
 
     /// Checks a run of zeros. It is preallocated space if it extends to the end of the file.
-    fn blank(&mut self, at: u64) -> Result<Step<'_>, CliError> {
+    fn check_zeros(&mut self, position: u64) -> Result<Step<'_>, CliError> {
         loop {
             self.batch.clear();
             self.fill(READ_BYTES as u64)?;
@@ -168,8 +170,8 @@ impl SegmentReader {
                 return Ok(Step::End);
             }
             if self.batch.iter().any(|byte| *byte != 0) {
-                let what = "a run of zeros is followed by data".to_owned();
-                return Ok(Step::Damage { at, what, records: 0 });
+                let problem = "a run of zeros is followed by data".to_owned();
+                return Ok(Step::Damage { position, problem, records: 0 });
             }
         }
     }

@@ -43,7 +43,7 @@ pub(super) struct Report {
     next_offset: i64,
     /// One line of text for each problem.
     pub(super) problems: Vec<String>,
-    pub(super) outlook: Outlook,
+    pub(super) impact: RecoveryImpact,
     /// The invalid range that no valid batch has followed yet.
     tail: Option<Tail>,
     gaps: Gaps,
@@ -62,7 +62,7 @@ struct Tail {
 
 /// What a broker would do with the corrupt segments at startup.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Outlook {
+pub(super) struct RecoveryImpact {
     /// The size of the incomplete batches at the ends of logs, which startup truncates.
     torn_bytes: u64,
     /// The number of records that batch headers in those bytes declare.
@@ -70,17 +70,17 @@ pub(super) struct Outlook {
     /// The number of corrupt ranges that are followed by valid records.
     holes: u64,
     /// The number of records after those ranges.
-    behind: u64,
+    records_after_holes: u64,
     /// Whether records or entries of a transaction index are missing.
     is_incomplete: bool,
 }
 
-impl Outlook {
+impl RecoveryImpact {
     pub(super) fn add(&mut self, other: &Self) {
         self.torn_bytes += other.torn_bytes;
         self.torn_records += other.torn_records;
         self.holes += other.holes;
-        self.behind += other.behind;
+        self.records_after_holes += other.records_after_holes;
         self.is_incomplete |= other.is_incomplete;
     }
 
@@ -99,7 +99,7 @@ impl Outlook {
                 "{} records follow a corrupt range: copy the directory before starting any \
                  broker on it. Millrace keeps those records; Apache Kafka truncates them when \
                  it recovers from a crash",
-                grouped(self.behind)
+                grouped(self.records_after_holes)
             ));
         }
         if self.torn_bytes > 0 {
@@ -115,6 +115,7 @@ impl Outlook {
                 grouped(self.torn_bytes)
             ));
         }
+
         if advice.is_empty() {
             return "no record will be lost: the broker rebuilds indexes and snapshots at startup"
                 .to_owned();
@@ -125,30 +126,33 @@ impl Outlook {
 
 /// The offsets and the maximum timestamp of a batch.
 #[derive(Clone, Copy, Debug)]
-struct Place {
+struct BatchSummary {
     base_offset: i64,
     last_offset: i64,
     max_timestamp: i64,
 }
 
 impl Report {
-    fn problem(&mut self, place: impl std::fmt::Display, what: impl std::fmt::Display) {
+    fn problem(&mut self, location: impl std::fmt::Display, problem: impl std::fmt::Display) {
         if self.problems.len() < PROBLEMS_MAX {
-            self.problems.push(format!("{place}: {what}"));
+            self.problems.push(format!("{location}: {problem}"));
         }
     }
 
-    /// Counts corrupt ranges and the records after them.
-    fn note(&mut self, view: &BatchView<'_>, bytes: u64) {
+    /// Counts corrupt ranges and the records after them. `bytes` is the distance from the batch to
+    /// the end of its file.
+    fn track_corruption(&mut self, view: &BatchView<'_>, bytes: u64) {
+        // A corrupt header may have a negative count.
         let records = u64::try_from(view.header.record_count).unwrap_or(0);
         if !view.is_crc_right() {
             let tail = self.tail.get_or_insert(Tail { bytes, records: 0 });
             tail.records += records;
             return;
         }
-        self.outlook.holes += u64::from(self.tail.take().is_some());
-        if self.outlook.holes > 0 {
-            self.outlook.behind += records;
+
+        self.impact.holes += u64::from(self.tail.take().is_some());
+        if self.impact.holes > 0 {
+            self.impact.records_after_holes += records;
         }
     }
 
@@ -183,47 +187,50 @@ impl Report {
             "bytes": self.bytes,
             "problems": self.problems,
             "cut_by_a_start": {
-                "bytes": self.outlook.torn_bytes,
-                "records": self.outlook.torn_records,
+                "bytes": self.impact.torn_bytes,
+                "records": self.impact.torn_records,
             },
         })
     }
 }
 
 /// Checks one partition directory. With `checkpoints`, it must also be complete.
-pub(super) fn directory(
+pub(super) fn check_directory(
     directory: &Directory,
     checkpoints: Option<&Checkpoints>,
 ) -> Result<Report, CliError> {
     let name = directory.path.display().to_string();
     let mut report = Report { name, segments: directory.segments.len(), ..Report::default() };
     for path in &directory.segments {
-        let places = segment(&mut report, path)?;
-        offset_index(&mut report, path, &places);
-        time_index(&mut report, path, &places);
-        txn_index(&mut report, path);
+        let batches = check_segment(&mut report, path)?;
+        check_offset_index(&mut report, path, &batches);
+        check_time_index(&mut report, path, &batches);
+        check_txn_index(&mut report, path);
     }
 
-    let missing = checkpoints.map(|known| known.missing(directory, &report.gaps));
+    let missing = checkpoints.map(|checkpoints| checkpoints.missing(directory, &report.gaps));
     for std::ops::Range { start, end } in missing.unwrap_or_default() {
-        report.outlook.is_incomplete = true;
-        let what = format_args!("records between offsets {start} and {end} are missing");
-        report.problem(directory.path.display(), what);
+        report.impact.is_incomplete = true;
+        let problem = format_args!("records between offsets {start} and {end} are missing");
+        report.problem(directory.path.display(), problem);
     }
 
     // No valid batch follows, so this may be a torn write.
     if let Some(tail) = report.tail.take() {
-        report.outlook.torn_bytes += tail.bytes;
-        report.outlook.torn_records += tail.records;
+        report.impact.torn_bytes += tail.bytes;
+        report.impact.torn_records += tail.records;
     }
-    small_files(&mut report, &directory.path);
+    check_small_files(&mut report, &directory.path);
     Ok(report)
 }
 
 /// Checks a segment's batches and returns them by byte position.
-fn segment(report: &mut Report, path: &Path) -> Result<BTreeMap<u64, Place>, CliError> {
+fn check_segment(
+    report: &mut Report,
+    path: &Path,
+) -> Result<BTreeMap<u64, BatchSummary>, CliError> {
     let mut reader = SegmentReader::open(path)?;
-    let mut places = BTreeMap::new();
+    let mut batches = BTreeMap::new();
     let base = base_of(path);
     if base < report.next_offset {
         let next = report.next_offset;
@@ -232,72 +239,82 @@ fn segment(report: &mut Report, path: &Path) -> Result<BTreeMap<u64, Place>, Cli
             format_args!("the segment starts below offset {next}, where the previous one ends"),
         );
     }
+
     report.next_offset = report.next_offset.max(base);
     report.bytes += reader.bytes;
     let file_bytes = reader.bytes;
+
     loop {
         match reader.next()? {
-            Step::Batch { at, view } => {
-                report.note(&view, file_bytes - at);
-                batch(report, &format!("{} at byte {at}", path.display()), &view);
+            Step::Batch { position, view } => {
+                report.track_corruption(&view, file_bytes - position);
+                check_batch(report, &format!("{} at byte {position}", path.display()), &view);
                 let header = &view.header;
-                report.gaps.take(Offset(base), header);
+                report.gaps.on_batch(Offset(base), header);
                 let aborted = report.abort_finder.take(header, view.bytes);
                 report.aborts.extend(aborted.map(|txn| txn.last_offset));
-                let place = Place {
+                let summary = BatchSummary {
                     base_offset: header.base_offset.0,
                     last_offset: header.last_offset().0,
                     max_timestamp: header.max_timestamp,
                 };
-                places.insert(at, place);
+                batches.insert(position, summary);
             }
-            Step::End => return Ok(places),
-            Step::Damage { at, what, records } => {
-                report.problem(format_args!("{} at byte {at}", path.display()), what);
-                report.tail.get_or_insert(Tail { bytes: file_bytes - at, records });
-                if reader.pass(at)? {
+            Step::End => return Ok(batches),
+            Step::Damage { position, problem, records } => {
+                report.problem(format_args!("{} at byte {position}", path.display()), problem);
+                report.tail.get_or_insert(Tail { bytes: file_bytes - position, records });
+                if reader.skip_damage(position)? {
                     continue;
                 }
-                return Ok(places);
+                return Ok(batches);
             }
         }
     }
 }
 
-fn batch(report: &mut Report, place: &str, view: &BatchView<'_>) {
+fn check_batch(report: &mut Report, location: &str, view: &BatchView<'_>) {
     let header = &view.header;
     report.batches += 1;
     report.records += u64::try_from(header.record_count).unwrap_or(0);
-    report.first_offset = report.first_offset.or(Some(header.base_offset.0));
+    report.first_offset.get_or_insert(header.base_offset.0);
+
     if header.base_offset.0 < report.next_offset {
-        let (base, next) = (header.base_offset, report.next_offset);
-        report
-            .problem(place, format_args!("base offset {base} is below the expected offset {next}"));
+        let base = header.base_offset;
+        let next = report.next_offset;
+        report.problem(
+            location,
+            format_args!("base offset {base} is below the expected offset {next}"),
+        );
     }
     if header.last_offset_delta < 0 {
         let delta = header.last_offset_delta;
-        report.problem(place, format_args!("the last offset delta is negative: {delta}"));
+        report.problem(location, format_args!("the last offset delta is negative: {delta}"));
     }
     report.next_offset = report.next_offset.max(header.next_offset().0);
+
     if !view.is_crc_right() {
-        let (stored, computed) = (header.crc, view.crc_computed());
-        let what = format_args!("CRC mismatch: stored {stored:#010x}, computed {computed:#010x}");
-        report.problem(place, what);
+        let stored = header.crc;
+        let computed = view.crc_computed();
+        let problem =
+            format_args!("CRC mismatch: stored {stored:#010x}, computed {computed:#010x}");
+        report.problem(location, problem);
         return;
     }
+
     match OpenBatch::open(view, UNPACKED_BYTES_MAX) {
         Ok(open) => {
             if let Some(Err(error)) = open.records().find(Result::is_err) {
-                report.problem(place, error);
+                report.problem(location, error);
             }
         }
-        Err(error) => report.problem(place, error),
+        Err(error) => report.problem(location, error),
     }
 }
 
 /// Reads an index file of a segment. A missing file is not a problem, because the broker rebuilds
 /// it.
-fn beside(report: &mut Report, log: &Path, suffix: &str) -> Option<(String, Vec<u8>)> {
+fn read_index(report: &mut Report, log: &Path, suffix: &str) -> Option<(String, Vec<u8>)> {
     let path = log.with_extension(suffix.trim_start_matches('.'));
     match std::fs::read(&path) {
         Ok(bytes) => Some((path.display().to_string(), bytes)),
@@ -321,91 +338,106 @@ fn entries<'b>(report: &mut Report, name: &str, bytes: &'b [u8], size: usize) ->
             ),
         );
     }
+
     let mut entries: Vec<&[u8]> = bytes.chunks_exact(size).collect();
-    while entries.len() > 1 && entries.last().is_some_and(|it| it.iter().all(|byte| *byte == 0)) {
+    while entries.len() > 1
+        && entries.last().is_some_and(|entry| entry.iter().all(|byte| *byte == 0))
+    {
         entries.pop();
     }
     entries
 }
 
-fn number(bytes: &[u8]) -> i64 {
+fn big_endian(bytes: &[u8]) -> i64 {
     bytes.iter().fold(0, |number, byte| (number << 8) | i64::from(*byte))
 }
 
-fn offset_index(report: &mut Report, log: &Path, places: &BTreeMap<u64, Place>) {
-    let Some((name, bytes)) = beside(report, log, OFFSET_INDEX_SUFFIX) else { return };
+fn check_offset_index(report: &mut Report, log: &Path, batches: &BTreeMap<u64, BatchSummary>) {
+    let Some((name, bytes)) = read_index(report, log, OFFSET_INDEX_SUFFIX) else { return };
     let base = base_of(log);
-    let mut before = (-1, -1);
+    let mut previous_relative = -1;
+    let mut previous_position = -1;
     for (index, entry) in entries(report, &name, &bytes, OFFSET_ENTRY_BYTES).iter().enumerate() {
-        let (relative, position) = (number(&entry[..4]), number(&entry[4..]));
+        let relative = big_endian(&entry[..4]);
+        let position = big_endian(&entry[4..]);
         if index == 0 && relative == 0 && position == 0 {
             continue;
         }
-        let place = format!("{name} entry {index}");
-        if (relative, position) <= before || relative <= before.0 || position <= before.1 {
-            report.problem(&place, "the entry is out of order");
+
+        let location = format!("{name} entry {index}");
+        if relative <= previous_relative || position <= previous_position {
+            report.problem(&location, "the entry is out of order");
         }
-        before = (relative, position);
+        previous_relative = relative;
+        previous_position = position;
+
         let offset = base + relative;
-        match places.get(&u64::try_from(position).unwrap_or(u64::MAX)) {
+        match batches.get(&position.cast_unsigned()) {
             Some(batch) if batch.base_offset <= offset => {}
             Some(batch) => report.problem(
-                &place,
+                &location,
                 format_args!(
                     "offset {offset} points to a batch that starts at offset {}",
                     batch.base_offset
                 ),
             ),
-            None => report.problem(&place, format_args!("no batch starts at byte {position}")),
+            None => report.problem(&location, format_args!("no batch starts at byte {position}")),
         }
     }
 }
 
-fn time_index(report: &mut Report, log: &Path, places: &BTreeMap<u64, Place>) {
-    let Some((name, bytes)) = beside(report, log, TIME_INDEX_SUFFIX) else { return };
+fn check_time_index(report: &mut Report, log: &Path, batches: &BTreeMap<u64, BatchSummary>) {
+    let Some((name, bytes)) = read_index(report, log, TIME_INDEX_SUFFIX) else { return };
     let base = base_of(log);
-    let mut batches = places.values().peekable();
+    let mut batches = batches.values().peekable();
     let mut latest = i64::MIN;
-    let mut before = (i64::MIN, -1);
+    let mut previous_timestamp = i64::MIN;
+    let mut previous_relative = -1;
     for (index, entry) in entries(report, &name, &bytes, TIME_ENTRY_BYTES).iter().enumerate() {
-        let (timestamp, relative) = (number(&entry[..8]), number(&entry[8..]));
+        let timestamp = big_endian(&entry[..8]);
+        let relative = big_endian(&entry[8..]);
         if index == 0 && timestamp == 0 && relative == 0 {
             continue;
         }
-        let place = format!("{name} entry {index}");
-        if timestamp < before.0 || relative < before.1 {
-            report.problem(&place, "the entry is out of order");
+
+        let location = format!("{name} entry {index}");
+        if timestamp < previous_timestamp || relative < previous_relative {
+            report.problem(&location, "the entry is out of order");
         }
-        before = (timestamp, relative);
+        previous_timestamp = timestamp;
+        previous_relative = relative;
+
         let offset = base + relative;
         while let Some(batch) = batches.next_if(|batch| batch.last_offset <= offset) {
             latest = latest.max(batch.max_timestamp);
         }
         if latest > timestamp {
-            let what = format!(
+            let problem = format!(
                 "the entry has timestamp {timestamp} for offset {offset}, but a record up to it has \
              {latest}"
             );
-            report.problem(&place, what);
+            report.problem(&location, problem);
         }
     }
 }
 
-fn txn_index(report: &mut Report, log: &Path) {
+fn check_txn_index(report: &mut Report, log: &Path) {
     let mut unlisted = std::mem::take(&mut report.aborts);
-    let (_, bytes) = beside(report, log, TXN_INDEX_SUFFIX).unwrap_or_default();
+    let (_, bytes) = read_index(report, log, TXN_INDEX_SUFFIX).unwrap_or_default();
     for entry in bytes.as_chunks::<ENTRY_BYTES>().0.iter().map_while(AbortedTxn::decode) {
         unlisted.remove(&entry.last_offset);
     }
 
     if let Some(offset) = unlisted.first() {
-        report.outlook.is_incomplete = true;
-        let what = format_args!("the .txnindex lacks the transaction aborted at offset {offset}");
-        report.problem(log.display(), what);
+        report.impact.is_incomplete = true;
+        let problem =
+            format_args!("the .txnindex lacks the transaction aborted at offset {offset}");
+        report.problem(log.display(), problem);
     }
 }
 
-fn small_files(report: &mut Report, directory: &Path) {
+/// Checks the producer snapshots, the leader epoch checkpoint and `partition.metadata`.
+fn check_small_files(report: &mut Report, directory: &Path) {
     let Ok(entries) = std::fs::read_dir(directory) else { return };
     let mut paths: Vec<_> = entries.filter_map(|entry| Some(entry.ok()?.path())).collect();
     paths.sort();
@@ -417,6 +449,7 @@ fn small_files(report: &mut Report, directory: &Path) {
         if !is_known {
             continue;
         }
+
         let bytes = match std::fs::read(&path) {
             Ok(bytes) => bytes,
             Err(error) => {
@@ -424,14 +457,15 @@ fn small_files(report: &mut Report, directory: &Path) {
                 continue;
             }
         };
-        let found = if is_snapshot {
-            producer_snapshot::decode(&bytes).map(drop).map_err(|it| it.to_string())
+
+        let parsed = if is_snapshot {
+            producer_snapshot::decode(&bytes).map(drop).map_err(|error| error.to_string())
         } else if name == LEADER_EPOCH_FILE {
             read_epochs(&bytes).map(drop).map_err(|error| error.to_string())
         } else {
             read_partition_metadata(&bytes).map(drop).map_err(|error| error.to_string())
         };
-        if let Err(error) = found {
+        if let Err(error) = parsed {
             report.problem(path.display(), error);
         }
     }

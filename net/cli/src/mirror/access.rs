@@ -48,8 +48,8 @@ pub(super) fn check(
         }
     }
     if !lacking.is_empty() {
-        let why = format!("at the source, the mirror's user lacks {}", lacking.join(", "));
-        return Err(CliError::refused(why)
+        let message = format!("at the source, the mirror's user lacks {}", lacking.join(", "));
+        return Err(CliError::refused(message)
             .hint("grant that there, or change --topics, --exclude or --groups"));
     }
 
@@ -76,9 +76,10 @@ fn lacking_read(client: &mut Client, names: &[String]) -> Result<Vec<String>, Cl
     let request = FetchRequest { topics: topics.collect(), ..Default::default() };
 
     let responses = client.call_up_to(&request, FETCH_VERSION)?.responses;
-    let denied =
-        responses.iter().filter(|topic| topic.partitions.iter().any(|it| is_denied(it.error_code)));
-    Ok(denied.map(|it| format!("Read on topic {}", it.topic)).collect())
+    let denied = responses
+        .iter()
+        .filter(|topic| topic.partitions.iter().any(|partition| is_denied(partition.error_code)));
+    Ok(denied.map(|topic| format!("Read on topic {}", topic.topic)).collect())
 }
 
 fn lacking_describe_configs(
@@ -93,8 +94,8 @@ fn lacking_describe_configs(
     let request = DescribeConfigsRequest { resources: resources.collect(), ..Default::default() };
 
     let results = client.call(&request)?.results;
-    let denied = results.iter().filter(|it| is_denied(it.error_code));
-    Ok(denied.map(|it| format!("DescribeConfigs on topic {}", it.resource_name)).collect())
+    let denied = results.iter().filter(|result| is_denied(result.error_code));
+    Ok(denied.map(|result| format!("DescribeConfigs on topic {}", result.resource_name)).collect())
 }
 
 fn is_denied(code: i16) -> bool {
@@ -121,6 +122,9 @@ fn warn_of_hidden(client: &mut Client, settings: &Settings) -> Result<(), CliErr
         ..Default::default()
     };
     let topics = client.call(&request)?.topics;
-    topics.iter().filter_map(|it| visibility::hidden_topics(settings, it)).for_each(output::warn);
+    topics
+        .iter()
+        .filter_map(|topic| visibility::hidden_topics(settings, topic))
+        .for_each(output::warn);
     Ok(())
 }

@@ -29,14 +29,18 @@ impl Source {
         let replaced =
             [("bootstrap.servers", "--from"), ("ssl.ca.location", "ssl.truststore.location")];
         properties.unsupported(&replaced).iter().for_each(|text| output::warn(text));
+
         let mut stored = SourceSecurity::default();
-        let mut load = |path: &str| std::fs::read(path).inspect(|it| stored.add_file(path, it));
+        let mut load =
+            |path: &str| std::fs::read(path).inspect(|bytes| stored.add_file(path, bytes));
         let clock = Clock::at(millrace_uring::sys::now().wall);
         let security =
             Security::read_with(&properties, &mut load, &clock).map_err(CliError::usage)?;
         properties.unused().iter().for_each(|text| output::warn(text));
-        let is_needed =
-            |name: &str| ["security.", "sasl.", "ssl."].iter().any(|it| name.starts_with(it));
+
+        let is_needed = |name: &str| {
+            ["security.", "sasl.", "ssl."].iter().any(|prefix| name.starts_with(prefix))
+        };
         let needed = properties.pairs().filter(|(name, _)| is_needed(name));
         stored.properties =
             needed.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
@@ -46,42 +50,54 @@ impl Source {
     /// Connects to the source, and returns the metadata of all its topics.
     pub(super) fn connect(&self, from: &[String]) -> Result<(Client, MetadataResponse), CliError> {
         let failure = |error: millrace_client::Error| {
-            let what = format!("the source: {error}");
+            let message = format!("the source: {error}");
             let is_unreachable = CliError::from(error).is_retriable();
-            if is_unreachable { CliError::unreachable(what) } else { CliError::refused(what) }.hint(
+            let error = if is_unreachable {
+                CliError::unreachable(message)
+            } else {
+                CliError::refused(message)
+            };
+            error.hint(
                 "check --from and --source-config, or add --skip-check if only the brokers can \
                  reach the source",
             )
         };
+
         let mut client = Client::connect_any(from, &self.security, CLIENT_ID).map_err(failure)?;
         if client.versions().of::<MetadataRequest>(i16::MAX)? < METADATA_VERSION_MIN {
             return Err(CliError::refused(
                 "the source must speak the protocol of Kafka 2.4 or later",
             ));
         }
+
         let request = MetadataRequest { topics: None, ..Default::default() };
         let metadata = client.call(&request).map_err(failure)?;
         Ok((client, metadata))
     }
 
-    /// Returns the topics that a new mirror would copy into the cluster with the metadata `own`.
+    /// Returns the topics that a new mirror would copy into the cluster with the metadata `target`.
     pub(super) fn topics_to_copy(
         &self,
         settings: &Settings,
         filter: &Filter,
-        own: &MetadataResponse,
+        target: &MetadataResponse,
     ) -> Result<BTreeSet<String>, CliError> {
         let (mut client, source) = self.connect(&settings.from)?;
-        if source.cluster_id == own.cluster_id {
+        if source.cluster_id == target.cluster_id {
             return Err(CliError::refused(
                 "the source has this cluster's id, and a cluster cannot mirror itself",
             )
             .hint("--from names the source, and --bootstrap the cluster that receives the copy"));
         }
-        let names = source.topics.into_iter().filter(|it| !it.is_internal).filter_map(|it| it.name);
-        let topics: BTreeSet<_> = names.filter(|it| filter.has_topic(it)).collect();
-        let existing = own.topics.iter().filter_map(|it| it.name.as_deref());
-        let conflicts: Vec<_> = existing.filter(|it| topics.contains(*it)).collect();
+
+        let names = source
+            .topics
+            .into_iter()
+            .filter(|topic| !topic.is_internal)
+            .filter_map(|topic| topic.name);
+        let topics: BTreeSet<_> = names.filter(|name| filter.has_topic(name)).collect();
+        let existing = target.topics.iter().filter_map(|topic| topic.name.as_deref());
+        let conflicts: Vec<_> = existing.filter(|name| topics.contains(*name)).collect();
         if !conflicts.is_empty() {
             return Err(CliError::refused(format!(
                 "these topics already exist in this cluster: {}",

@@ -14,19 +14,28 @@ const PARTITION: [&str; 6] = ["topic", "partition", "state", "end_offset", "lag"
 
 /// Returns the lag of all partitions together, or `None` if a part of it is unknown.
 pub(super) fn lag(status: &Status) -> Option<u64> {
-    let is_empty = status.partitions.is_empty();
-    let mut lags = status.partitions.iter().map(|it| it.2.lag);
-    lags.try_fold(0, |sum: u64, lag| Some(sum.saturating_add(lag?))).filter(|_| !is_empty)
+    if status.partitions.is_empty() {
+        return None;
+    }
+    let mut lags = status.partitions.iter().map(|(_, _, progress)| progress.lag);
+    lags.try_fold(0, |sum: u64, lag| Some(sum.saturating_add(lag?)))
 }
 
 /// Returns the bytes copied per second, or `None` if a partition's leader has not reported.
 fn rate(status: &Status) -> Option<u64> {
-    let mut all = status.partitions.iter().map(|(_, _, progress)| progress);
-    all.try_fold(0, |sum: u64, it| (it.end >= 0).then(|| sum.saturating_add(it.rate)))
+    let mut sum = 0_u64;
+    for (_, _, progress) in &status.partitions {
+        if progress.end < 0 {
+            return None;
+        }
+        sum = sum.saturating_add(progress.rate);
+    }
+    Some(sum)
 }
 
 fn error_count(status: &Status) -> usize {
-    status.errors.len() + status.partitions.iter().filter(|it| it.2.error.is_some()).count()
+    let failing = status.partitions.iter().filter(|(_, _, progress)| progress.error.is_some());
+    status.errors.len() + failing.count()
 }
 
 fn summary(status: &Status) -> Vec<Value> {
@@ -43,36 +52,35 @@ fn summary(status: &Status) -> Vec<Value> {
     ]
 }
 
-pub(super) fn list(output: Output, all: &[Status]) -> Result<(), CliError> {
-    output.rows(&SUMMARY, all.iter().map(summary).collect(), "there are no mirrors")
+pub(super) fn list(output: Output, mirrors: &[Status]) -> Result<(), CliError> {
+    output.rows(&SUMMARY, mirrors.iter().map(summary).collect(), "there are no mirrors")
 }
 
 /// Prints one mirror, and fails if it has errors.
 pub(super) fn show(output: Output, status: &Status) -> Result<(), CliError> {
-    let rows = status.partitions.iter().map(|(topic, index, it)| {
-        let end = (it.end >= 0).then_some(it.end);
+    let rows = status.partitions.iter().map(|(topic, index, progress)| {
+        let end = (progress.end >= 0).then_some(progress.end);
         vec![
             json!(topic),
             json!(index),
-            json!(it.stage),
+            json!(progress.stage),
             json!(end),
-            json!(it.lag),
-            json!(it.error),
+            json!(progress.lag),
+            json!(progress.error),
         ]
     });
+
     if output.is_json() {
-        let (mut value, mirror) =
-            (output::objects(&SUMMARY, vec![summary(status)])[0].take(), &status.mirror);
+        let mut value = output::objects(&SUMMARY, vec![summary(status)])[0].take();
+        let mirror = &status.mirror;
+        let is_count_known = status.groups_copied > 0 || status.is_compared;
         for (name, field) in [
             ("exclude", json!(mirror.settings.exclude)),
             ("groups", json!(mirror.settings.groups)),
             ("replication_factor", json!(mirror.settings.replication_factor)),
             ("sync_interval_ms", json!(mirror.settings.sync_interval_ms)),
             ("source_cluster_id", json!(mirror.source_cluster_id)),
-            (
-                "groups_copied",
-                json!(Some(status.groups_copied).filter(|it| *it > 0 || status.is_compared)),
-            ),
+            ("groups_copied", json!(is_count_known.then_some(status.groups_copied))),
             ("groups_skipped", json!(status.groups_skipped)),
             ("waiting_for", json!(status.waiting_for)),
             ("warnings", json!(status.warnings)),
@@ -86,35 +94,34 @@ pub(super) fn show(output: Output, status: &Status) -> Result<(), CliError> {
         output::line(&output::table(&SUMMARY, &[summary(status)]))?;
         output::line("")?;
         output.rows(&PARTITION, rows.collect(), "no topic is being mirrored")?;
-        notes(status).try_for_each(|it| output::line(&it))?;
+        notes(status).iter().try_for_each(output::line)?;
     }
-    let error = CliError::refused(format!(
-        "mirror {} has {} error(s)",
-        status.mirror.name,
-        error_count(status)
-    ));
-    match error_count(status) {
-        0 => Ok(()),
-        _ if status.partitions.iter().any(|it| it.2.stage == Stage::Failed) => {
-            Err(error.hint(FAILED_HINT))
-        }
-        _ => Err(error),
+
+    let count = error_count(status);
+    if count == 0 {
+        return Ok(());
     }
+    let error = CliError::refused(format!("mirror {} has {count} error(s)", status.mirror.name));
+    let has_failed =
+        status.partitions.iter().any(|(_, _, progress)| progress.stage == Stage::Failed);
+    Err(if has_failed { error.hint(FAILED_HINT) } else { error })
 }
 
-fn notes(status: &Status) -> impl Iterator<Item = String> {
+/// Returns the lines below the table of partitions.
+fn notes(status: &Status) -> Vec<String> {
+    let mut notes = Vec::new();
+    if status.groups_copied > 0 {
+        notes.push(format!("groups with copied offsets: {}", status.groups_copied));
+    }
     let skipped = status.groups_skipped.join(", ");
-    let notes = [
-        (status.groups_copied > 0)
-            .then(|| format!("groups with copied offsets: {}", status.groups_copied)),
-        (!skipped.is_empty())
-            .then(|| format!("groups that are in use here and keep their own offsets: {skipped}")),
-        status.waiting_for.as_ref().map(|it| format!("the promotion waits: {it}")),
-    ];
-    let warnings = status.warnings.iter().map(|it| format!("warning: {it}"));
+    if !skipped.is_empty() {
+        notes.push(format!("groups that are in use here and keep their own offsets: {skipped}"));
+    }
+    if let Some(reason) = &status.waiting_for {
+        notes.push(format!("the promotion waits: {reason}"));
+    }
+
+    notes.extend(status.warnings.iter().map(|warning| format!("warning: {warning}")));
+    notes.extend(status.errors.iter().map(|error| format!("error: {error}")));
     notes
-        .into_iter()
-        .flatten()
-        .chain(warnings)
-        .chain(status.errors.iter().map(|it| format!("error: {it}")))
 }

@@ -9,7 +9,7 @@ use millrace_net::messages::elect_leaders::{
 };
 use serde_json::json;
 
-use super::partition_json;
+use super::partitions_json;
 use super::reassign::check_not_moving;
 use crate::brokers::moves;
 use crate::brokers::plan::{Move, Placed};
@@ -44,67 +44,75 @@ pub struct Elect {
 
 impl Elect {
     pub(super) fn run(self) -> Result<(), CliError> {
-        let (mut cluster, output) = (self.common.connect()?, self.common.output());
+        let mut cluster = self.common.connect()?;
+        let output = self.common.output();
         let mut partitions = select(&mut cluster, &self.partitions)?;
         if let Some(leader) = self.leader {
             prefer(&mut cluster, &partitions, leader)?;
         }
+
         if self.unclean && !self.execute {
-            partitions.retain(|_, it| it.leader_id < 0);
-            output.list(
-                partitions.iter().map(partition_json).collect(),
-                "all partitions have a leader",
-            )?;
+            partitions.retain(|_, partition| partition.leader_id < 0);
+            output.list(partitions_json(&partitions), "all partitions have a leader")?;
             if partitions.is_empty() {
                 return Ok(());
             }
             output::warn("an unclean election loses the records that the new leader lacks");
             return output.not_executed();
         }
-        for ((topic, index), _) in
-            partitions.iter().filter(|(_, it)| self.unclean && it.leader_id < 0)
-        {
-            output::warn(&format!(
-                "{topic}-{index} loses the records that its new leader lacks; their number is unknown"
-            ));
+        for ((topic, index), state) in &partitions {
+            if self.unclean && state.leader_id < 0 {
+                output::warn(&format!(
+                    "{topic}-{index} loses the records that its new leader lacks; their number is unknown"
+                ));
+            }
         }
 
-        let (mut rows, mut failures) = (Vec::new(), Failures::default());
+        let mut rows = Vec::new();
+        let mut failures = Failures::default();
         for topic in request(&mut cluster, Some(partitions.into_keys().collect()), self.unclean)? {
-            for it in topic
-                .partition_result
-                .iter()
-                .filter(|it| it.error_code != ErrorCode::ElectionNotNeeded.code())
-            {
-                rows.push(json!({ "topic": topic.topic, "partition": it.partition_id, "elected": it.error_code == 0 }));
-                let place = format!("{}-{}", topic.topic, it.partition_id);
-                check(place, it.error_code, it.error_message.as_deref())
-                    .or_else(|error| failures.keep(error))?;
+            for result in &topic.partition_result {
+                if result.error_code == ErrorCode::ElectionNotNeeded.code() {
+                    continue;
+                }
+                rows.push(json!({
+                    "topic": topic.topic,
+                    "partition": result.partition_id,
+                    "elected": result.error_code == 0,
+                }));
+                let subject = format!("{}-{}", topic.topic, result.partition_id);
+                check(subject, result.error_code, result.error_message.as_deref())
+                    .or_else(|error| failures.record(error))?;
             }
         }
         output.list(rows, "no election is needed")?;
-        failures.end()
+        failures.into_result()
     }
 }
 
 /// Moves `leader` to the front of each partition's replicas.
 fn prefer(cluster: &mut Cluster, partitions: &Partitions, leader: i32) -> Result<(), CliError> {
     check_not_moving(cluster, partitions)?;
+
     let mut moves = Vec::new();
-    for ((topic, index), it) in partitions {
-        if !it.isr_nodes.contains(&leader) {
+    for ((topic, index), state) in partitions {
+        if !state.isr_nodes.contains(&leader) {
             return Err(CliError::refused(format!(
                 "broker {leader} is not an in-sync replica of {topic}-{index}"
             ))
-            .hint(format!("the in-sync replicas are {:?}", it.isr_nodes)));
+            .hint(format!("the in-sync replicas are {:?}", state.isr_nodes)));
         }
-        let mut to = it.replica_nodes.clone();
+
+        let mut to = state.replica_nodes.clone();
         to.sort_by_key(|id| *id != leader);
-        let from =
-            Placed { topic: topic.clone(), partition: *index, replicas: it.replica_nodes.clone() };
+        let from = Placed {
+            topic: topic.clone(),
+            partition: *index,
+            replicas: state.replica_nodes.clone(),
+        };
         moves.push(Move { from, to });
     }
-    moves::submit(cluster, &moves, |it| Some(it.to.clone()))
+    moves::submit(cluster, &moves, |planned| Some(planned.to.clone()))
 }
 
 /// Requests a preferred or an unclean election for some or all partitions.
@@ -113,17 +121,20 @@ pub(crate) fn request(
     partitions: Option<BTreeSet<TopicPartition>>,
     is_unclean: bool,
 ) -> Result<Vec<ReplicaElectionResult>, CliError> {
-    let named = |some: &[TopicPartition]| {
-        Some(
-            group_by(some.to_vec())
-                .map(|(topic, partitions)| TopicPartitions { topic, partitions })
-                .collect(),
-        )
+    let by_topic = |chunk: &[TopicPartition]| {
+        let topics = group_by(chunk.to_vec());
+        Some(topics.map(|(topic, partitions)| TopicPartitions { topic, partitions }).collect())
     };
-    let parts = partitions
-        .map_or(vec![None], |all| Vec::from_iter(all).chunks(ELECTIONS_MAX).map(named).collect());
+    let selections = match partitions {
+        Some(partitions) => {
+            Vec::from_iter(partitions).chunks(ELECTIONS_MAX).map(by_topic).collect()
+        }
+        // A request without a list applies to all partitions.
+        None => vec![None],
+    };
+
     let mut results = Vec::new();
-    for topic_partitions in parts {
+    for topic_partitions in selections {
         let request = ElectLeadersRequest {
             election_type: is_unclean.into(),
             topic_partitions,

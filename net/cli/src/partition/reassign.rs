@@ -49,13 +49,17 @@ impl Reassign {
         let mut targets = self.from_file.as_deref().map(read_plan).transpose()?.unwrap_or_default();
         let named = group_by(targets.keys().cloned());
         self.partitions.extend(
-            named.map(|(topic, all)| Selector { topic, partitions: all.into_iter().collect() }),
+            named.map(|(topic, indexes)| Selector {
+                topic,
+                partitions: indexes.into_iter().collect(),
+            }),
         );
         for ids in targets.values().chain([&self.to]) {
             if ids.iter().collect::<BTreeSet<_>>().len() < ids.len() {
                 return Err(CliError::usage(format!("the replicas {ids:?} name a broker twice")));
             }
         }
+
         let mut cluster = self.common.connect()?;
         let current = if self.partitions.is_empty() {
             Partitions::new()
@@ -63,7 +67,8 @@ impl Reassign {
             select(&mut cluster, &self.partitions)?
         };
         if let Some((broker, path)) = self.broker.zip(self.log_dir) {
-            let (output, execute) = (self.common.output(), self.execution.execute);
+            let output = self.common.output();
+            let execute = self.execution.execute;
             return disk::move_into(
                 output,
                 cluster.node(broker)?,
@@ -72,29 +77,27 @@ impl Reassign {
                 execute,
             );
         }
+
         check_not_moving(&mut cluster, &current)?;
         let mut moves = Vec::new();
-        for (key, it) in current {
+        for (key, state) in current {
             let to = targets.remove(&key).unwrap_or_else(|| self.to.clone());
-            let it = Move {
-                from: Placed { topic: key.0, partition: key.1, replicas: it.replica_nodes },
-                to,
-            };
-            if it.to != it.from.replicas {
-                check_running(&cluster, &it)?;
-                moves.push(it);
+            let (topic, partition) = key;
+            let planned =
+                Move { from: Placed { topic, partition, replicas: state.replica_nodes }, to };
+            if planned.to != planned.from.replicas {
+                check_running(&cluster, &planned)?;
+                moves.push(planned);
             }
         }
-        if moves.iter().any(|it| it.to.len() < it.from.replicas.len()) {
+
+        if moves.iter().any(|planned| planned.to.len() < planned.from.replicas.len()) {
             output::warn("this plan lowers the number of replicas");
         }
         check_min_isr(&mut cluster, &moves)?;
-        self.execution.run(
-            &self.common,
-            &mut cluster,
-            &moves,
-            if self.no_wait { Wait::None } else { Wait::Own },
-        )
+
+        let wait = if self.no_wait { Wait::None } else { Wait::Own };
+        self.execution.run(&self.common, &mut cluster, &moves, wait)
     }
 }
 
@@ -109,14 +112,16 @@ pub(crate) fn replicate(
     let mut cluster = common.connect()?;
     let current = flatten(vec![cluster.topic(topic, false)?]);
     check_not_moving(&mut cluster, &current)?;
-    let (mut hosts, placed) = replicas_of(&mut cluster, None)?;
+
+    let (mut hosts, assignments) = replicas_of(&mut cluster, None)?;
     drained::exclude(&mut cluster, &mut hosts);
-    let moves = plan::replicate(&hosts, &placed, &current, factor).ok_or_else(|| {
-        let count = hosts.iter().filter(|it| it.is_up).count();
+    let moves = plan::replicate(&hosts, &assignments, &current, factor).ok_or_else(|| {
+        let count = hosts.iter().filter(|host| host.is_up).count();
         CliError::refused(format!(
             "{factor} replicas need {factor} brokers, but the number available is {count}"
         ))
     })?;
+
     // Without a leader, nothing can be copied, and the replica with the newest records could be removed.
     if let Some((_, index)) = moves.iter().map(Move::key).find(|key| current[key].leader_id < 0) {
         return Err(CliError::refused(format!("{topic}-{index} has no leader"))
@@ -130,31 +135,38 @@ pub(super) fn check_not_moving(
     cluster: &mut Cluster,
     partitions: &Partitions,
 ) -> Result<(), CliError> {
-    moves::in_flight(cluster)?.keys().find(|key| partitions.contains_key(key)).map_or(
-        Ok(()),
-        |(topic, index)| {
-            Err(CliError::refused(format!("{topic}-{index} is already being moved")).hint(
-                "wait with `millrace partition moves --wait`, or use `millrace partition cancel`",
-            ))
-        },
-    )
+    let moving = moves::in_flight(cluster)?;
+    if let Some((topic, index)) = moving.keys().find(|key| partitions.contains_key(key)) {
+        return Err(CliError::refused(format!("{topic}-{index} is already being moved")).hint(
+            "wait with `millrace partition moves --wait`, or use `millrace partition cancel`",
+        ));
+    }
+    Ok(())
 }
 
 /// Fails if a move could not end until a broker is started.
-fn check_running(cluster: &Cluster, it: &Move) -> Result<(), CliError> {
+fn check_running(cluster: &Cluster, planned: &Move) -> Result<(), CliError> {
+    planned.added().try_for_each(|id| cluster.check_running(id))?;
+
+    // Even if no replica is added, one of the remaining ones must be able to lead.
     let is_down = |id: &i32| !cluster.brokers().contains_key(id);
-    let needed = it.to.first().copied().filter(|_| it.to.iter().all(is_down));
-    it.added().chain(needed).try_for_each(|id| cluster.check_running(id))
+    match planned.to.first() {
+        Some(&preferred) if planned.to.iter().all(is_down) => cluster.check_running(preferred),
+        Some(_) | None => Ok(()),
+    }
 }
 
 /// Fails if a partition would be left with fewer replicas than `acks=all` is meant to wait for.
 fn check_min_isr(cluster: &mut Cluster, moves: &[Move]) -> Result<(), CliError> {
-    let shrinking = || moves.iter().filter(|it| it.to.len() < it.from.replicas.len());
-    let topics: BTreeSet<_> = shrinking().map(|it| it.from.topic.clone()).collect();
+    let shrinking =
+        || moves.iter().filter(|planned| planned.to.len() < planned.from.replicas.len());
+    let topics: BTreeSet<_> = shrinking().map(|planned| planned.from.topic.clone()).collect();
     let metadata = cluster.metadata(Some(&Vec::from_iter(topics)))?;
     let minimums = config::min_isrs(cluster, &metadata)?;
-    for it in shrinking() {
-        let (topic, count) = (&it.from.topic, it.to.len());
+
+    for planned in shrinking() {
+        let topic = &planned.from.topic;
+        let count = planned.to.len();
         if let Some(minimum) = minimums.get(topic).filter(|minimum| **minimum > count) {
             return Err(CliError::refused(format!(
                 "topic {topic} would have fewer replicas than its min.insync.replicas={minimum}"
@@ -168,25 +180,27 @@ fn check_min_isr(cluster: &mut Cluster, moves: &[Move]) -> Result<(), CliError> 
 }
 
 fn read_plan(path: &Path) -> Result<Targets, CliError> {
-    let invalid = |why: String| CliError::usage(format!("{}: {why}", path.display()));
+    let invalid = |reason: String| CliError::usage(format!("{}: {reason}", path.display()));
     let plan: Value = serde_json::from_str(&files::read_text(path)?)
         .map_err(|error| invalid(format!("invalid JSON: {error}")))?;
     let entries = plan.get("partitions").unwrap_or(&plan).as_array();
     let entries =
         entries.ok_or_else(|| invalid("the array \"partitions\" is missing".to_owned()))?;
+
     let id = |value: &Value| i32::try_from(value.as_u64()?).ok();
     let parse = |entry: &Value| {
         let replicas = entry
             .get("new replicas")
             .unwrap_or(&entry["replicas"])
             .as_array()
-            .filter(|it| !it.is_empty())?;
+            .filter(|ids| !ids.is_empty())?;
         let replicas = replicas.iter().map(id).collect::<Option<Vec<_>>>()?;
         Some(((entry["topic"].as_str()?.to_owned(), id(&entry["partition"])?), replicas))
     };
+
     let mut targets = Targets::new();
     for (entry, number) in entries.iter().zip(1..) {
-        let invalid = |why| invalid(format!("entry {number} {why}"));
+        let invalid = |reason| invalid(format!("entry {number} {reason}"));
         let (key, replicas) = parse(entry).ok_or_else(|| {
             invalid(r#"is not like {"topic": "t", "partition": 0, "replicas": [1, 2]}"#)
         })?;

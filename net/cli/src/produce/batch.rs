@@ -16,7 +16,7 @@ use crate::error::CliError;
 
 /// A batch that is still accepting records.
 #[derive(Debug)]
-pub(super) struct Gathering {
+pub(super) struct PendingBatch {
     builder: BatchBuilder,
     lines: Vec<u64>,
     /// When the first record was added.
@@ -36,7 +36,7 @@ pub(super) struct Batch {
     pub(super) stamp: Option<ProducerStamp>,
 }
 
-impl Gathering {
+impl PendingBatch {
     pub(super) fn new(codec: Codec, since: Instant) -> Self {
         let spec = BatchSpec { codec, ..BatchSpec::default() };
         Self { builder: BatchBuilder::new(spec), lines: Vec::new(), since }
@@ -47,7 +47,8 @@ impl Gathering {
         &mut self,
         line: u64,
         at_ms: i64,
-        (key, value): (Option<&[u8]>, Option<&[u8]>),
+        key: Option<&[u8]>,
+        value: Option<&[u8]>,
         headers: &[Header<'_>],
     ) {
         self.builder.append(at_ms, key, value, headers);
@@ -90,10 +91,13 @@ impl Batch {
         let Some(stamp) = self.stamp.filter(|stamp| stamp.id.is_some()) else {
             return self.bytes.clone();
         };
+
         let mut header = self.view().header;
         header.producer_id = stamp.id;
         header.producer_epoch = stamp.epoch;
         header.base_sequence = stamp.base_sequence;
+
+        // The CRC covers the changed fields, so the header is written before and after computing it.
         let mut bytes = self.bytes.to_vec();
         bytes[..HEADER_BYTES].copy_from_slice(&header.encode());
         header.crc = crc32c(&bytes[ATTRIBUTES_AT..]);
@@ -104,7 +108,7 @@ impl Batch {
     /// Returns the combined key and value size of each record.
     pub(super) fn sizes(&self) -> Vec<usize> {
         let mut sizes = Vec::new();
-        self.each(|_, record| {
+        self.for_each_record(|_, record| {
             sizes.push(record.key.map_or(0, <[u8]>::len) + record.value.map_or(0, <[u8]>::len));
         });
         sizes
@@ -112,28 +116,28 @@ impl Batch {
 
     /// Builds a batch of the records whose index satisfies `keep`. Returns `None` if there are
     /// none.
-    pub(super) fn part(&self, keep: impl Fn(usize) -> bool) -> Result<Option<Self>, CliError> {
+    pub(super) fn subset(&self, keep: impl Fn(usize) -> bool) -> Result<Option<Self>, CliError> {
         let codec = self.view().header.codec().unwrap_or(Codec::None);
-        let mut part = Gathering::new(codec, self.since);
+        let mut subset = PendingBatch::new(codec, self.since);
         let base = self.view().header.base_timestamp;
-        self.each(|index, record| {
+        self.for_each_record(|index, record| {
             if keep(index) {
                 let headers: Vec<Header<'_>> = record.headers.iter().collect();
-                let pair = (record.key, record.value);
-                part.add(self.lines[index], base + record.timestamp_delta, pair, &headers);
+                let timestamp = base + record.timestamp_delta;
+                subset.add(self.lines[index], timestamp, record.key, record.value, &headers);
             }
         });
-        if part.lines.is_empty() { Ok(None) } else { part.seal().map(Some) }
+        if subset.lines.is_empty() { Ok(None) } else { subset.seal().map(Some) }
     }
 
     fn view(&self) -> BatchView<'_> {
         BatchView::first(&self.bytes).expect("this process built the batch")
     }
 
-    fn each(&self, mut see: impl FnMut(usize, millrace_engine::Record<'_>)) {
+    fn for_each_record(&self, mut visit: impl FnMut(usize, millrace_engine::Record<'_>)) {
         let open = OpenBatch::open(&self.view(), usize::MAX).expect("this process built the batch");
         for (index, record) in open.records().enumerate() {
-            see(index, record.expect("this process built the batch").record);
+            visit(index, record.expect("this process built the batch").record);
         }
     }
 }
@@ -144,31 +148,32 @@ mod tests {
     use millrace_engine::ProducerId;
 
     fn batch(codec: Codec) -> Batch {
-        let mut gathering = Gathering::new(codec, Instant::now());
+        let mut pending = PendingBatch::new(codec, Instant::now());
         let headers = [Header { key: b"h", value: None }];
         for line in 1..=5 {
             let value = vec![b'x'; usize::try_from(line).expect("small")];
-            gathering.add(line, 1_000 + line as i64, (Some(b"k"), Some(&value)), &headers);
+            pending.add(line, 1_000 + line as i64, Some(b"k"), Some(&value), &headers);
         }
-        gathering.seal().expect("all codecs are in")
+        pending.seal().expect("all codecs are in")
     }
 
     #[test]
-    fn a_part_has_the_records_that_were_kept_and_knows_their_lines() {
+    fn subset_keeps_its_records_and_line_numbers() {
         for codec in [Codec::None, Codec::Zstd] {
-            let part = batch(codec).part(|index| index % 2 == 1).expect("built").expect("two");
-            assert_eq!(part.lines, [2, 4]);
-            assert_eq!(part.sizes(), [3, 5]);
-            assert_eq!(part.view().header.codec(), Ok(codec));
-            assert_eq!(part.view().header.max_timestamp, 1_004);
-            assert!(part.part(|_| false).expect("built").is_none());
+            let subset = batch(codec).subset(|index| index % 2 == 1).expect("built").expect("two");
+            assert_eq!(subset.lines, [2, 4]);
+            assert_eq!(subset.sizes(), [3, 5]);
+            assert_eq!(subset.view().header.codec(), Ok(codec));
+            assert_eq!(subset.view().header.max_timestamp, 1_004);
+            assert!(subset.subset(|_| false).expect("built").is_none());
         }
     }
 
     #[test]
-    fn a_stamp_changes_the_header_and_keeps_the_checksum_right() {
+    fn stamping_updates_the_header_and_the_crc() {
         let mut batch = batch(Codec::None);
         assert!(BatchView::first(&batch.stamped()).expect("a batch").header.base_sequence < 0);
+
         batch.stamp = Some(ProducerStamp { id: ProducerId(7), epoch: 1, base_sequence: 9 });
         let bytes = batch.stamped();
         let view = BatchView::first(&bytes).expect("a batch");

@@ -1,7 +1,7 @@
 //! Sends batches and retries them until each record is stored once and in order, or is rejected.
 //!
 //! ```text
-//!  lines ─▶ gathering ─▶ waiting ─▶ in flight ─▶ acknowledged
+//!  lines ─▶ pending ───▶ waiting ─▶ in flight ─▶ acknowledged
 //!                           ▲           │
 //!                           └─ recover ◀┘ error response or lost connection
 //! ```
@@ -27,11 +27,11 @@ use millrace_net::messages::produce::{
 };
 use millrace_wire::Uuid;
 
-use super::batch::{Batch, Gathering};
+use super::batch::{Batch, PendingBatch};
 use super::{Acks, Produce};
 use crate::cluster::Cluster;
 use crate::error::{CliError, check};
-use crate::outage::{Outage, persist};
+use crate::outage::{Outage, retry_for};
 use crate::output::warn;
 use millrace_client::Sent;
 use millrace_client::partition_of;
@@ -51,14 +51,18 @@ const SEQUENCES_MAX: usize = 5;
 const BATCH_BYTES_MAX: usize = 100 << 20;
 /// A record needs at most this many bytes besides its key, value and headers.
 const RECORD_OVERHEAD_BYTES: usize = 40;
+/// A header needs at most this many bytes besides its key and value.
+const HEADER_OVERHEAD_BYTES: usize = 10;
+
 #[derive(Debug)]
 struct Partition {
     index: i32,
     leader: i32,
-    gathering: Option<Gathering>,
+    pending: Option<PendingBatch>,
     /// The batches to send, oldest first.
     waiting: VecDeque<Batch>,
     in_flight: usize,
+    /// Whether a batch was acknowledged since the partition was last idle or had a failure.
     is_acknowledging: bool,
     /// The producer id and sequence number of the next new batch.
     next: ProducerStamp,
@@ -66,8 +70,9 @@ struct Partition {
 
 /// A batch in flight, or one whose send failed.
 #[derive(Debug)]
-struct Flight {
-    place: usize,
+struct InFlight {
+    /// The index in `Sender::partitions`.
+    slot: usize,
     node: i32,
     sent: Result<Sent, CliError>,
     batch: Batch,
@@ -75,11 +80,11 @@ struct Flight {
 
 /// A batch that was not acknowledged.
 #[derive(Debug)]
-struct Returned {
+struct FailedBatch {
     batch: Batch,
-    why: CliError,
+    error: CliError,
     /// The indexes of the records that the broker reported as invalid.
-    named: Vec<usize>,
+    invalid: Vec<usize>,
 }
 
 /// The counts for the final summary.
@@ -103,10 +108,11 @@ pub(super) struct Sender<'a> {
     topic_id: Uuid,
     refreshed_at: Instant,
     partitions: Vec<Partition>,
-    /// The partition for the next lines without a key.
-    round: usize,
-    flights: VecDeque<Flight>,
-    returned: BTreeMap<usize, Vec<Returned>>,
+    /// The slot of the partition for the next lines without a key.
+    keyless_slot: usize,
+    flights: VecDeque<InFlight>,
+    /// The batches that await recovery, by slot and in the order in which they were sent.
+    failed: BTreeMap<usize, Vec<FailedBatch>>,
     outage: Outage,
     id: ProducerStamp,
     pub(super) tally: Tally,
@@ -127,19 +133,22 @@ impl<'a> Sender<'a> {
             topic_id: topic.topic_id,
             refreshed_at: Instant::now(),
             partitions: Vec::new(),
-            round: 0,
+            keyless_slot: 0,
             flights: VecDeque::new(),
-            returned: BTreeMap::new(),
+            failed: BTreeMap::new(),
             outage: Outage::default(),
             id: ProducerStamp::default(),
             tally: Tally::default(),
         };
+
         if options.acks == Acks::All {
             sender.id = sender.first_id()?;
         }
-        sender.learn(&topic);
+        sender.update_partitions(&topic);
+
         if sender.partitions.is_empty() {
-            let (name, count) = (&options.topic, topic.partitions.len());
+            let name = &options.topic;
+            let count = topic.partitions.len();
             let wanted = options.partition.unwrap_or_default();
             return Err(CliError::usage(format!("topic {name} has no partition {wanted}"))
                 .hint(format!("its partitions are 0 to {}", count.saturating_sub(1))));
@@ -150,33 +159,37 @@ impl<'a> Sender<'a> {
     /// Obtains a producer id. If the broker provides none, retries may create duplicates: that is a
     /// warning, or an error with `--idempotent`.
     fn first_id(&mut self) -> Result<ProducerStamp, CliError> {
-        match persist(START_TIME_MAX, || new_id(&mut self.cluster)) {
+        match retry_for(START_TIME_MAX, || new_id(&mut self.cluster)) {
             Err(error) if !self.options.idempotent && !error.is_retriable() => {
                 warn(&format!(
                     "{}; idempotence is off, so a retry may store some lines twice",
-                    error.what()
+                    error.message()
                 ));
                 Ok(ProducerStamp::default())
             }
-            done => done,
+            result => result,
         }
     }
 
     /// Updates the leaders and adds new partitions.
-    fn learn(&mut self, topic: &MetadataResponseTopic) {
+    fn update_partitions(&mut self, topic: &MetadataResponseTopic) {
         self.topic_id = topic.topic_id;
         self.refreshed_at = Instant::now();
-        let mut found: Vec<_> = topic.partitions.iter().collect();
-        found.sort_by_key(|it| it.partition_index);
-        for it in found {
-            let (index, leader) = (it.partition_index, it.leader_id);
-            if let Some(known) = self.partitions.iter_mut().find(|known| known.index == index) {
-                known.leader = leader;
+
+        let mut reported: Vec<_> = topic.partitions.iter().collect();
+        reported.sort_by_key(|metadata| metadata.partition_index);
+        for metadata in reported {
+            let index = metadata.partition_index;
+            let leader = metadata.leader_id;
+            if let Some(partition) =
+                self.partitions.iter_mut().find(|partition| partition.index == index)
+            {
+                partition.leader = leader;
             } else if self.options.partition.is_none_or(|wanted| wanted == index) {
                 self.partitions.push(Partition {
                     index,
                     leader,
-                    gathering: None,
+                    pending: None,
                     waiting: VecDeque::new(),
                     in_flight: 0,
                     is_acknowledging: false,
@@ -187,47 +200,56 @@ impl<'a> Sender<'a> {
     }
 
     /// Adds the record of a line, with the timestamp `at_ms`, to its partition's batch.
-    pub(super) fn gather(
+    pub(super) fn append(
         &mut self,
         line: u64,
         at_ms: i64,
-        (key, value): (Option<&[u8]>, Option<&[u8]>),
+        key: Option<&[u8]>,
+        value: Option<&[u8]>,
     ) -> Result<(), CliError> {
         let count = self.partitions.len();
-        let place = key.map_or(self.round % count, |key| partition_of(key, count));
+        let slot = key.map_or(self.keyless_slot % count, |key| partition_of(key, count));
         let batch_bytes = self.options.batch_bytes.min(BATCH_BYTES_MAX);
-        let headers: usize =
-            self.headers.iter().map(|it| it.key.len() + it.value.map_or(0, <[u8]>::len) + 10).sum();
-        let own: usize = [key, value].iter().flatten().map(|part| part.len()).sum();
-        let bytes = own + headers + RECORD_OVERHEAD_BYTES;
+        let header_bytes = |header: &Header<'_>| {
+            header.key.len() + header.value.map_or(0, <[u8]>::len) + HEADER_OVERHEAD_BYTES
+        };
+        let headers_bytes: usize = self.headers.iter().map(header_bytes).sum();
+        let payload_bytes = key.map_or(0, <[u8]>::len) + value.map_or(0, <[u8]>::len);
+        let bytes = payload_bytes + headers_bytes + RECORD_OVERHEAD_BYTES;
+
         // A line that would overfill the batch starts a new one, so that its rejection does not
         // affect the lines before it.
-        let is_full = |gathering: &Gathering| gathering.bytes() + bytes > batch_bytes;
-        if self.partitions[place].gathering.as_ref().is_some_and(is_full) {
-            self.seal(place)?;
+        let is_full = |pending: &PendingBatch| pending.bytes() + bytes > batch_bytes;
+        if self.partitions[slot].pending.as_ref().is_some_and(is_full) {
+            self.seal(slot)?;
         }
+
         let codec = self.options.compression.codec();
-        let gathering = self.partitions[place]
-            .gathering
-            .get_or_insert_with(|| Gathering::new(codec, Instant::now()));
-        gathering.add(line, at_ms, (key, value), &self.headers);
-        if gathering.bytes() >= batch_bytes { self.seal(place) } else { Ok(()) }
+        let pending = self.partitions[slot]
+            .pending
+            .get_or_insert_with(|| PendingBatch::new(codec, Instant::now()));
+        pending.add(line, at_ms, key, value, &self.headers);
+        if pending.bytes() >= batch_bytes { self.seal(slot) } else { Ok(()) }
     }
 
-    fn seal(&mut self, place: usize) -> Result<(), CliError> {
-        let partition = &mut self.partitions[place];
-        let Some(gathering) = partition.gathering.take() else { return Ok(()) };
-        partition.waiting.push_back(gathering.seal()?);
+    /// Queues a partition's pending batch for sending, if it has one.
+    fn seal(&mut self, slot: usize) -> Result<(), CliError> {
+        let partition = &mut self.partitions[slot];
+        let Some(pending) = partition.pending.take() else { return Ok(()) };
+        partition.waiting.push_back(pending.seal()?);
+
         // Lines without keys go to the next partition that has a leader.
         let count = self.partitions.len();
-        let next = (1..=count).map(|step| (self.round + step) % count);
-        self.round = next.into_iter().find(|at| self.partitions[*at].leader >= 0).unwrap_or(0);
+        let next = (1..=count).map(|step| (self.keyless_slot + step) % count);
+        self.keyless_slot =
+            next.into_iter().find(|slot| self.partitions[*slot].leader >= 0).unwrap_or(0);
         Ok(())
     }
 
     /// Returns the time at which the next batch has lingered long enough.
     pub(super) fn due(&self) -> Option<Instant> {
-        let since = self.partitions.iter().filter_map(|it| Some(it.gathering.as_ref()?.since));
+        let since =
+            self.partitions.iter().filter_map(|partition| Some(partition.pending.as_ref()?.since));
         Some(since.min()? + Duration::from_millis(self.options.linger))
     }
 
@@ -236,24 +258,26 @@ impl<'a> Sender<'a> {
     pub(super) fn send_due(&mut self) -> Result<(), CliError> {
         let now = Instant::now();
         let linger = Duration::from_millis(self.options.linger);
-        self.send_gathered(|gathering| now.duration_since(gathering.since) >= linger)
+        self.send_pending(|pending| now.duration_since(pending.since) >= linger)
     }
 
-    fn send_gathered(&mut self, is_due: impl Fn(&Gathering) -> bool) -> Result<(), CliError> {
-        for place in 0..self.partitions.len() {
-            if self.partitions[place].gathering.as_ref().is_some_and(&is_due) {
-                self.seal(place)?;
+    fn send_pending(&mut self, is_due: impl Fn(&PendingBatch) -> bool) -> Result<(), CliError> {
+        for slot in 0..self.partitions.len() {
+            if self.partitions[slot].pending.as_ref().is_some_and(&is_due) {
+                self.seal(slot)?;
             }
         }
+
         self.send_waiting();
-        while self.partitions.iter().any(|it| !it.waiting.is_empty()) {
+        while self.partitions.iter().any(|partition| !partition.waiting.is_empty()) {
             self.advance()?;
         }
+
         if self.refreshed_at.elapsed() > METADATA_AGE_MAX && !self.is_awaiting() {
             self.refreshed_at = Instant::now();
             // If the refresh fails, the next batch reports the error.
             if let Ok(topic) = self.cluster.topic(&self.options.topic, true) {
-                self.learn(&topic);
+                self.update_partitions(&topic);
             }
         }
         Ok(())
@@ -261,22 +285,33 @@ impl<'a> Sender<'a> {
 
     /// Sends all remaining batches and waits until each is acknowledged or rejected.
     pub(super) fn finish(&mut self) -> Result<(), CliError> {
-        self.send_gathered(|_| true)?;
+        self.send_pending(|_| true)?;
         while self.is_awaiting() {
             self.advance()?;
         }
+        self.check_invariants();
         Ok(())
+    }
+
+    /// Asserts that each partition's count of batches in flight matches the queue.
+    fn check_invariants(&self) {
+        for (slot, partition) in self.partitions.iter().enumerate() {
+            debug_assert_eq!(
+                partition.in_flight,
+                self.flights.iter().filter(|flight| flight.slot == slot).count()
+            );
+        }
     }
 
     /// Whether a response or a retry is outstanding.
     pub(super) fn is_awaiting(&self) -> bool {
-        !(self.flights.is_empty() && self.returned.is_empty())
+        !(self.flights.is_empty() && self.failed.is_empty())
     }
 
     /// Waits for the oldest response, handles failures, and sends what the in-flight limit allows.
     pub(super) fn advance(&mut self) -> Result<(), CliError> {
         self.receive();
-        if !self.returned.is_empty() {
+        if !self.failed.is_empty() {
             self.recover()?;
         }
         self.send_waiting();
@@ -284,32 +319,39 @@ impl<'a> Sender<'a> {
     }
 
     fn send_waiting(&mut self) {
-        for place in 0..self.partitions.len() {
-            while self.returned.is_empty() && self.may_send(place) {
-                self.send(place);
+        for slot in 0..self.partitions.len() {
+            while self.failed.is_empty() && self.may_send(slot) {
+                self.send(slot);
             }
         }
     }
 
-    fn may_send(&self, place: usize) -> bool {
-        let it = &self.partitions[place];
-        let is_idempotent = it.next.id.is_some();
-        let in_flight_max = if is_idempotent && it.is_acknowledging { SEQUENCES_MAX } else { 1 };
-        let at_leader = self.flights.iter().filter(|flight| flight.node == it.leader).count();
-        !it.waiting.is_empty()
-            && it.in_flight < in_flight_max
+    fn may_send(&self, slot: usize) -> bool {
+        let partition = &self.partitions[slot];
+        let is_idempotent = partition.next.id.is_some();
+        let in_flight_max =
+            if is_idempotent && partition.is_acknowledging { SEQUENCES_MAX } else { 1 };
+        let at_leader =
+            self.flights.iter().filter(|flight| flight.node == partition.leader).count();
+        !partition.waiting.is_empty()
+            && partition.in_flight < in_flight_max
             && at_leader < usize::from(self.options.in_flight)
     }
 
-    fn send(&mut self, place: usize) {
-        let partition = &mut self.partitions[place];
-        let Some(mut batch) = partition.waiting.pop_front() else { return };
+    fn send(&mut self, slot: usize) {
+        let partition = &mut self.partitions[slot];
+        let Some(mut batch) = partition.waiting.pop_front() else {
+            debug_assert!(false, "may_send requires a waiting batch");
+            return;
+        };
         if batch.stamp.is_none() {
             batch.stamp = Some(partition.next);
             partition.next = next_stamp(partition.next, &batch);
         }
         partition.in_flight += 1;
-        let (index, node) = (partition.index, partition.leader);
+
+        let index = partition.index;
+        let node = partition.leader;
         let request = ProduceRequest {
             transactional_id: None,
             acks: self.options.acks.code(),
@@ -323,45 +365,51 @@ impl<'a> Sender<'a> {
                 }],
             }],
         };
+
         let sent = self.cluster.node(node).and_then(|client| Ok(client.send(&request)?));
         if self.options.acks == Acks::Nothing && sent.is_ok() {
-            self.acknowledge(place, &batch);
+            self.acknowledge(slot, &batch);
         } else {
-            self.flights.push_back(Flight { place, node, sent, batch });
+            self.flights.push_back(InFlight { slot, node, sent, batch });
         }
     }
 
-    fn acknowledge(&mut self, place: usize, batch: &Batch) {
+    fn acknowledge(&mut self, slot: usize, batch: &Batch) {
         self.tally.add(batch);
-        let partition = &mut self.partitions[place];
+        let partition = &mut self.partitions[slot];
         partition.in_flight -= 1;
         partition.is_acknowledging = partition.in_flight > 0 || !partition.waiting.is_empty();
         self.outage.end();
     }
 
-    /// Receives the oldest response.
+    /// Receives the oldest response, if a batch is in flight.
     fn receive(&mut self) {
-        let Some(Flight { place, node, sent, batch }) = self.flights.pop_front() else { return };
+        let Some(InFlight { slot, node, sent, batch }) = self.flights.pop_front() else { return };
         let response = sent.and_then(|sent| {
             self.cluster.node(node).and_then(|client| Ok(client.receive::<ProduceRequest>(sent)?))
         });
-        let index = self.partitions[place].index;
-        let where_ = format!("{} partition {index}", self.options.topic);
-        let (why, named) = match response.map(|response| outcome(&where_, &response)) {
-            Ok(Ok(())) => return self.acknowledge(place, &batch),
+
+        let index = self.partitions[slot].index;
+        let subject = format!("{} partition {index}", self.options.topic);
+        let (error, invalid) = match response.map(|response| outcome(&subject, &response)) {
+            Ok(Ok(())) => return self.acknowledge(slot, &batch),
             Ok(Err(refusal)) => refusal,
             Err(error) => (error, Vec::new()),
         };
-        self.partitions[place].in_flight -= 1;
-        self.partitions[place].is_acknowledging = false;
-        self.returned.entry(place).or_default().push(Returned { batch, why, named });
+
+        self.partitions[slot].in_flight -= 1;
+        self.partitions[slot].is_acknowledging = false;
+        self.failed.entry(slot).or_default().push(FailedBatch { batch, error, invalid });
     }
 
     /// Returns the first line that is neither stored nor rejected.
     pub(super) fn first_unsettled(&self) -> Option<u64> {
-        let gathering = |it: &Partition| it.gathering.as_ref().and_then(Gathering::first_line);
-        let waiting = |it: &Partition| it.waiting.front().and_then(|it| it.lines.first().copied());
-        self.partitions.iter().flat_map(|it| [gathering(it), waiting(it)]).flatten().min()
+        let first_lines = self.partitions.iter().flat_map(|partition| {
+            let pending = partition.pending.as_ref().and_then(PendingBatch::first_line);
+            let waiting = partition.waiting.front().and_then(|batch| batch.lines.first().copied());
+            [pending, waiting]
+        });
+        first_lines.flatten().min()
     }
 }
 
@@ -375,13 +423,14 @@ impl Tally {
 
 /// Returns the stamp of the batch that follows `batch`. Sequence numbers wrap at 2^31 (KIP-98).
 fn next_stamp(stamp: ProducerStamp, batch: &Batch) -> ProducerStamp {
+    debug_assert!(batch.lines.len() <= BATCH_BYTES_MAX, "a record has at least one byte");
     let records = i32::try_from(batch.lines.len()).unwrap_or(i32::MAX);
     ProducerStamp { base_sequence: stamp.base_sequence.wrapping_add(records) & i32::MAX, ..stamp }
 }
 
 /// Returns the topic's metadata, and lets the broker auto-create the topic.
 fn existing_or_new(cluster: &mut Cluster, name: &str) -> Result<MetadataResponseTopic, CliError> {
-    persist(CREATION_TIME_MAX, || cluster.topic(name, true)).map_err(|error| {
+    retry_for(CREATION_TIME_MAX, || cluster.topic(name, true)).map_err(|error| {
         let is_missing = error.code == Some(ErrorCode::UnknownTopicOrPartition);
         if is_missing {
             error.hint("the broker's log says why the topic was not created automatically")
@@ -411,20 +460,23 @@ fn new_id(cluster: &mut Cluster) -> Result<ProducerStamp, CliError> {
 
 /// Interprets the response for a single batch. An error comes with the indexes of the invalid
 /// records, if the broker lists them.
-fn outcome(place: &str, response: &ProduceResponse) -> Result<(), (CliError, Vec<usize>)> {
+fn outcome(subject: &str, response: &ProduceResponse) -> Result<(), (CliError, Vec<usize>)> {
     let mut partitions = response.responses.iter().flat_map(|topic| &topic.partition_responses);
-    let Some(said) = partitions.next() else {
+    let Some(result) = partitions.next() else {
         return Err((
-            CliError::refused(format!("{place}: the broker returned no result")),
+            CliError::refused(format!("{subject}: the broker returned no result")),
             Vec::new(),
         ));
     };
-    if said.error_code == ErrorCode::DuplicateSequenceNumber.code() {
+    if result.error_code == ErrorCode::DuplicateSequenceNumber.code() {
         // The broker already has the batch, which counts as success.
         return Ok(());
     }
-    let named = said.record_errors.iter().filter_map(|it| usize::try_from(it.batch_index).ok());
-    let words = said.record_errors.first().and_then(|it| it.batch_index_error_message.as_deref());
-    check(place, said.error_code, words.or(said.error_message.as_deref()))
-        .map_err(|error| (error, named.collect()))
+
+    let invalid =
+        result.record_errors.iter().filter_map(|record| usize::try_from(record.batch_index).ok());
+    let message =
+        result.record_errors.first().and_then(|record| record.batch_index_error_message.as_deref());
+    check(subject, result.error_code, message.or(result.error_message.as_deref()))
+        .map_err(|error| (error, invalid.collect()))
 }

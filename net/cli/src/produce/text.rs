@@ -1,6 +1,8 @@
 //! Detects the input's line endings and splits lines into keys and values. The bytes within a line
 //! are never changed.
 
+use crate::error::CliError;
+
 /// The format of the input, detected from its first line.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct InputFormat {
@@ -33,21 +35,23 @@ const COMPRESSED_FORMATS: [(&[u8], &str, &str); 6] = [
 
 impl InputFormat {
     /// Detects the format from the first block, and returns it with the length of the byte order
-    /// mark. The error is a message and a hint for input that is not lines of text.
-    pub(super) fn detect(first: &[u8]) -> Result<(Self, usize), (String, String)> {
+    /// mark. Fails if the input is not lines of text.
+    pub(super) fn detect(first: &[u8]) -> Result<(Self, usize), CliError> {
         if let Some((_, name, program)) =
-            COMPRESSED_FORMATS.iter().find(|it| first.starts_with(it.0))
+            COMPRESSED_FORMATS.iter().find(|(magic, ..)| first.starts_with(magic))
         {
             let hint = format!("decompress it first: {program} FILE | millrace produce TOPIC");
-            return Err((format!("the input is compressed with {name}"), hint));
+            return Err(
+                CliError::refused(format!("the input is compressed with {name}")).hint(hint)
+            );
         }
         // This matches a byte order mark followed by a Latin-1 character in two bytes.
         if let [0xff, 0xfe, _, 0, ..] | [0xfe, 0xff, 0, _, ..] = first {
-            let hint = "convert it first: iconv -f UTF-16 -t UTF-8 FILE | millrace produce TOPIC"
-                .to_owned();
-            return Err(("the input is UTF-16, which cannot be split into lines".to_owned(), hint));
+            return Err(CliError::refused("the input is UTF-16, which cannot be split into lines")
+                .hint("convert it first: iconv -f UTF-16 -t UTF-8 FILE | millrace produce TOPIC"));
         }
-        let mark = if first.starts_with(b"\xef\xbb\xbf") { 3 } else { 0 };
+
+        let bom_bytes = if first.starts_with(b"\xef\xbb\xbf") { 3 } else { 0 };
         let end = first.iter().position(|byte| *byte == b'\n');
         let line = &first[..end.unwrap_or(first.len())];
         let line_end = match end {
@@ -57,7 +61,7 @@ impl InputFormat {
             Some(_) | None => LineEnd::Lf,
         };
         let has_inner_cr = line.strip_suffix(b"\r").unwrap_or(line).contains(&b'\r');
-        Ok((Self { line_end, has_inner_cr }, mark))
+        Ok((Self { line_end, has_inner_cr }, bom_bytes))
     }
 
     /// Returns a warning if CR characters may produce other records than the user expects.
@@ -90,8 +94,10 @@ pub(super) fn split_key<'l>(line: &'l [u8], separator: &[u8]) -> (Option<&'l [u8
     if separator.is_empty() {
         return (None, line);
     }
-    let at = line.windows(separator.len()).position(|window| window == separator);
-    at.map_or((None, line), |at| (Some(&line[..at]), &line[at + separator.len()..]))
+    match line.windows(separator.len()).position(|window| window == separator) {
+        Some(key_end) => (Some(&line[..key_end]), &line[key_end + separator.len()..]),
+        None => (None, line),
+    }
 }
 
 #[cfg(test)]
@@ -99,12 +105,12 @@ mod tests {
     use super::*;
 
     fn lines(text: &[u8]) -> Vec<&[u8]> {
-        let (saved, mark) = InputFormat::detect(text).expect("lines");
-        saved.lines(&text[mark..]).collect()
+        let (format, bom_bytes) = InputFormat::detect(text).expect("lines");
+        format.lines(&text[bom_bytes..]).collect()
     }
 
     #[test]
-    fn a_file_gives_the_same_lines_however_it_was_saved() {
+    fn line_endings_and_bom_do_not_change_the_lines() {
         let plain: [&[u8]; 3] = [b"a", b"", b"b"];
         for text in [&b"a\n\nb"[..], b"a\n\nb\n", b"a\r\n\r\nb\r\n", b"\xef\xbb\xbfa\r\n\r\nb"] {
             assert_eq!(lines(text), plain, "{text:?}");
@@ -119,13 +125,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_text_in_lines_is_named() {
+    fn compressed_and_utf16_input_is_refused_with_a_hint() {
         for (text, word) in [
             (&b"\x1f\x8b\x08"[..], "zcat"),
             (b"\xff\xfea\0\n\0", "iconv"),
             (b"\xfe\xff\0a", "iconv"),
         ] {
-            assert!(InputFormat::detect(text).expect_err("no lines").1.contains(word));
+            assert!(InputFormat::detect(text).expect_err("no lines").to_string().contains(word));
         }
     }
 
@@ -142,13 +148,14 @@ mod tests {
         let warning = |text: &[u8]| InputFormat::detect(text).expect("lines").0.warning();
         for text in [b"a\r\rb".as_slice(), b"a\r\rb\r"] {
             assert_eq!(lines(text), [&b"a"[..], b"", b"b"]);
-            assert!(warning(text).is_some_and(|it| it.contains("ends a line")));
+            assert!(warning(text).is_some_and(|message| message.contains("ends a line")));
         }
+
         for (text, line) in
             [(&b"a\rb\n"[..], &b"a\rb"[..]), (b"a\rb\r\n", b"a\rb"), (b"\0\rb", b"\0\rb")]
         {
             assert_eq!(lines(text), [line]);
-            assert!(warning(text).is_some_and(|it| it.contains("one record")));
+            assert!(warning(text).is_some_and(|message| message.contains("one record")));
         }
         assert_eq!(warning(b"a\r\nb\r\n"), None);
     }

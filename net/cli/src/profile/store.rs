@@ -19,18 +19,19 @@ pub(crate) const VARIABLE: &str = "MILLRACE_PROFILE";
 
 /// The contents of a profile.
 #[derive(Clone, Debug)]
-pub(crate) struct Saved {
+pub(crate) struct SavedProfile {
     pub addresses: Addresses,
     /// All properties except the addresses.
     pub properties: Properties,
 }
 
-impl Saved {
+impl SavedProfile {
     pub(super) fn new(name: &str, mut properties: Properties) -> Result<Self, CliError> {
-        let addresses = properties.remove(SERVERS).unwrap_or_default().parse().map_err(|why| {
-            CliError::usage(format!("{SERVERS} of profile {name}: {why}"))
-                .hint(format!("use `millrace profile set {name} --bootstrap HOST:PORT`"))
-        })?;
+        let addresses =
+            properties.remove(SERVERS).unwrap_or_default().parse().map_err(|reason| {
+                CliError::usage(format!("{SERVERS} of profile {name}: {reason}"))
+                    .hint(format!("use `millrace profile set {name} --bootstrap HOST:PORT`"))
+            })?;
         Ok(Self { addresses, properties })
     }
 }
@@ -83,24 +84,26 @@ impl Store {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
             entries => entries.map_err(|error| failed(&self.0, &error))?.flatten(),
         };
+
         let mut names: Vec<_> = entries
-            .filter_map(|it| Some(it.file_name().to_str()?.strip_suffix(SUFFIX)?.to_owned()))
+            .filter_map(|entry| Some(entry.file_name().to_str()?.strip_suffix(SUFFIX)?.to_owned()))
             .collect();
         names.sort();
         Ok(names)
     }
 
-    pub(crate) fn load(&self, name: &str) -> Result<Saved, CliError> {
+    pub(crate) fn load(&self, name: &str) -> Result<SavedProfile, CliError> {
         let path = self.existing(name)?;
         let properties = Properties::read(Some(&path), &[]).map_err(CliError::usage)?;
-        let is_shared = path.metadata().is_ok_and(|it| it.mode() & 0o044 != 0);
+
+        let is_shared = path.metadata().is_ok_and(|metadata| metadata.mode() & 0o044 != 0);
         if is_shared && properties.pairs().any(|(name, _)| redact::is_secret(name)) {
             output::warn(&format!("{} holds secrets and should have mode 0600", path.display()));
         }
-        Saved::new(name, properties)
+        SavedProfile::new(name, properties)
     }
 
-    pub(super) fn save(&self, name: &str, saved: &Saved) -> Result<(), CliError> {
+    pub(super) fn save(&self, name: &str, saved: &SavedProfile) -> Result<(), CliError> {
         let mut text = format!("{SERVERS}={}\n", saved.addresses.0.join(","));
         for (key, value) in saved.properties.pairs() {
             // Writing to a String cannot fail.
@@ -121,8 +124,11 @@ impl Store {
 
     fn stored_default(&self) -> Result<Option<String>, CliError> {
         let path = self.0.join("default");
-        let text = path.exists().then(|| read_text(&path)).transpose()?;
-        Ok(text.map(|it| it.trim().to_owned()).filter(|it| !it.is_empty()))
+        if !path.exists() {
+            return Ok(None);
+        }
+        let name = read_text(&path)?.trim().to_owned();
+        Ok(if name.is_empty() { None } else { Some(name) })
     }
 
     pub(super) fn set_default(&self, name: Option<&str>) -> Result<(), CliError> {
@@ -136,10 +142,10 @@ fn escape(text: &str, special: &str) -> String {
     for unit in text.encode_utf16() {
         match char::from_u32(unit.into()) {
             Some('\n') => out.push_str("\\n"),
-            Some(it) if it == '\\' || special.contains(it) || it == ' ' && out.is_empty() => {
-                out.extend(['\\', it]);
+            Some(c) if c == '\\' || special.contains(c) || c == ' ' && out.is_empty() => {
+                out.extend(['\\', c]);
             }
-            Some(it @ ' '..='~') => out.push(it),
+            Some(c @ ' '..='~') => out.push(c),
             Some(_) | None => {
                 let _ = write!(out, "\\u{unit:04x}");
             }

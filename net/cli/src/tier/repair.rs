@@ -60,7 +60,7 @@ impl Repair {
         }
 
         let skip_to = self.skip_to.map(Offset);
-        let mut damaged = opened.session.each(0, partitions, |io, (topic, prefix)| {
+        let mut damaged = opened.session.run_each(0, partitions, |io, (topic, prefix)| {
             let catalog = opened.catalog.clone();
             async move {
                 let plan = repair::plan(&io, &catalog, prefix, skip_to).await?;
@@ -79,20 +79,25 @@ impl Repair {
         let summary = if damaged.is_empty() {
             "Nothing needs a repair."
         } else if self.execute {
-            opened.session.each(0, damaged, |io, partition| async move {
+            opened.session.run_each(0, damaged, |io, partition| async move {
                 repair::execute(&io, &partition.plan).await
             })?;
             "The store is repaired."
         } else {
             "Nothing was changed. Put back the objects that you can, or repair with --execute."
         };
-        if opened.output.is_json() { Ok(()) } else { output::line(summary) }
+        opened.output.note(summary)
     }
 }
 
 impl Damaged {
     fn to_json(&self) -> Value {
-        let range = |offsets: &std::ops::Range<Offset>| json!({ "start_offset": offsets.start.0, "end_offset": offsets.end.0 });
+        let range = |offsets: &std::ops::Range<Offset>| {
+            json!({
+                "start_offset": offsets.start.0,
+                "end_offset": offsets.end.0,
+            })
+        };
         json!({
             "topic": self.topic,
             "partition": self.partition,

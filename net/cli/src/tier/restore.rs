@@ -11,7 +11,7 @@ use millrace_tier::restore::{self, Mode, Options, Outcome, Plan};
 use millrace_uring::{DirectoryLock, LOCK_FILE};
 use serde_json::{Value, json};
 
-use super::{Opened, Store, lock, names_in, row};
+use super::{OpenStore, Store, lock, names_in, row};
 use crate::error::CliError;
 use crate::output::{self, Output};
 
@@ -73,17 +73,22 @@ impl Restore {
         let options = self.options()?;
         let named = [self.topic.as_slice(), &self.exclude].concat();
         let mut opened = self.store.open_backup(&named, self.backup)?;
+
         let Action { take_over, rehearse, dry_run } = self.action;
         let executes = (take_over || rehearse) && !dry_run;
         let roots = std::iter::once(&self.data_dir).chain(&self.controller_dir);
-        let _locks: Vec<DirectoryLock> =
-            roots.filter(|_| executes).map(|root| lock_empty(root)).collect::<Result<_, _>>()?;
+        let _locks: Vec<DirectoryLock> = if executes {
+            roots.map(|root| lock_empty(root)).collect::<Result<_, _>>()?
+        } else {
+            Vec::new()
+        };
 
         let plan = opened.session.run(|io| async move { Plan::read(&io, &options).await })?;
         if dry_run || !opened.output.is_json() {
             print_partitions(&opened, &plan, json!({}))?;
         }
         print_losses(opened.output, &plan)?;
+
         if dry_run {
             return opened.output.note("Nothing was changed.");
         }
@@ -95,15 +100,16 @@ impl Restore {
         }
 
         let manifests = plan.partitions.iter().map(|survey| &survey.manifest);
-        let bytes = manifests.filter(|it| it.prefix.tier.is_none()).map(|it| it.size().1).sum();
-        let outcome =
-            opened
-                .session
-                .each(bytes, vec![plan.clone()], |io, plan| async move {
-                    restore::execute(&io, plan).await
-                })
-                .map_err(|error| error.hint("empty the directory and run the command again"))?
-                .remove(0);
+        let bytes = manifests
+            .filter(|manifest| manifest.prefix.tier.is_none())
+            .map(|manifest| manifest.size().1)
+            .sum();
+        let outcomes = opened.session.run_each(bytes, vec![plan.clone()], |io, plan| async move {
+            restore::execute(&io, plan).await
+        });
+        let outcome = outcomes
+            .map_err(|error| error.hint("empty the directory and run the command again"))?
+            .remove(0);
         opened.catalog = outcome.plan.catalog.clone();
         self.print_outcome(&opened, &plan, &outcome)
     }
@@ -112,7 +118,7 @@ impl Restore {
         if self.node_ids.iter().collect::<BTreeSet<_>>().len() < self.node_ids.len() {
             return Err(CliError::usage("--node-ids names an id twice"));
         }
-        if self.controller_dir.as_ref().is_some_and(|it| it.starts_with(&self.data_dir)) {
+        if self.controller_dir.as_ref().is_some_and(|dir| dir.starts_with(&self.data_dir)) {
             return Err(CliError::usage("--controller-dir must be outside of --data-dir"));
         }
 
@@ -133,7 +139,7 @@ impl Restore {
 
     fn print_outcome(
         &self,
-        opened: &Opened,
+        opened: &OpenStore,
         shown: &Plan,
         outcome: &Outcome,
     ) -> Result<(), CliError> {
@@ -141,13 +147,13 @@ impl Restore {
             ["group", "topic", "partition", "stored_offset", "restored_offset"];
 
         let Outcome { plan, moved, layout, .. } = outcome;
-        let moved_rows = moved.iter().map(|it| {
+        let moved_rows = moved.iter().map(|offset| {
             vec![
-                json!(it.group),
-                json!(it.topic),
-                json!(it.partition),
-                json!(it.from),
-                json!(it.to),
+                json!(offset.group),
+                json!(offset.topic),
+                json!(offset.partition),
+                json!(offset.from),
+                json!(offset.to),
             ]
         });
         if opened.output.is_json() {
@@ -195,7 +201,7 @@ fn rows(plan: &Plan) -> Vec<Vec<Value>> {
     plan.partitions.iter().filter_map(|survey| row(&survey.topic, &survey.manifest)).collect()
 }
 
-fn print_partitions(opened: &Opened, plan: &Plan, mut object: Value) -> Result<(), CliError> {
+fn print_partitions(opened: &OpenStore, plan: &Plan, mut object: Value) -> Result<(), CliError> {
     object["nodes"] = json!(plan.nodes);
     object["backup"] = json!(plan.catalog.backup.to_string());
     object["commits_discarded_from"] = json!(plan.cutoff.map(|time| format_timestamp(time.0)));
@@ -235,7 +241,7 @@ fn print_losses(output: Output, plan: &Plan) -> Result<(), CliError> {
 pub(super) fn list_backups(store: &Store) -> Result<(), CliError> {
     let mut session = store.connect()?;
     let ids = session.run(|io| async move { backup::list(&io).await })?;
-    let rows = session.each(0, ids, |io, id| async move {
+    let rows = session.run_each(0, ids, |io, id| async move {
         let mut row = vec![json!(id.to_string()), json!(id.generation)];
         match (backup::written_at(&io, id).await, Backup::read(&io, id).await) {
             (Ok(time), Ok(Backup { image, .. })) => row.extend([

@@ -1,6 +1,7 @@
 //! Runs the tier's tasks for a command, on the same driver as the broker.
 
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher as _, RandomState};
 
 use indicatif::{ProgressBar, ProgressStyle};
 use millrace_io::StoreErrorKind;
@@ -28,6 +29,7 @@ impl Session {
             &millrace_store::process_variable,
         )
         .map_err(CliError::usage)?;
+
         let start = || {
             let mut driver =
                 Mesh::new(&DriverConfig::default())?.take_seats().remove(0).into_driver()?;
@@ -42,25 +44,27 @@ impl Session {
         &mut self,
         task: impl FnOnce(Io) -> F,
     ) -> Result<T, CliError> {
-        Ok(self.each(0, vec![task], |io, task| task(io))?.remove(0))
+        Ok(self.run_each(0, vec![task], |io, task| task(io))?.remove(0))
     }
 
     /// Runs a task for each item, and returns the results in order. It stops at the first error.
     /// The progress bar counts the expected `bytes` if there are any, and otherwise the items.
-    pub(super) fn each<I, T, F: Future<Output = TierResult<T>> + Send + 'static>(
+    pub(super) fn run_each<I, T, F: Future<Output = TierResult<T>> + Send + 'static>(
         &mut self,
         bytes: u64,
         items: Vec<I>,
         task: impl Fn(Io, I) -> F,
     ) -> Result<Vec<T>, CliError> {
         self.owner += 1;
-        let mut tasks = Tasks::new(
-            self.owner,
-            std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), ()),
-        );
-        let (count, mut items) = (items.len(), items.into_iter().enumerate());
+        let seed = RandomState::new().hash_one(());
+        let mut tasks = Tasks::new(self.owner, seed);
+        let count = items.len();
+        let mut items = items.into_iter().enumerate();
         let bar = progress_bar(bytes, count);
-        let (mut results, mut ops, mut completions) = (BTreeMap::new(), Vec::new(), Vec::new());
+
+        let mut results = BTreeMap::new();
+        let mut ops = Vec::new();
+        let mut completions = Vec::new();
         while results.len() < count {
             let running = count - items.len() - results.len();
             for (number, item) in items.by_ref().take(TASKS_MAX - running) {
@@ -69,10 +73,12 @@ impl Session {
                     async move { (number, task.await) }
                 });
             }
+
             if let Some((number, result)) = tasks.run(sys::now(), &mut ops) {
                 results.insert(number, result?);
                 continue;
             }
+
             bar.set_position(if bytes > 0 {
                 tasks.traffic().bytes_read
             } else {

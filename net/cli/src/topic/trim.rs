@@ -37,11 +37,13 @@ pub struct Trim {
 
 impl Trim {
     pub(super) fn run(self) -> Result<(), CliError> {
-        let (mut cluster, name) = (self.common.connect()?, &self.partitions.topic);
+        let mut cluster = self.common.connect()?;
+        let name = &self.partitions.topic;
         let topic = self.partitions.resolve(&mut cluster)?;
         let ends = offsets(&mut cluster, &topic, &indexes(&topic), LATEST)?;
         let starts = Start::Beginning.resolve(&mut cluster, &topic, &ends)?;
         let mut targets = self.before.resolve(&mut cluster, &topic, &ends)?;
+
         for (index, target) in &mut targets {
             let end = ends[index];
             if *target > end && matches!(self.before, Start::Offset(_)) {
@@ -52,6 +54,7 @@ impl Trim {
             }
             *target = starts[index].max(end.min(*target));
         }
+
         for (index, target) in &targets {
             let start = starts[index];
             if self.execute && *target > start {
@@ -62,34 +65,42 @@ impl Trim {
             }
         }
 
-        let requests = topic.partitions.iter().filter(|_| self.execute).filter_map(|it| {
-            let partition_index = it.partition_index;
-            Some((
-                it.leader_id,
-                DeleteRecordsPartition { partition_index, offset: *targets.get(&partition_index)? },
-            ))
-        });
+        let mut requests = Vec::new();
+        for partition in &topic.partitions {
+            let partition_index = partition.partition_index;
+            if self.execute
+                && let Some(&offset) = targets.get(&partition_index)
+            {
+                requests.push((
+                    partition.leader_id,
+                    DeleteRecordsPartition { partition_index, offset },
+                ));
+            }
+        }
+
         let mut failures = Failures::default();
-        for (leader, partitions) in group_by(requests).collect::<Vec<_>>() {
+        for (leader, partitions) in group_by(requests) {
             let topics = vec![DeleteRecordsTopic { name: name.clone(), partitions }];
             let response = cluster
                 .node(leader)?
                 .call(&DeleteRecordsRequest { topics, timeout_ms: TIMEOUT_MS })?;
-            for it in response.topics.iter().flat_map(|topic| &topic.partitions) {
-                let is_forbidden = it.error_code == ErrorCode::PolicyViolation.code();
-                let why = is_forbidden.then_some(
+
+            for partition in response.topics.iter().flat_map(|topic| &topic.partitions) {
+                let is_forbidden = partition.error_code == ErrorCode::PolicyViolation.code();
+                let message = is_forbidden.then_some(
                     "the topic's cleanup.policy must include delete, and it must not be mirrored",
                 );
                 if let Err(error) = check(
-                    format_args!("{name} partition {}", it.partition_index),
-                    it.error_code,
-                    why,
+                    format_args!("{name} partition {}", partition.partition_index),
+                    partition.error_code,
+                    message,
                 ) {
-                    targets.remove(&it.partition_index);
-                    failures.keep(error)?;
+                    targets.remove(&partition.partition_index);
+                    failures.record(error)?;
                 }
             }
         }
+
         let rows = targets.iter().map(|(index, target)| {
             json!({
                 "topic": name,
@@ -100,6 +111,6 @@ impl Trim {
             })
         });
         self.common.output().list(rows.collect(), "no deletion was confirmed")?;
-        if self.execute { failures.end() } else { self.common.output().not_executed() }
+        if self.execute { failures.into_result() } else { self.common.output().not_executed() }
     }
 }

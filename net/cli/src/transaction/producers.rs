@@ -15,7 +15,7 @@ use millrace_net::messages::write_txn_markers::{
 use millrace_text::format_timestamp;
 use serde_json::json;
 
-use super::{OPEN, listed};
+use super::{OPEN, list_transactions};
 use crate::Common;
 use crate::cluster::Cluster;
 use crate::error::{CliError, check};
@@ -34,53 +34,51 @@ fn producers(
     cluster: &mut Cluster,
     partitions: &Partitions,
 ) -> Result<BTreeMap<(TopicPartition, i64), ProducerState>, CliError> {
-    let mut found = BTreeMap::new();
-    for (leader, keys) in group_by(partitions.iter().map(|(key, it)| (it.leader_id, key.clone()))) {
+    let mut producers = BTreeMap::new();
+    for (leader, keys) in
+        group_by(partitions.iter().map(|(key, state)| (state.leader_id, key.clone())))
+    {
         let topics = group_by(keys)
             .map(|(name, partition_indexes)| TopicRequest { name, partition_indexes });
-        for topic in cluster
-            .node(leader)?
-            .call(&DescribeProducersRequest { topics: topics.collect() })?
-            .topics
-        {
-            for it in topic.partitions {
-                let key = (topic.name.clone(), it.partition_index);
-                check(
-                    format_args!("producers of {}-{}", key.0, key.1),
-                    it.error_code,
-                    it.error_message.as_deref(),
-                )?;
-                found.extend(
-                    it.active_producers.into_iter().map(|it| ((key.clone(), it.producer_id), it)),
-                );
+        let request = DescribeProducersRequest { topics: topics.collect() };
+        for topic in cluster.node(leader)?.call(&request)?.topics {
+            for partition in topic.partitions {
+                let index = partition.partition_index;
+                let subject = format_args!("producers of {}-{index}", topic.name);
+                check(subject, partition.error_code, partition.error_message.as_deref())?;
+
+                for producer in partition.active_producers {
+                    producers.insert(((topic.name.clone(), index), producer.producer_id), producer);
+                }
             }
         }
     }
-    Ok(found)
+    Ok(producers)
 }
 
 /// Returns the unfinished transactions of all coordinators. Fails if a coordinator is offline.
 fn coordinated(cluster: &mut Cluster) -> Result<Vec<TransactionState>, CliError> {
     let state = flatten(cluster.metadata(Some(&["__transaction_state".to_owned()]))?.topics);
-    if state.values().any(|it| it.leader_id < 0) {
+    if state.values().any(|partition| partition.leader_id < 0) {
         return Err(CliError::broker(
             "transactions",
             ErrorCode::CoordinatorNotAvailable.code(),
             None,
         ));
     }
-    let ids = listed(cluster, OPEN.map(str::to_owned).to_vec())?;
-    let mut all = Vec::new();
-    for (node, transactional_ids) in group_by(ids.into_iter().map(|(id, (node, ..))| (node, id))) {
-        all.extend(
-            cluster
-                .node(node)?
-                .call(&DescribeTransactionsRequest { transactional_ids })?
-                .transaction_states,
-        );
+
+    let listings = list_transactions(cluster, OPEN.map(str::to_owned).to_vec())?;
+    let ids = listings.into_iter().map(|(id, listing)| (listing.coordinator, id));
+    let mut transactions = Vec::new();
+    for (node, transactional_ids) in group_by(ids) {
+        let request = DescribeTransactionsRequest { transactional_ids };
+        transactions.extend(cluster.node(node)?.call(&request)?.transaction_states);
     }
-    all.iter().try_for_each(|it| check(&it.transactional_id, it.error_code, None))?;
-    Ok(all)
+
+    transactions.iter().try_for_each(|transaction| {
+        check(&transaction.transactional_id, transaction.error_code, None)
+    })?;
+    Ok(transactions)
 }
 
 /// Returns the transactions that were open both before and after the coordinators were queried.
@@ -89,28 +87,29 @@ pub(crate) fn open_transactions(
     partitions: &Partitions,
 ) -> Result<Vec<OpenTransaction>, CliError> {
     let mut open = producers(cluster, partitions)?;
-    open.retain(|_, it| it.current_txn_start_offset >= 0);
+    open.retain(|_, producer| producer.current_txn_start_offset >= 0);
     if open.is_empty() {
         return Ok(Vec::new());
     }
+
     // The transactions of a mirrored topic belong to the coordinators of its source.
     let mirrored = crate::mirror::topics(cluster);
     open.retain(|((topic, _), _), _| !mirrored.contains(topic));
+
     let mut tracked = BTreeMap::new();
-    for it in coordinated(cluster)? {
-        for key in it
-            .topics
-            .iter()
-            .flat_map(|topic| topic.partitions.iter().map(|index| (topic.topic.clone(), *index)))
-        {
-            tracked.insert(
-                (key, it.producer_id),
-                (it.transactional_id.clone(), it.transaction_start_time_ms),
-            );
+    for transaction in coordinated(cluster)? {
+        for topic in &transaction.topics {
+            for &index in &topic.partitions {
+                let key = ((topic.topic.clone(), index), transaction.producer_id);
+                let id = transaction.transactional_id.clone();
+                tracked.insert(key, (id, transaction.transaction_start_time_ms));
+            }
         }
     }
-    let still_open = producers(cluster, partitions)?.into_iter().filter(|(key, now)| {
-        open.get(key).is_some_and(|it| it.current_txn_start_offset == now.current_txn_start_offset)
+
+    let still_open = producers(cluster, partitions)?.into_iter().filter(|(key, after)| {
+        open.get(key)
+            .is_some_and(|before| before.current_txn_start_offset == after.current_txn_start_offset)
     });
     Ok(still_open
         .map(|(key, producer)| OpenTransaction {
@@ -124,18 +123,20 @@ pub(crate) fn open_transactions(
 pub(super) fn show(common: &Common, selectors: &[Selector]) -> Result<(), CliError> {
     let mut cluster = common.connect()?;
     let partitions = select(&mut cluster, selectors)?;
-    let rows =
-        producers(&mut cluster, &partitions)?.into_iter().map(|(((topic, index), id), it)| {
+
+    let rows = producers(&mut cluster, &partitions)?.into_iter().map(
+        |(((topic, index), id), producer)| {
             json!({
                 "topic": topic,
                 "partition": index,
                 "producer_id": id,
-                "epoch": it.producer_epoch,
-                "last_sequence": it.last_sequence,
-                "last_write": format_timestamp(it.last_timestamp),
-                "transaction_start_offset": u64::try_from(it.current_txn_start_offset).ok(),
+                "epoch": producer.producer_epoch,
+                "last_sequence": producer.last_sequence,
+                "last_write": format_timestamp(producer.last_timestamp),
+                "transaction_start_offset": u64::try_from(producer.current_txn_start_offset).ok(),
             })
-        });
+        },
+    );
     common.output().list(rows.collect(), "no producers")
 }
 
@@ -148,11 +149,12 @@ pub(super) fn abort_hanging(
     if selector.partitions.len() != 1 {
         return Err(CliError::usage("name exactly one partition, as TOPIC:0"));
     }
+
     let mut cluster = common.connect()?;
     let partitions = select(&mut cluster, &[selector])?;
     let mut open = open_transactions(&mut cluster, &partitions)?.into_iter();
     let Some(OpenTransaction { partition, producer, tracked }) =
-        open.find(|it| it.producer.current_txn_start_offset == offset)
+        open.find(|transaction| transaction.producer.current_txn_start_offset == offset)
     else {
         return Err(CliError::refused(format!("no open transaction starts at offset {offset}"))
             .hint("see `millrace transaction producers`"));
@@ -163,6 +165,7 @@ pub(super) fn abort_hanging(
         ))
         .hint("`millrace transaction abort` aborts it in all its partitions"));
     }
+
     let (topic, index) = &partition;
     crate::output::warn(&format!(
         "producer {} loses its records in {topic}-{index} from offset {offset} on; whether the \
@@ -172,6 +175,7 @@ pub(super) fn abort_hanging(
 
     let marker = WritableTxnMarker {
         producer_id: producer.producer_id,
+        // DescribeProducers reports the 16-bit epoch in a 32-bit field.
         producer_epoch: i16::try_from(producer.producer_epoch).unwrap_or(i16::MAX),
         transaction_result: false,
         topics: vec![WritableTxnMarkerTopic {
@@ -184,11 +188,22 @@ pub(super) fn abort_hanging(
     let response = cluster
         .node(partitions[&partition].leader_id)?
         .call(&WriteTxnMarkersRequest { markers: vec![marker] })?;
-    let mut results =
-        response.markers.iter().flat_map(|it| &it.topics).flat_map(|it| &it.partitions);
-    results.try_for_each(|it| check(format_args!("{topic}-{index}"), it.error_code, None))?;
-    let value = json!({ "topic": topic, "partition": index, "start_offset": offset, "producer_id": producer.producer_id });
-    common
-        .output()
-        .either(&value, &format!("aborted the transaction at offset {offset} of {topic}-{index}"))
+    let mut results = response
+        .markers
+        .iter()
+        .flat_map(|marker| &marker.topics)
+        .flat_map(|topic| &topic.partitions);
+    results
+        .try_for_each(|result| check(format_args!("{topic}-{index}"), result.error_code, None))?;
+
+    let value = json!({
+        "topic": topic,
+        "partition": index,
+        "start_offset": offset,
+        "producer_id": producer.producer_id,
+    });
+    common.output().json_or_text(
+        &value,
+        &format!("aborted the transaction at offset {offset} of {topic}-{index}"),
+    )
 }

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::cluster::CLIENT_ID;
 use crate::error::CliError;
-use crate::output::{self, Output};
+use crate::output::Output;
 use millrace_client::Client;
 use millrace_client::Security;
 
@@ -24,54 +24,62 @@ pub(super) fn run(
     peer: Option<&str>,
     output: Output,
 ) -> Result<(), CliError> {
-    let place = directory.display();
+    let path = directory.display();
     if !directory.is_dir() {
-        return Err(CliError::refused(format!("{place}: no such directory")).hint(
+        return Err(CliError::refused(format!("{path}: no such directory")).hint(
             "give the broker's data directory with --data-dir, and create it first if necessary",
         ));
     }
-    let way = peer.map(round_trips).transpose()?;
+
+    let peer_times = peer.map(round_trips).transpose()?;
     let bar = ProgressBar::new(PROBE_STEPS);
     let taken = Probe::take(directory, Duration::from_secs(seconds), || bar.inc(1));
     bar.finish_and_clear();
-    let probe = taken.map_err(|error| CliError::refused(format!("{place}: {error:#}")))?;
+    let probe = taken.map_err(|error| CliError::refused(format!("{path}: {error:#}")))?;
+
     let written = probe.write(directory);
-    written.map_err(|error| CliError::refused(format!("{place}/{PROBE_FILE}: {error}")))?;
-    let rows = rows(&probe, way, output.is_json());
+    written.map_err(|error| CliError::refused(format!("{path}/{PROBE_FILE}: {error}")))?;
+
+    let rows = rows(&probe, peer_times, output.is_json());
     output.rows(&["what", "measured", "unit"], rows, "nothing was measured")?;
-    if !output.is_json() {
-        output::line(&format!(
-            "saved to {place}/{PROBE_FILE}; the broker uses it from its next start"
-        ))?;
-    }
-    Ok(())
+    output.note(&format!("saved to {path}/{PROBE_FILE}; the broker uses it from its next start"))
 }
 
-/// Returns the median and the maximum round-trip time of an ApiVersions request, in microseconds.
-fn round_trips(peer: &str) -> Result<[f64; 2], CliError> {
+struct RoundTrips {
+    median_us: f64,
+    longest_us: f64,
+}
+
+/// Measures the round-trip time of ApiVersions requests.
+fn round_trips(peer: &str) -> Result<RoundTrips, CliError> {
     let mut client = Client::connect(peer, &Security::default(), CLIENT_ID)?;
     let request = ApiVersionsRequest {
         client_software_name: "millrace-tune".to_owned(),
         client_software_version: env!("CARGO_PKG_VERSION").to_owned(),
         ..ApiVersionsRequest::default()
     };
+
     let mut times = Vec::new();
     for _ in 0..ROUND_TRIPS {
-        let begun = mono();
+        let started = mono();
         client.call(&request)?;
-        times.push(Duration::from_nanos(mono().since(begun)));
+        times.push(Duration::from_nanos(mono().since(started)));
     }
+
     times.sort_unstable();
-    Ok([ROUND_TRIPS / 2, ROUND_TRIPS - 1].map(|at| times[at].as_secs_f64() * 1e6))
+    let micros = |rank: usize| times[rank].as_secs_f64() * 1e6;
+    Ok(RoundTrips { median_us: micros(ROUND_TRIPS / 2), longest_us: micros(ROUND_TRIPS - 1) })
 }
 
-fn rows(probe: &Probe, peer: Option<[f64; 2]>, is_json: bool) -> Vec<Vec<Value>> {
+fn rows(probe: &Probe, peer: Option<RoundTrips>, is_json: bool) -> Vec<Vec<Value>> {
     let DiskSpeed { write, read, reads, sync_us } = &probe.disk;
     let MachineSpeed { new_pages, copy, checksum, wake_up_us } = &probe.machine;
-    let row = |what: &str, value: f64, unit: &str| {
-        let text = format!("{value:.*}", usize::from(value < 100.0));
-        vec![json!(what), if is_json { json!(value) } else { json!(text) }, json!(unit)]
+    let row = |name: &str, value: f64, unit: &str| {
+        let decimals = usize::from(value < 100.0);
+        let text = format!("{value:.decimals$}");
+        vec![json!(name), if is_json { json!(value) } else { json!(text) }, json!(unit)]
     };
+
     let mut rows =
         vec![row("disk: write", write / 1e6, "MB/s"), row("disk: read", read / 1e6, "MB/s")];
     rows.extend(reads.iter().map(|(depth, rate)| {
@@ -84,13 +92,14 @@ fn rows(probe: &Probe, peer: Option<[f64; 2]>, is_json: bool) -> Vec<Vec<Value>>
         row("checksums (CRC-32C)", checksum / 1e6, "MB/s"),
         row("waking a thread", *wake_up_us, "µs"),
     ]);
-    if let Some([median, longest]) = peer {
+    if let Some(RoundTrips { median_us, longest_us }) = peer {
         rows.extend([
-            row("peer: there and back", median, "µs"),
-            row("peer: the longest of 100", longest, "µs"),
+            row("peer: there and back", median_us, "µs"),
+            row("peer: the longest of 100", longest_us, "µs"),
         ]);
     }
-    let way = probe.appends.as_deref().unwrap_or("call");
-    rows.push(vec![json!("appends cost least by"), json!(way), json!("")]);
+
+    let append_path = probe.appends.as_deref().unwrap_or("call");
+    rows.push(vec![json!("appends cost least by"), json!(append_path), json!("")]);
     rows
 }

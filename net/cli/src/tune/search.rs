@@ -6,7 +6,7 @@ use std::path::Path;
 use clap::Args;
 use indicatif::ProgressBar;
 use millrace_tuning::{
-    Estimate, Found, Graded, Knob, Workload, broker_cost, cost_over_defaults, grade, search,
+    Estimate, Graded, Knob, SearchResult, Workload, broker_cost, cost_over_defaults, grade, search,
 };
 
 use crate::error::CliError;
@@ -41,12 +41,13 @@ pub(super) fn run(file: &Path, effort: Effort, directory: &Path) -> Result<(), C
     let workload = Workload { written_mib: effort.mebibytes, ..workload_of(file)? };
     let failed = |error: &dyn std::fmt::Display| CliError::refused(format!("{error:#}"));
     let program = std::env::current_exe().map_err(|error| failed(&error))?;
+
     let bar = ProgressBar::new_spinner();
     let report = |settings: &[String]| {
         bar.inc(1);
         bar.set_message(format!("{}: {}", bar.position(), settings.join(" ")));
     };
-    let work = |settings: &[String], workload| {
+    let measure = |settings: &[String], workload| {
         report(settings);
         broker_cost(&program, directory, settings, workload)
     };
@@ -54,22 +55,31 @@ pub(super) fn run(file: &Path, effort: Effort, directory: &Path) -> Result<(), C
         report(settings);
         cost_over_defaults(&program, directory, settings, workload, shard_count(None, cpus()))
     };
-    let found = search(&knobs(), compare).map_err(|error| failed(&error))?;
+
+    let result = search(&knobs(), compare).map_err(|error| failed(&error))?;
     let mut batches = Vec::new();
     for batch_bytes in BATCHES.into_iter().filter(|bytes| *bytes >= workload.record_bytes * 2) {
         let mut costs = Vec::new();
         for _ in 0..BATCH_ROUNDS {
             let workload = Workload { batch_bytes, ..workload };
-            costs.push(work(&found.settings, workload).map_err(|error| failed(&error))?.of_both());
+            costs.push(
+                measure(&result.settings, workload).map_err(|error| failed(&error))?.combined(),
+            );
         }
         costs.sort_by(f64::total_cmp);
         batches.push((batch_bytes, costs[BATCH_ROUNDS / 2]));
     }
-    bar.suspend(|| output::raw(fragment(&found, &batches, workload).as_bytes()))?;
-    let graded = effort.exhaustive.then(|| grade(&knobs(), &found, compare));
+
+    bar.suspend(|| output::raw(fragment(&result, &batches, workload).as_bytes()))?;
+    if !effort.exhaustive {
+        bar.finish_and_clear();
+        return Ok(());
+    }
+
+    let graded = grade(&knobs(), &result, compare);
     bar.finish_and_clear();
-    let graded = graded.transpose().map_err(|error| failed(&error))?;
-    graded.map_or(Ok(()), |graded| output::raw(comment(&graded).as_bytes()))
+    let graded = graded.map_err(|error| failed(&error))?;
+    output::raw(comment(&graded).as_bytes())
 }
 
 fn comment(graded: &Graded) -> String {
@@ -84,18 +94,21 @@ fn comment(graded: &Graded) -> String {
     )
 }
 
-fn cost(it: &Estimate) -> String {
-    format!("{:.2} ({:.2} to {:.2})", it.median, it.low, it.high)
+fn cost(estimate: &Estimate) -> String {
+    format!("{:.2} ({:.2} to {:.2})", estimate.median, estimate.low, estimate.high)
 }
 
 fn workload_of(file: &Path) -> Result<Workload, CliError> {
-    let name = file.to_str().filter(|_| !file.is_file());
-    if let Some(workload) = name.and_then(|name| Workload::named(name, cpus())) {
+    if !file.is_file()
+        && let Some(name) = file.to_str()
+        && let Some(workload) = Workload::named(name, cpus())
+    {
         return Ok(workload);
     }
-    let refuse = |why: String| CliError::usage(format!("{}: {why}", file.display()));
+
+    let refuse = |reason: String| CliError::usage(format!("{}: {reason}", file.display()));
     let bytes = std::fs::read(file).map_err(|error| refuse(error.to_string()))?;
-    let text = decode(&bytes).map_err(|why| refuse(why.to_owned()))?;
+    let text = decode(&bytes).map_err(|reason| refuse(reason.to_owned()))?;
     Workload::parse(&text).map_err(|error| refuse(format!("{error:#}")))
 }
 
@@ -106,13 +119,14 @@ fn cpus() -> usize {
 /// Returns the settings to try. None of them changes the broker's guarantees.
 fn knobs() -> Vec<Knob> {
     let by_default = usize::from(shard_count(None, cpus()));
-    let shards = [1, 2, 4, 8, 16].into_iter().filter(|it| *it <= cpus() && *it != by_default);
+    let shards =
+        [1, 2, 4, 8, 16].into_iter().filter(|count| *count <= cpus() && *count != by_default);
     let knob = |name, values: &[&str]| Knob {
         name,
         values: values.iter().map(|value| (*value).to_owned()).collect(),
     };
     vec![
-        Knob { name: "millrace.shards", values: shards.map(|it| it.to_string()).collect() },
+        Knob { name: "millrace.shards", values: shards.map(|count| count.to_string()).collect() },
         knob("millrace.io.batch.wait.us", &["20", "100"]),
         knob("millrace.io.appends", &["call", "ring"]),
         knob("millrace.io.backend", &["epoll"]),
@@ -122,8 +136,9 @@ fn knobs() -> Vec<Knob> {
     ]
 }
 
-fn fragment(found: &Found, batches: &[(u32, f64)], workload: Workload) -> String {
-    let Found { settings, steps, ratio, measured } = found;
+/// Formats a result as lines of `server.properties`. `batches` has the cost of each batch size.
+fn fragment(result: &SearchResult, batches: &[(u32, f64)], workload: Workload) -> String {
+    let SearchResult { settings, steps, ratio, measured } = result;
     let mut text = format!("# Found by `millrace tune search` with {measured} measurements.\n");
     let _ = writeln!(text, "# Cost combines CPU time and elapsed time, relative to the defaults.");
     if settings.is_empty() {
@@ -131,11 +146,13 @@ fn fragment(found: &Found, batches: &[(u32, f64)], workload: Workload) -> String
     } else {
         let _ = writeln!(text, "# All settings combined: {}", cost(ratio));
     }
+
     for step in steps {
         let line = format!("{}={}", step.name, step.value);
         let mark = if settings.contains(&line) { "" } else { "# no gain: " };
         let _ = writeln!(text, "# {}\n{mark}{line}", cost(&step.ratio));
     }
+
     let least = batches.iter().map(|(_, cost)| *cost).fold(f64::INFINITY, f64::min);
     if let Some((bytes, _)) = batches.iter().find(|(_, cost)| *cost <= least * BATCH_SHARE) {
         let _ = writeln!(text, "# For producers, in their own configuration: batch.size={bytes}");
@@ -161,10 +178,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_fragment_sets_what_helps_and_tells_what_does_not() {
+    fn fragment_comments_out_settings_without_gain() {
         let ratio = Estimate { median: 0.8, low: 0.7, high: 0.9 };
         let step = |name, is_kept| Step { name, value: "2".to_owned(), ratio, is_kept };
-        let found = Found {
+        let result = SearchResult {
             settings: vec!["millrace.shards=2".to_owned()],
             steps: vec![step("millrace.shards", true), step("socket.send.buffer.bytes", false)],
             ratio,
@@ -172,10 +189,12 @@ mod tests {
         };
         let at_rate = |lines| {
             let workload = Workload::parse(lines).expect("a workload");
-            fragment(&found, &[(16384, 2.0), (65536, 1.04), (262_144, 1.0)], workload)
+            fragment(&result, &[(16384, 2.0), (65536, 1.04), (262_144, 1.0)], workload)
         };
+
         assert!(at_rate("rate=10000").contains("linger.ms=7:"));
         assert!(at_rate("rate=10").contains("linger.ms=100: such a batch fills in 6500 ms"));
+
         let text = at_rate("");
         assert!(!text.contains("linger"), "{text}");
         let set: Vec<&str> = text.lines().filter(|line| !line.starts_with('#')).collect();

@@ -15,7 +15,7 @@
 
 mod recovery;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use millrace_engine::{Header, ProducerId, ProducerStamp};
@@ -391,7 +391,8 @@ impl<'a> Sender<'a> {
 
         let index = self.partitions[slot].index;
         let subject = format!("{} partition {index}", self.options.topic);
-        let (error, invalid) = match response.map(|response| outcome(&subject, &response)) {
+        let result = response.map(|response| outcome(&subject, &response, batch.lines.len()));
+        let (error, invalid) = match result {
             Ok(Ok(())) => return self.acknowledge(slot, &batch),
             Ok(Err(refusal)) => refusal,
             Err(error) => (error, Vec::new()),
@@ -460,7 +461,11 @@ fn new_id(cluster: &mut Cluster) -> Result<ProducerStamp, CliError> {
 
 /// Interprets the response for a single batch. An error comes with the indexes of the invalid
 /// records, if the broker lists them.
-fn outcome(subject: &str, response: &ProduceResponse) -> Result<(), (CliError, Vec<usize>)> {
+fn outcome(
+    subject: &str,
+    response: &ProduceResponse,
+    record_count: usize,
+) -> Result<(), (CliError, Vec<usize>)> {
     let mut partitions = response.responses.iter().flat_map(|topic| &topic.partition_responses);
     let Some(result) = partitions.next() else {
         return Err((
@@ -473,10 +478,42 @@ fn outcome(subject: &str, response: &ProduceResponse) -> Result<(), (CliError, V
         return Ok(());
     }
 
-    let invalid =
-        result.record_errors.iter().filter_map(|record| usize::try_from(record.batch_index).ok());
+    // A faulty broker may list a record twice, or one that is not in the batch.
+    let invalid: BTreeSet<_> = result
+        .record_errors
+        .iter()
+        .filter_map(|record| usize::try_from(record.batch_index).ok())
+        .filter(|index| *index < record_count)
+        .collect();
     let message =
         result.record_errors.first().and_then(|record| record.batch_index_error_message.as_deref());
     check(subject, result.error_code, message.or(result.error_message.as_deref()))
-        .map_err(|error| (error, invalid.collect()))
+        .map_err(|error| (error, invalid.into_iter().collect()))
+}
+
+#[cfg(test)]
+mod tests {
+    use millrace_net::messages::produce::{
+        BatchIndexAndErrorMessage, PartitionProduceResponse, TopicProduceResponse,
+    };
+
+    use super::*;
+
+    #[test]
+    fn repeated_and_out_of_range_record_errors_are_ignored() {
+        let record_error =
+            |batch_index| BatchIndexAndErrorMessage { batch_index, ..Default::default() };
+        let partition = PartitionProduceResponse {
+            error_code: ErrorCode::InvalidRecord.code(),
+            record_errors: [-1, 1, 1, 2].map(record_error).to_vec(),
+            ..Default::default()
+        };
+        let topic =
+            TopicProduceResponse { partition_responses: vec![partition], ..Default::default() };
+        let response = ProduceResponse { responses: vec![topic], ..Default::default() };
+
+        let (_, invalid) = outcome("t partition 0", &response, 2).unwrap_err();
+
+        assert_eq!(invalid, [1]);
+    }
 }

@@ -69,17 +69,19 @@ impl MetricSources {
         self.shards.iter().filter_map(|shard| shard.get().map(AsRef::as_ref)).collect()
     }
 
+    /// Returns the counters of shard 0, which has the state of the whole node, once it has started.
+    pub fn counters_of_shard_0(&self) -> Option<&Counters> {
+        self.shards.first()?.get().map(AsRef::as_ref)
+    }
+
     /// Returns what this node knows about its cluster.
     fn view(&self) -> Arc<ClusterView> {
-        self.counters().first().map(|it| it.cluster.read()).unwrap_or_default()
+        self.counters().first().map(|shard| shard.cluster.read()).unwrap_or_default()
     }
 
     /// Returns the number of shards that are serving clients.
     fn serving_count(&self) -> usize {
-        let serves = |shard: &&Arc<OnceLock<Arc<Counters>>>| {
-            shard.get().is_some_and(|counters| counters.serving.get() == 1)
-        };
-        self.shards.iter().filter(serves).count()
+        self.counters().iter().filter(|shard| shard.serving.get() == 1).count()
     }
 
     /// Sums a gauge over all shards.
@@ -107,6 +109,7 @@ impl Admin {
             bound => bound,
         }?;
         let address = listener.local_addr()?;
+
         Ok(Self { listener, address })
     }
 
@@ -122,8 +125,9 @@ impl Admin {
     pub fn serve(self, sources: MetricSources, password: Option<Secret>) -> io::Result<()> {
         let mut connections = Connections::new(self.listener, password)?;
         let sources = Arc::new(sources);
+
         let serve = move || {
-            let responder: Responder = Arc::new(move |target| reply_of(target, &sources));
+            let responder: Responder = Arc::new(move |target| route_request(target, &sources));
             loop {
                 connections.poll(None, &responder);
             }
@@ -139,7 +143,7 @@ pub(crate) fn is_request(bytes: &[u8]) -> bool {
     head == Head::Unauthorized || head.path().is_ok()
 }
 
-fn reply_of(target: &str, sources: &MetricSources) -> Reply {
+fn route_request(target: &str, sources: &MetricSources) -> Reply {
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     match path {
         "/metrics" => Reply::metrics(metrics::text(sources, query)),

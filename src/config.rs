@@ -41,7 +41,7 @@ pub mod topic;
 pub(crate) mod topic_config;
 pub mod view;
 
-pub use bearer::{BearerConfig, KeyPlace, KeySource};
+pub use bearer::{BearerConfig, KeyLocation, KeySource};
 pub use broker::{BrokerConfig, Replicas, connections};
 pub use delegation::DelegationConfig;
 pub(crate) use layers::base_name;

@@ -16,10 +16,11 @@ use crate::shard::metadata::controller::snapshot as metadata_snapshot;
 /// Parses the key and value of an offsets topic record, and checks that they survive a round trip.
 pub fn group_record(key: &[u8], value: Option<&[u8]>) -> bool {
     let Ok(Some(record)) = GroupRecord::decode(key, value) else { return false };
-    let (key, value) = (record.encode_key(), record.encode_value());
-    let again = GroupRecord::decode(&key, value.as_deref());
-    let again = again.ok().flatten().expect("what was written is a record of the same kind");
-    assert_eq!((again.encode_key(), again.encode_value()), (key, value), "{record:?}");
+    let key = record.encode_key();
+    let value = record.encode_value();
+    let decoded = GroupRecord::decode(&key, value.as_deref());
+    let decoded = decoded.ok().flatten().expect("what was written is a record of the same kind");
+    assert_eq!((decoded.encode_key(), decoded.encode_value()), (key, value), "{record:?}");
     true
 }
 
@@ -35,13 +36,14 @@ pub fn offsets_topic(bytes: &Bytes) -> bool {
 /// Parses a coordinator snapshot: its batches and the trailer at its end. Checks that the trailer
 /// encodes to the same bytes.
 pub fn group_snapshot(bytes: &[u8]) -> bool {
-    let at = bytes.len().saturating_sub(offsets_snapshot::TRAILER_BYTES as usize);
-    let (batches, trailer) = bytes.split_at(at);
-    let take = |key: &[u8], value: &[u8]| GroupRecord::decode(key, Some(value)).map(drop);
-    let piece = offsets_snapshot::read_piece(batches, 0, take);
+    let trailer_start = bytes.len().saturating_sub(offsets_snapshot::TRAILER_BYTES as usize);
+    let (batches, trailer) = bytes.split_at(trailer_start);
+    let decode_record = |key: &[u8], value: &[u8]| GroupRecord::decode(key, Some(value)).map(drop);
+    let piece = offsets_snapshot::read_piece(batches, 0, decode_record);
     if let Ok(read) = &piece {
         assert!(read.used <= batches.len(), "{read:?}");
     }
+
     let end = offsets_snapshot::Trailer::decode(trailer);
     if let Ok(end) = &end {
         assert_eq!(offsets_snapshot::Trailer::decode(&end.encode()).as_ref(), Ok(end));
@@ -53,14 +55,17 @@ pub fn group_snapshot(bytes: &[u8]) -> bool {
 /// assignment.
 pub fn subscription(bytes: &[u8]) -> bool {
     let topics = consumer::topics(bytes);
-    let (whole, assigned) = (consumer::parse(bytes), consumer::assigned(bytes));
+    let whole = consumer::parse(bytes);
+    let assigned = consumer::assigned(bytes);
     if let Some(whole) = &whole {
         assert_eq!(topics.as_ref(), Some(&whole.topics), "its topics are read alone, too");
     }
+
     if let Some(named) = &assigned {
-        let named: Vec<_> = named.iter().map(|(name, all)| (name.as_str(), all.clone())).collect();
-        let again = consumer::assigned(&consumer::write_assignment(0, &named));
-        assert_eq!(again, assigned, "what is read is written and read alike");
+        let named: Vec<_> =
+            named.iter().map(|(name, partitions)| (name.as_str(), partitions.clone())).collect();
+        let decoded = consumer::assigned(&consumer::write_assignment(0, &named));
+        assert_eq!(decoded, assigned, "what is read is written and read alike");
     }
     whole.is_some() || assigned.is_some()
 }
@@ -75,13 +80,14 @@ pub fn pattern(expression: &str) -> bool {
 pub fn metadata_snapshot(name: &str, bytes: &Bytes) -> bool {
     let end = metadata_snapshot::parse_name(name).unwrap_or(1);
     let Ok(image) = metadata_snapshot::read(end, bytes) else { return false };
+
     if let Ok(records) = image.snapshot() {
-        let again = Image::restore(image.offset(), &records).expect("an image's own records");
-        let again = again.snapshot().expect("an image that was restored");
+        let restored = Image::restore(image.offset(), &records).expect("an image's own records");
+        let restored = restored.snapshot().expect("an image that was restored");
         // The encoded bytes are compared, because a NaN quota is not equal to itself.
         let newest = |record: &Record| record.encode_as(record.version_max());
         let written = |records: &[Record]| records.iter().map(newest).collect::<Vec<_>>();
-        assert_eq!(written(&again), written(&records));
+        assert_eq!(written(&restored), written(&records));
     }
     true
 }

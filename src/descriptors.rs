@@ -5,7 +5,7 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// The most and the fewest descriptors that are set aside for one purpose.
+/// The most and the fewest descriptors that are reserved for one purpose.
 const SHARE_MAX: usize = 1024;
 const SHARE_MIN: usize = 8;
 /// The reserve has this many descriptors, and grows with the shards and with the limit.

@@ -14,8 +14,8 @@ pub(crate) fn append_error(error: &AppendError) -> (ErrorCode, Option<String>) {
     match error {
         AppendError::NotReady => (ErrorCode::LeaderNotAvailable, None),
         AppendError::NoSpace => {
-            let why = "the disk is full, or the broker has reached its limit on open files";
-            (ErrorCode::KafkaStorageError, Some(why.to_owned()))
+            let message = "the disk is full, or the broker has reached its limit on open files";
+            (ErrorCode::KafkaStorageError, Some(message.to_owned()))
         }
         AppendError::Failed => {
             (ErrorCode::KafkaStorageError, Some("the partition's log has failed".to_owned()))
@@ -42,7 +42,7 @@ fn producer_error(error: &ProducerError) -> (ErrorCode, Option<String>) {
 
 /// Returns the message for a rejected record. Clients display it, so the common mistake has Kafka's
 /// wording.
-fn rejection_words(reason: RejectionReason, (topic, index): (&str, i32)) -> String {
+fn rejection_message(reason: RejectionReason, topic: &str, index: i32) -> String {
     match reason {
         RejectionReason::NoKey => format!(
             "Compacted topic cannot accept message without key in topic partition {topic}-{index}"
@@ -79,9 +79,11 @@ pub(crate) fn produce_error(error: &ProduceError, partition: (&str, i32)) -> App
         ProduceError::Rejected { is_about_time: true, .. } => ErrorCode::InvalidTimestamp,
         ProduceError::Rejected { .. } => ErrorCode::InvalidRecord,
     };
+
     let records = if let ProduceError::Rejected { rejections, .. } = error {
-        let words = |reason: RejectionReason| Some(rejection_words(reason, partition));
-        rejections.iter().map(|rejected| (rejected.index, words(rejected.reason))).collect()
+        let (topic, index) = partition;
+        let message = |reason| Some(rejection_message(reason, topic, index));
+        rejections.iter().map(|rejected| (rejected.index, message(rejected.reason))).collect()
     } else {
         Vec::new()
     };

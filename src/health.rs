@@ -109,7 +109,14 @@ impl Tracker {
         } else if self.working_ms >= RELAPSE_TIMEOUTS * timeout.0 {
             self.recent_stalls = 0;
         }
+
+        self.check_invariants();
         self.status.is_stalled != was_stalled
+    }
+
+    fn check_invariants(&self) {
+        debug_assert!(self.inactive_ms <= self.waiting_ms, "a completion is also activity");
+        debug_assert!(!self.status.is_stalled || self.recent_stalls > 0, "a stall is counted");
     }
 }
 

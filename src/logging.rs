@@ -77,17 +77,23 @@ pub fn flush() {
 /// Makes a panic a line of the log, so that it has the configured format and a blocked output
 /// cannot keep the process from exiting. Call this before installing a hook that aborts.
 pub fn log_panics() {
-    let report = std::panic::take_hook();
+    let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         let thread = std::thread::current();
         let name = thread.name().unwrap_or("<unnamed>");
-        let Some(log) = LOG.get().filter(|_| name != writer::THREAD) else { return report(panic) };
+        // The writer thread cannot wait for itself.
+        let log = match LOG.get() {
+            Some(log) if name != writer::THREAD => log,
+            _ => return default_hook(panic),
+        };
+
         let mut record =
             Record::new(Level::ERROR, target::FATAL, format!("thread '{name}' {panic}"));
         let backtrace = Backtrace::capture();
         if backtrace.status() == BacktraceStatus::Captured {
             record.fields.push(("backtrace", backtrace.to_string().into()));
         }
+
         log.writer.submit(record);
         log.writer.flush();
     }));

@@ -3,6 +3,8 @@
 
 #![forbid(unsafe_code)]
 
+use std::error::Error;
+use std::io::{self, Read as _};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -12,8 +14,9 @@ use millrace::admin::{Admin, MetricSources};
 use millrace::config::decode::decode;
 use millrace::config::{BrokerConfig, Flags, Inputs, Loaded, env, load, logging_despite_errors};
 use millrace::logging::{self, target};
-use millrace::server::{Machine, Server};
+use millrace::server::{Bound, Machine, Server};
 use millrace::startup;
+use millrace::startup::founding::StartPlan;
 use millrace_cli::{Arguments, Command, Serve};
 use millrace_replication::random::Random;
 use millrace_uring::MapLargeBlocks;
@@ -36,6 +39,7 @@ fn main() -> ExitCode {
     logging::log_panics();
     millrace_uring::abort_on_panic();
     exit_on_signals_as_init();
+
     let arguments = Arguments::read();
     match arguments.command {
         None => serve(arguments.serve),
@@ -52,6 +56,7 @@ fn serve(flags: Serve) -> ExitCode {
             return ExitCode::from(EXIT_CONFIG);
         }
     };
+
     logging::init(&loaded.config.logging);
     match start(loaded, flags) {
         Ok(()) => ExitCode::SUCCESS,
@@ -62,17 +67,20 @@ fn serve(flags: Serve) -> ExitCode {
     }
 }
 
-fn start(loaded: Loaded, flags: Serve) -> Result<(), String> {
+fn start(loaded: Loaded, flags: Serve) -> Result<(), Box<dyn Error>> {
     let machine = machine()?;
     let admin = bind_admin(&loaded.config)?;
     startup::restored::claim(&loaded, &machine)
         .map_err(|error| format!("cannot start from the restored directory: {error}"))?;
+
     let may_wait = loaded.config.membership.is_some();
     let join = || join(loaded, flags, &machine);
-    let mut loaded = match admin.as_ref().filter(|_| may_wait) {
-        Some(admin) => admin.serve_during(join).map_err(|error| format!("admin port: {error}"))?,
-        None => join(),
-    }?;
+    let mut loaded = if may_wait && let Some(admin) = &admin {
+        admin.serve_during(join).map_err(|error| format!("admin port: {error}"))??
+    } else {
+        join()?
+    };
+
     startup::founding::resolve_bootstrap_server(&mut loaded);
     run(loaded, admin, &machine)
 }
@@ -88,14 +96,14 @@ fn exit_on_signals_as_init() {
     }
 }
 
-fn read_config(serve: Serve) -> Result<Loaded, String> {
+fn read_config(serve: Serve) -> Result<Loaded, Box<dyn Error>> {
     let file = match &serve.config {
         Some(path) => {
-            let text = read_file(path).and_then(|bytes| decode(&bytes).map_err(str::to_owned));
-            Some(text.map_err(|why| format!("--config {}: {why}", path.display()))?)
+            Some(read_text(path).map_err(|error| format!("--config {}: {error}", path.display()))?)
         }
         None => None,
     };
+
     let environment = environment()?;
     let flags = Flags {
         listen: serve.listen,
@@ -107,19 +115,20 @@ fn read_config(serve: Serve) -> Result<Loaded, String> {
         io_backend: serve.io_backend,
         set: serve.set,
     };
+
     let holds_broker = |dir: &str| Path::new(dir).join("meta.properties").exists();
     let inputs = Inputs {
         file: file.as_deref(),
         environment: &environment,
         flags,
-        read: Some(read_file),
+        read: Some(|path| std::fs::read(path)),
         has_local_data: holds_broker("data"),
         has_default_data: holds_broker("/tmp/kafka-logs"),
     };
-    let mut loaded = load(&inputs).map_err(|error| {
-        logging::init(&logging_despite_errors(&inputs));
-        error.to_string()
-    })?;
+
+    let mut loaded =
+        load(&inputs).inspect_err(|_| logging::init(&logging_despite_errors(&inputs)))?;
+
     // Earlier versions ignored the other variables for the cluster id, so they apply to new directories only.
     let is_binding =
         environment.iter().any(|(name, value)| name == "CLUSTER_ID" && !value.is_empty());
@@ -129,20 +138,20 @@ fn read_config(serve: Serve) -> Result<Loaded, String> {
     Ok(loaded)
 }
 
-fn read_file(path: &Path) -> Result<Vec<u8>, String> {
-    std::fs::read(path).map_err(|error| error.to_string())
+fn read_text(path: &Path) -> Result<String, Box<dyn Error>> {
+    Ok(decode(&std::fs::read(path)?)?)
 }
 
 /// Returns all environment variables that are valid UTF-8. A configuration variable that is not is
 /// an error, because a lossy conversion could change a directory name.
-fn environment() -> Result<Vec<(String, String)>, String> {
+fn environment() -> Result<Vec<(String, String)>, Box<dyn Error>> {
     let mut environment = Vec::new();
     for (name, value) in std::env::vars_os() {
         let Ok(name) = name.into_string() else { continue };
         match value.into_string() {
             Ok(value) => environment.push((name, value)),
             Err(_) if env::config_name(&name).is_some() || env::CLUSTER_ID.contains(&&*name) => {
-                return Err(format!("environment variable {name}: its value is not UTF-8"));
+                return Err(format!("environment variable {name}: its value is not UTF-8").into());
             }
             Err(_) => {}
         }
@@ -151,7 +160,7 @@ fn environment() -> Result<Vec<(String, String)>, String> {
 }
 
 /// Decides how the node enters its cluster, and finds its id unless `node.id` is set.
-fn join(mut loaded: Loaded, mut flags: Serve, machine: &Machine) -> Result<Loaded, String> {
+fn join(mut loaded: Loaded, mut flags: Serve, machine: &Machine) -> Result<Loaded, Box<dyn Error>> {
     if loaded.config.membership.is_none()
         && let Some(address) = startup::founding::recorded_cluster(&loaded.config)?
     {
@@ -159,64 +168,86 @@ fn join(mut loaded: Loaded, mut flags: Serve, machine: &Machine) -> Result<Loade
         flags.set.push((JOIN.to_owned(), address));
         loaded = read_config(flags.clone())?;
     }
-    if let Some(peers) = startup::founding::plan(&loaded.config, &machine.host_name, log)? {
-        flags.set.push((JOIN.to_owned(), String::new()));
-        if let Some(id) =
-            loaded.config.log_dirs.iter().find_map(|it| startup::join::id_of_directory(it))
-            && loaded.statics.get("node.id").is_none()
-        {
-            flags.set.push(("node.id".to_owned(), id.to_string()));
+
+    match startup::founding::plan(&loaded.config, &machine.host_name, log)? {
+        StartPlan::CreateCluster { peers } => configure_first_node(&loaded, flags, peers),
+        StartPlan::Join => {
+            loaded.config.discovery.awaits_metadata =
+                startup::restored::must_await_metadata(&loaded);
+            configure_node_id(loaded, flags, machine)
         }
-        let mut loaded = read_config(flags)?;
-        loaded.config.discovery.founding_peers = peers;
-        return Ok(loaded);
     }
-    loaded.config.discovery.awaits_metadata = startup::restored::must_await_metadata(&loaded);
+}
+
+/// Reloads the configuration without `--join`, for a node that `peers` other nodes will join.
+fn configure_first_node(
+    loaded: &Loaded,
+    mut flags: Serve,
+    peers: usize,
+) -> Result<Loaded, Box<dyn Error>> {
+    flags.set.push((JOIN.to_owned(), String::new()));
+
+    let mut loaded = match stored_node_id(&loaded.config) {
+        Some(id) if loaded.statics.get("node.id").is_none() => read_config_with_id(flags, id)?,
+        _ => read_config(flags)?,
+    };
+    loaded.config.discovery.founding_peers = peers;
+    Ok(loaded)
+}
+
+/// Unless `node.id` is set, reloads the configuration with the stored id or a newly claimed one.
+fn configure_node_id(
+    loaded: Loaded,
+    flags: Serve,
+    machine: &Machine,
+) -> Result<Loaded, Box<dyn Error>> {
     if loaded.statics.get("node.id").is_some() {
         return Ok(loaded);
     }
-    let directories = &loaded.config.log_dirs;
-    let Some(membership) = loaded.config.membership.as_ref().filter(|it| it.is_joining) else {
+
+    let config = &loaded.config;
+    let Some(membership) = config.membership.as_ref().filter(|member| member.is_joining) else {
         // A node that has joined before has stored its id and the addresses of the other nodes.
-        let Some(id) =
-            directories.iter().find_map(|directory| startup::join::id_of_joined(directory))
-        else {
-            return Ok(loaded);
+        return match config.log_dirs.iter().find_map(|dir| startup::join::id_of_joined(dir)) {
+            Some(id) => read_config_with_id(flags, id),
+            None => Ok(loaded),
         };
-        flags.set.push(("node.id".to_owned(), id.to_string()));
-        return read_config(flags);
     };
-    let known = directories.iter().find_map(|directory| startup::join::id_of_directory(directory));
+    if let Some(id) = stored_node_id(config) {
+        return read_config_with_id(flags, id);
+    }
+
     let incarnation = Random::new(machine.seed).uuid();
-    let (id, claimed) = match known {
-        Some(id) => (id, None),
-        None => {
-            let own = startup::founding::own_address(&loaded.config, &machine.host_name);
-            let id = startup::join::claim_id(membership, (incarnation, own.as_ref()), log)?;
-            log(&format!("joining as broker {id}"));
-            (id, Some(incarnation))
-        }
-    };
-    flags.set.push(("node.id".to_owned(), id.to_string()));
-    let mut loaded = read_config(flags)?;
+    let own_address = startup::founding::own_address(config, &machine.host_name);
+    let id = startup::join::claim_id(membership, incarnation, own_address.as_ref(), log)?;
+    log(&format!("joining as broker {id}"));
+
+    let mut loaded = read_config_with_id(flags, id)?;
     if let Some(membership) = &mut loaded.config.membership {
-        membership.incarnation = claimed;
+        membership.incarnation = Some(incarnation);
     }
     Ok(loaded)
 }
 
-/// Replaces this process by a new one with the same arguments. Returns only if that fails.
-fn restart() -> String {
-    logging::flush();
-    let error = millrace_uring::sys::unblock_stop_signals().and_then(|()| std::env::current_exe());
-    let error = error.map_or_else(
-        |error| error,
-        |program| std::process::Command::new(program).args(std::env::args_os().skip(1)).exec(),
-    );
-    format!("the process cannot restart itself ({error}); start it again to join the cluster")
+fn stored_node_id(config: &BrokerConfig) -> Option<i32> {
+    config.log_dirs.iter().find_map(|dir| startup::join::id_of_directory(dir))
 }
 
-fn run(loaded: Loaded, admin: Option<Admin>, machine: &Machine) -> Result<(), String> {
+fn read_config_with_id(mut flags: Serve, node_id: i32) -> Result<Loaded, Box<dyn Error>> {
+    flags.set.push(("node.id".to_owned(), node_id.to_string()));
+    read_config(flags)
+}
+
+/// Replaces this process by a new one with the same arguments. Returns only if that fails.
+fn restart() -> io::Error {
+    logging::flush();
+    match millrace_uring::sys::unblock_stop_signals().and_then(|()| std::env::current_exe()) {
+        Ok(program) => std::process::Command::new(program).args(std::env::args_os().skip(1)).exec(),
+        Err(error) => error,
+    }
+}
+
+fn run(loaded: Loaded, admin: Option<Admin>, machine: &Machine) -> Result<(), Box<dyn Error>> {
     for warning in &loaded.warnings {
         warn!(target: target::CONFIG, "{warning}");
     }
@@ -224,45 +255,60 @@ fn run(loaded: Loaded, admin: Option<Admin>, machine: &Machine) -> Result<(), St
         let names = loaded.accepted.join(", ");
         info!(target: target::CONFIG, "these settings have no effect on this node: {names}");
     }
-    let dirs = loaded.config.log_dirs.join(", ");
-    let log_dirs = loaded.config.log_dirs.iter().map(PathBuf::from).collect();
-    let password = loaded.config.admin_password.clone();
+
     let config = loaded.config.clone();
     let server = Server::start(loaded, machine)?;
-    if let Some(bound) = server.bound() {
-        for address in &bound.addresses {
-            info!(target: target::SERVER, "listening on {address}, data in {dirs}");
-        }
-        let shards = bound.shards().into_iter();
-        let shards = shards.map(|(id, name, port)| format!("{id} at port {port} of {name}"));
-        let shards = shards.collect::<Vec<_>>().join(", ");
-        if !shards.is_empty() {
-            info!(target: target::SERVER, "each shard is advertised as a broker: {shards}");
-        }
-    }
+    log_addresses(server.bound(), &config);
+
     if let Some(admin) = admin {
         info!(target: target::ADMIN, "metrics and health on http://{}", admin.address());
+        let log_dirs = config.log_dirs.iter().map(PathBuf::from).collect();
         let metrics = MetricSources { log_dirs, ..server.sources() };
+        let password = config.admin_password.clone();
         admin.serve(metrics, password).map_err(|error| format!("admin port: {error}"))?;
     }
-    let counters = server.sources().shards;
+
+    let sources = server.sources();
     if let Err(reason) = server.join() {
-        let first = counters.first().and_then(|it| it.get());
-        let found = first.and_then(|it| (*it.found_cluster.read()).clone());
-        let Some(address) = found else { return Err(reason) };
-        log(&reason);
+        // A node also stops when it discovers a cluster that it has to join.
+        let discovered =
+            sources.counters_of_shard_0().and_then(|shard| (*shard.found_cluster.read()).clone());
+        let Some(address) = discovered else { return Err(reason.into()) };
+
+        log(&reason.to_string());
         startup::founding::record_cluster(&config, &address)?;
         // This fails with advice if the node has already created a cluster of its own.
         startup::founding::recorded_cluster(&config)?;
-        return Err(restart());
+
+        let error = restart();
+        return Err(format!(
+            "the process cannot restart itself ({error}); start it again to join the cluster"
+        )
+        .into());
     }
+
     info!(target: target::SERVER, "stopped cleanly");
     logging::flush();
     Ok(())
 }
 
+fn log_addresses(bound: &Bound, config: &BrokerConfig) {
+    let dirs = config.log_dirs.join(", ");
+    for address in &bound.addresses {
+        info!(target: target::SERVER, "listening on {address}, data in {dirs}");
+    }
+
+    let shards = bound
+        .shard_listeners()
+        .map(|(id, listener)| format!("{id} at port {} of {}", listener.port, listener.name));
+    let shards = shards.collect::<Vec<_>>().join(", ");
+    if !shards.is_empty() {
+        info!(target: target::SERVER, "each shard is advertised as a broker: {shards}");
+    }
+}
+
 /// Binds the admin port, unless it is disabled.
-fn bind_admin(config: &BrokerConfig) -> Result<Option<Admin>, String> {
+fn bind_admin(config: &BrokerConfig) -> Result<Option<Admin>, Box<dyn Error>> {
     let Some((host, port)) = &config.admin else { return Ok(None) };
     match Admin::bind(host, *port) {
         Ok(admin) => Ok(Some(admin)),
@@ -276,24 +322,28 @@ fn bind_admin(config: &BrokerConfig) -> Result<Option<Admin>, String> {
         Err(error) => Err(format!(
             "millrace.admin.listener: cannot bind {host}:{port}: {error}; choose another address \
              with --admin, or disable the admin port with --set millrace.admin.listener="
-        )),
+        )
+        .into()),
     }
 }
 
 #[expect(clippy::disallowed_types, reason = "this is the only place that reads a random seed")]
-fn machine() -> Result<Machine, String> {
+fn machine() -> Result<Machine, Box<dyn Error>> {
     let read = |path: &str| {
         std::fs::read_to_string(path).map(|text| text.trim().to_owned()).unwrap_or_default()
     };
     let boot_id = read("/proc/sys/kernel/random/boot_id").replace('-', "");
     let host_name = read("/proc/sys/kernel/hostname");
-    let (mut seed, mut secret) = ([0; 8], [0; 32]);
+
+    let mut seed = [0; 8];
+    let mut secret = [0; 32];
     std::fs::File::open("/dev/urandom")
         .and_then(|mut file| {
-            std::io::Read::read_exact(&mut file, &mut seed)?;
-            std::io::Read::read_exact(&mut file, &mut secret)
+            file.read_exact(&mut seed)?;
+            file.read_exact(&mut secret)
         })
         .map_err(|error| format!("/dev/urandom: {error}"))?;
+
     Ok(Machine {
         host_name: if host_name.is_empty() { "localhost".to_owned() } else { host_name },
         boot_id: u128::from_str_radix(&boot_id, 16).unwrap_or(0),

@@ -10,7 +10,7 @@ use millrace_io::WallMs;
 use millrace_replication::Principal;
 use millrace_tls::{Certificate, Clock, Failure, Rules, Session};
 
-use crate::config::tls::{Ends, Store, TlsConfig};
+use crate::config::tls::{Store, TlsConfig, TlsContext, TlsError};
 
 /// The TLS state of one listener.
 #[derive(Debug)]
@@ -41,6 +41,7 @@ impl Files {
             bytes.push(b'\n');
             bytes.extend(read(path)?);
         }
+
         let truststore = config.truststore.as_ref().and_then(Store::path).map(read).transpose()?;
         Ok(Self { keystore, truststore })
     }
@@ -50,14 +51,14 @@ impl Files {
 pub struct Made {
     config: TlsConfig,
     files: Files,
-    ends: Ends,
+    context: TlsContext,
     rules: Rules,
 }
 
 impl std::fmt::Debug for Made {
     /// Omits the private keys.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Made({})", self.ends.shown.subject)
+        write!(f, "Made({})", self.context.certificate.subject)
     }
 }
 
@@ -74,8 +75,8 @@ impl ListenerTls {
     /// Sets up TLS from the settings. The error names the setting and the problem.
     pub fn new(config: TlsConfig, files: Files) -> Result<Self, String> {
         let clock = Clock::default();
-        let current = RwLock::new(Made::new(config, files, &clock)?);
-        Ok(Self { current, clock })
+        let state = Made::new(config, files, &clock).map_err(|error| error.to_string())?;
+        Ok(Self { current: RwLock::new(state), clock })
     }
 
     fn current(&self) -> RwLockReadGuard<'_, Made> {
@@ -84,40 +85,40 @@ impl ListenerTls {
 
     /// Returns the certificate that is presented to clients.
     pub fn shown(&self) -> Certificate {
-        self.current().ends.shown.clone()
+        self.current().context.certificate.clone()
     }
 
     /// Returns when that certificate, or one that it depends on, expires.
     pub fn expiry(&self) -> WallMs {
-        self.current().ends.expiry
+        self.current().context.expiry
     }
 
     /// Creates the session of a newly accepted connection.
     pub fn session(&self, now: WallMs) -> Result<Session, Failure> {
         self.clock.set(now);
-        self.current().ends.acceptor.session()
+        self.current().context.acceptor.session()
     }
 
     /// Returns the connector for connections to other nodes.
     pub fn connector(&self, now: WallMs) -> millrace_tls::Connector {
         self.clock.set(now);
-        self.current().ends.connector.clone()
+        self.current().context.connector.clone()
     }
 
     /// Returns the principal of a client's certificate, or the anonymous principal if the client
     /// presented none. Returns `None` if no mapping rule matches; the client must then be rejected.
     pub fn principal(&self, session: &Session) -> Option<Principal> {
-        let Some(own) = session.peer_certificates().first() else {
+        let Some(leaf) = session.peer_certificates().first() else {
             return Some(Principal::anonymous());
         };
-        let subject = Certificate::read(own).ok()?.subject;
+        let subject = Certificate::read(leaf).ok()?.subject;
         self.current().rules.name(&subject).map(|name| Principal::user(&name))
     }
 
     /// The principal that the mapping rules give to this listener's own certificate.
     pub fn own_principal(&self) -> Option<Principal> {
-        let made = self.current();
-        made.rules.name(&made.ends.shown.subject).map(|name| Principal::user(&name))
+        let state = self.current();
+        state.rules.name(&state.context.certificate.subject).map(|name| Principal::user(&name))
     }
 
     /// Builds the replacement for the current state, or returns `None` if nothing changed. As in
@@ -126,45 +127,52 @@ impl ListenerTls {
         &self,
         config: &TlsConfig,
         files: Files,
-        may: MayDiffer,
+        may_differ: MayDiffer,
     ) -> Result<Option<Made>, String> {
-        let before = self.current();
-        if before.config == *config && before.files == files {
+        let current = self.current();
+        if current.config == *config && current.files == files {
             return Ok(None);
         }
-        let made = Made::new(config.clone(), files, &self.clock)?;
-        if before.ends.shown.subject != made.ends.shown.subject && !may.subject {
+
+        let replacement =
+            Made::new(config.clone(), files, &self.clock).map_err(|error| error.to_string())?;
+        let old = &current.context.certificate;
+        let new = &replacement.context.certificate;
+        if !may_differ.subject && old.subject != new.subject {
             return Err(format!(
                 "the certificate of {} cannot replace that of {}: ssl.allow.dn.changes is false",
-                made.ends.shown.subject, before.ends.shown.subject
+                new.subject, old.subject
             ));
         }
-        let names = &made.ends.shown.alternative_names;
-        let lost = before.ends.shown.alternative_names.iter().find(|name| !names.contains(name));
-        match lost.filter(|_| !may.names) {
-            Some(lost) => Err(format!(
+
+        let lost = old.alternative_names.iter().find(|name| !new.alternative_names.contains(name));
+        if !may_differ.names
+            && let Some(lost) = lost
+        {
+            return Err(format!(
                 "{lost} is not among the names of the new certificate: ssl.allow.san.changes is false"
-            )),
-            None => Ok(Some(made)),
+            ));
         }
+
+        Ok(Some(replacement))
     }
 
     /// Makes new connections use this state.
-    pub fn replace(&self, made: Made) {
-        *self.current.write().unwrap_or_else(PoisonError::into_inner) = made;
+    pub fn replace(&self, replacement: Made) {
+        *self.current.write().unwrap_or_else(PoisonError::into_inner) = replacement;
     }
 }
 
 impl Made {
-    fn new(config: TlsConfig, files: Files, clock: &Clock) -> Result<Self, String> {
-        let (keystore, truststore) = (files.keystore.as_deref(), files.truststore.as_deref());
-        let ends = config.ends(keystore, truststore, clock)?;
-        Ok(Self { rules: config.rules(), config, files, ends })
+    fn new(config: TlsConfig, files: Files, clock: &Clock) -> Result<Self, TlsError> {
+        let context =
+            config.context(files.keystore.as_deref(), files.truststore.as_deref(), clock)?;
+        Ok(Self { rules: config.rules(), config, files, context })
     }
 
     /// Returns the certificate that will be presented to clients.
     pub const fn shown(&self) -> &Certificate {
-        &self.ends.shown
+        &self.context.certificate
     }
 }
 

@@ -13,6 +13,7 @@ mod token_keys;
 mod turns;
 mod watchdog;
 
+use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::sync::{Arc, Barrier, OnceLock};
 
@@ -25,9 +26,11 @@ use millrace_uring::{
 };
 use tracing::{info, warn};
 
-use self::addresses::Wanted;
+use self::addresses::{AddressError, BindAddress};
 use self::cpus::{PinnedCpus, helper_threads};
-use self::directories::Directories;
+use self::directories::{Directories, DirectoryError};
+use self::keystores::ListenerTlsError;
+use self::token_keys::JwksError;
 use self::turns::ShardSlots;
 use self::watchdog::Observations;
 use crate::admin::MetricSources;
@@ -35,7 +38,6 @@ use crate::config::{AdvertisedHost, BrokerConfig, Loaded, TABLES, View};
 use crate::descriptors::Descriptors;
 use crate::logging::{self, target};
 use crate::memory::Memory;
-use crate::metrics::counters::Counters;
 use crate::setup::{BoundListener, METADATA_DIRECTORY, Setup};
 use crate::shard::{MessageBatch, Shard};
 use crate::shard_loads::ShardLoads;
@@ -55,12 +57,49 @@ pub struct Machine {
     pub cpus: usize,
 }
 
+/// The reason why a broker cannot start, or has stopped on its own.
+#[derive(Debug, thiserror::Error)]
+pub enum ServerError {
+    /// An address is invalid or unavailable.
+    #[error(transparent)]
+    Address(#[from] AddressError),
+    /// The host of a connection limit does not resolve.
+    #[error(
+        "max.connections.per.ip.overrides: cannot resolve {0}, so its limit would never \
+         apply; use an IP address or remove the entry"
+    )]
+    UnresolvedHost(String),
+    /// The settings of the object store are invalid.
+    #[error("{0}")]
+    StoreSettings(String),
+    /// The threads of the object store cannot be created.
+    #[error("cannot start the store's threads: {0}")]
+    StoreThreads(Arc<io::Error>),
+    /// The keystore or the truststore of a listener is unusable.
+    #[error(transparent)]
+    Tls(#[from] ListenerTlsError),
+    /// The keys that verify OAuth tokens are unusable.
+    #[error(transparent)]
+    Jwks(#[from] JwksError),
+    /// A log directory is unavailable.
+    #[error(transparent)]
+    Directory(#[from] DirectoryError),
+    /// A shard's thread or its I/O driver has failed.
+    #[error(transparent)]
+    Driver(io::Error),
+    /// The threads of the watchdog cannot be created.
+    #[error("cannot start the watchdog: {0}")]
+    Watchdog(io::Error),
+    /// A shard has stopped the broker for this reason.
+    #[error("{0}")]
+    Shard(String),
+}
+
 /// A broker that runs in threads of this process.
 #[derive(Debug)]
 pub struct Server {
-    shards: Shards<Result<(), String>>,
-    ready: Arc<OnceLock<Result<Bound, String>>>,
-    counters: Vec<Arc<OnceLock<Arc<Counters>>>>,
+    shards: Shards<Result<(), ServerError>>,
+    bound: Bound,
     /// The log directories stay locked while these handles are open.
     _locks: Vec<Arc<DirectoryLock>>,
     _cpus: PinnedCpus,
@@ -75,20 +114,66 @@ pub struct Bound {
 }
 
 impl Bound {
-    fn new(bound: &[(&Wanted, SocketAddr)], setup: Setup) -> Self {
-        let configured = bound.iter().filter(|(wanted, _)| wanted.shard.is_none());
+    fn new(bound: &[(&BindAddress, SocketAddr)], setup: Setup) -> Self {
+        let configured = bound.iter().filter(|(requested, _)| requested.shard.is_none());
         Self {
             addresses: configured.map(|(_, address)| *address).collect(),
             setup: Arc::new(setup),
         }
     }
 
-    /// Returns the advertised broker id, the listener name and the port of each per-shard listener.
-    pub fn shards(&self) -> Vec<(i32, &str, u16)> {
+    /// Returns each per-shard listener with the broker id that is advertised for it.
+    pub fn shard_listeners(&self) -> impl Iterator<Item = (i32, &BoundListener)> {
         let listeners = self.setup.listeners.iter();
-        listeners
-            .filter_map(|it| Some((self.setup.reported_id(it.shard?), &*it.name, it.port)))
-            .collect()
+        listeners.filter_map(|listener| Some((self.setup.reported_id(listener.shard?), listener)))
+    }
+}
+
+/// The state that the main thread prepares for the shards' threads.
+struct Launch {
+    loaded: Loaded,
+    machine: Machine,
+    addresses: Vec<BindAddress>,
+    directories: Directories,
+    memory: Arc<Memory>,
+    tls: keystores::Listeners,
+    token_keys: token_keys::Listeners,
+    store: store::Store,
+    slots: ShardSlots,
+    /// Shard 0 sets this before the barrier.
+    bound: OnceLock<Result<Bound, AddressError>>,
+    /// The main thread sets this before the barrier.
+    stop: OnceLock<StopHandle>,
+    /// No shard runs until the main thread and all shards have arrived here.
+    barrier: Barrier,
+}
+
+impl Launch {
+    /// Runs a shard on the calling thread until it stops.
+    fn run_shard(&self, id: ShardId, mut driver: Driver<MessageBatch>) -> Result<(), ServerError> {
+        if id == ShardId(0) {
+            self.bound.get_or_init(|| self.bind(&mut driver));
+        }
+        self.barrier.wait();
+        // The main thread reports a failure to bind.
+        let Some(Ok(Bound { setup, .. })) = self.bound.get() else { return Ok(()) };
+
+        self.store.attach(&mut driver)?;
+        let shard = Shard::new(id, Arc::clone(setup), self.machine.seed);
+        setup.shard_counters[usize::from(id.0)].get_or_init(|| shard.counters());
+
+        let result = self.slots.run(shard, driver);
+        if result.is_err() {
+            // The other shards cannot serve without this one and would wait for it forever.
+            self.stop.get().expect("the handle is set before the barrier").stop();
+        }
+        result
+    }
+
+    fn bind(&self, driver: &mut Driver<MessageBatch>) -> Result<Bound, AddressError> {
+        let local_addresses = addresses::bind(driver, &self.addresses)?;
+        let bound: Vec<_> = self.addresses.iter().zip(local_addresses).collect();
+        Ok(Bound::new(&bound, setup(self, &bound)))
     }
 }
 
@@ -97,111 +182,88 @@ impl Server {
     /// logs are open.
     ///
     /// Fails if an address, the I/O driver or a log directory is unavailable.
-    pub fn start(loaded: Loaded, machine: &Machine) -> Result<Self, String> {
-        let config = loaded.config.clone();
+    pub fn start(loaded: Loaded, machine: &Machine) -> Result<Self, ServerError> {
+        let config = &loaded.config;
         let shards = shard_count(config.shards, machine.cpus);
-        let wanted = addresses::wanted(&config, shards)?;
-        addresses::check(&wanted)?;
-        check_hosts(&config)?;
+        let addresses = addresses::to_bind(config, shards)?;
+        addresses::check(&addresses)?;
+        check_hosts(config)?;
         raise_open_files();
+
         let store = store::Store::open(&View::of(&loaded.statics))?;
-        let secured = Arc::new(keystores::secure(&config, sys::now().wall)?);
-        let (token_keys, keepers) = token_keys::fetch_all(&config)?;
-        let token_keys = Arc::new(token_keys);
+        let tls = keystores::open_all(config, sys::now().wall)?;
+        let (token_keys, refreshers) = token_keys::fetch_all(config)?;
         let (directories, locks) = Directories::lock(&loaded, machine)?;
         directories.probe();
+
         let cpus = PinnedCpus::claim(shards, machine.cpus);
         let memory = Arc::new(memory::budgets(&loaded, shards));
         let driver = driver_config(&loaded, shards, &cpus, &memory, &directories);
-        let ready: Arc<OnceLock<Result<Bound, String>>> = Arc::default();
-        let barrier = Arc::new(Barrier::new(usize::from(shards) + 1));
-        let counters: Vec<Arc<OnceLock<Arc<Counters>>>> =
-            (0..shards).map(|_| Arc::default()).collect();
-        let stop: Arc<OnceLock<StopHandle>> = Arc::default();
         let observations = Arc::new(Observations::new(&directories));
-        let slots = ShardSlots::new(shards, Arc::clone(&observations));
-        let (loaded, wanted) = (Arc::new(loaded), Arc::new(wanted));
+        let launch = Arc::new(Launch {
+            loaded,
+            machine: machine.clone(),
+            addresses,
+            directories,
+            memory,
+            tls,
+            token_keys,
+            store,
+            slots: ShardSlots::new(shards, Arc::clone(&observations)),
+            bound: OnceLock::new(),
+            stop: OnceLock::new(),
+            barrier: Barrier::new(usize::from(shards) + 1),
+        });
+
         let threads = start_shards(&driver, |id| {
-            let (ready, barrier) = (Arc::clone(&ready), Arc::clone(&barrier));
-            let (stop, slots) = (Arc::clone(&stop), slots.clone());
-            let counters = counters.clone();
-            let (loaded, machine, directories) =
-                (Arc::clone(&loaded), machine.clone(), directories.clone());
-            let (wanted, secured) = (Arc::clone(&wanted), Arc::clone(&secured));
-            let (token_keys, store) = (Arc::clone(&token_keys), store.clone());
-            let memory = Arc::clone(&memory);
-            move |mut driver: Driver<MessageBatch>| {
-                if id == ShardId(0) {
-                    let bound = addresses::bind(&mut driver, &wanted).map(|addresses| {
-                        let bound: Vec<_> = wanted.iter().zip(addresses).collect();
-                        let setup = setup(
-                            &loaded,
-                            &machine,
-                            &bound,
-                            directories,
-                            memory,
-                            (&secured, &token_keys),
-                        );
-                        Bound::new(&bound, Setup { shard_counters: counters.clone(), ..setup })
-                    });
-                    // This is the only place that sets the cell, so it cannot fail.
-                    let _ = ready.set(bound);
-                }
-                barrier.wait();
-                let Some(Ok(bound)) = ready.get() else { return Ok(()) };
-                store.attach(&mut driver)?;
-                let shard = Shard::new(id, Arc::clone(&bound.setup), machine.seed);
-                let _ = counters[usize::from(id.0)].set(shard.counters());
-                let ended = slots.run(shard, driver);
-                if ended.is_err() {
-                    // The other shards cannot serve without this one and would wait for it forever.
-                    stop.get().inspect(|stop| stop.stop());
-                }
-                ended
-            }
+            let launch = Arc::clone(&launch);
+            move |driver| launch.run_shard(id, driver)
         })
-        .map_err(|error| error.to_string())?;
+        .map_err(ServerError::Driver)?;
         info!(target: target::SERVER, "driver: {}", threads.report().why);
+
         // Threads started from here on inherit the blocked stop signals.
         if let Err(error) = logging::start_writer() {
             warn!(target: target::SERVER, %error, "cannot start the log writer thread; logging may block shards");
         }
-        keepers.into_iter().for_each(token_keys::Keeper::begin);
-        store.start_threads();
-        // The handle must be set before any shard runs. No other code sets it.
-        let _ = stop.set(threads.stop_handle());
-        barrier.wait();
-        let bound = ready.get().expect("shard 0 binds before the barrier").clone()?;
+        refreshers.into_iter().for_each(token_keys::Refresher::start);
+        launch.store.start_threads();
+
+        launch.stop.get_or_init(|| threads.stop_handle());
+        launch.barrier.wait();
+        let bound = launch.bound.get().expect("shard 0 binds before the barrier").clone()?;
+
         watchdog::start(&bound.setup, &threads, &locks, &observations)
-            .map_err(|error| format!("cannot start the watchdog: {error}"))?;
-        Ok(Self { shards: threads, ready, counters, _locks: locks, _cpus: cpus })
+            .map_err(ServerError::Watchdog)?;
+        Ok(Self { shards: threads, bound, _locks: locks, _cpus: cpus })
     }
 
     /// Returns the bound addresses.
-    pub fn bound(&self) -> Option<&Bound> {
-        self.ready.get().and_then(|bound| bound.as_ref().ok())
+    pub const fn bound(&self) -> &Bound {
+        &self.bound
     }
 
     /// Returns the data sources of the admin port.
     pub fn sources(&self) -> MetricSources {
+        let setup = &self.bound.setup;
         MetricSources {
-            shards: self.counters.clone(),
+            shards: setup.shard_counters.clone(),
             drivers: self.shards.counters().to_vec(),
             backend: match self.shards.report().backend {
                 Backend::Epoll => "epoll",
                 Backend::Auto | Backend::Uring => "io_uring",
             },
-            setup: self.bound().map(|it| Arc::clone(&it.setup)),
-            telemetry: self.bound().map(|it| Arc::clone(&it.setup.telemetry)).unwrap_or_default(),
+            setup: Some(Arc::clone(setup)),
+            telemetry: Arc::clone(&setup.telemetry),
             ..MetricSources::default()
         }
     }
 
     /// Waits for the broker to exit. Returns the reason as an error if the broker stopped on its
     /// own.
-    pub fn join(self) -> Result<(), String> {
-        let ended = self.shards.join().map_err(|error| error.to_string())?;
-        ended.into_iter().collect()
+    pub fn join(self) -> Result<(), ServerError> {
+        let results = self.shards.join().map_err(ServerError::Driver)?;
+        results.into_iter().collect()
     }
 }
 
@@ -212,21 +274,28 @@ fn driver_config(
     memory: &Memory,
     directories: &Directories,
 ) -> DriverConfig {
-    let (config, view) = (&loaded.config, View::of(&loaded.statics));
+    let config = &loaded.config;
+    let view = View::of(&loaded.statics);
     let defaults = DriverConfig::default();
+
     // Kafka's default of 100 KiB more than doubles the cost per byte, so the kernel chooses the
     // size unless one is configured.
     let bytes = |name: &str, configured: Option<i32>| {
         let requested = loaded.statics.get(name).and(configured);
         requested.and_then(|bytes| u32::try_from(bytes).ok())
     };
+
     // Kafka's default of 50 is too small for a burst of clients. A client that finds the queue full
     // retries only after a second.
     let backlog = match loaded.statics.get("socket.listen.backlog.size") {
         Some(_) => u16::try_from(config.connections.backlog).unwrap_or(u16::MAX),
         None => defaults.backlog,
     };
-    let buffers = memory.shard.received / defaults.receive_buffer_bytes as usize;
+
+    // A buffer ring has a power of two of entries, and at most 32,768.
+    let affordable_buffers = memory.shard.received / defaults.receive_buffer_bytes as usize;
+    let buffer_count_max = 1 << affordable_buffers.max(4).ilog2().min(15);
+
     DriverConfig {
         shards,
         backend: match view.text_not_empty("millrace.io.backend").as_deref() {
@@ -247,9 +316,7 @@ fn driver_config(
             .number("millrace.io.buffer.bytes")
             .try_into()
             .unwrap_or(defaults.receive_buffer_bytes),
-        receive_buffer_count: defaults
-            .receive_buffer_count
-            .min(1 << buffers.max(4).ilog2().min(15)),
+        receive_buffer_count: defaults.receive_buffer_count.min(buffer_count_max),
         receive_memory_bytes: memory.shard.received,
         read_pool_class_bytes: defaults
             .read_pool_class_bytes
@@ -281,6 +348,7 @@ fn raise_open_files() {
             return;
         }
     };
+
     if files < OPEN_FILES_WARN {
         warn!(
             target: target::SERVER,
@@ -288,19 +356,17 @@ fn raise_open_files() {
              connection; raise the limit (ulimit -Hn, LimitNOFILE)"
         );
     }
+
     // If this fails, the kernel grows the descriptor table later.
     let _reserved = sys::reserve_descriptors(u16::try_from(files).unwrap_or(u16::MAX));
 }
 
 /// Rejects a per-host connection limit whose host does not resolve, because the limit would
 /// silently not apply.
-fn check_hosts(config: &BrokerConfig) -> Result<(), String> {
+fn check_hosts(config: &BrokerConfig) -> Result<(), ServerError> {
     for host in config.connections.per_ip_overrides.keys() {
-        if addresses_of(host).1.is_empty() {
-            return Err(format!(
-                "max.connections.per.ip.overrides: cannot resolve {host}, so its limit would never \
-                 apply; use an IP address or remove the entry"
-            ));
+        if addresses_of(host).is_empty() {
+            return Err(ServerError::UnresolvedHost(host.clone()));
         }
     }
     Ok(())
@@ -310,10 +376,10 @@ fn check_hosts(config: &BrokerConfig) -> Result<(), String> {
 fn endpoints(
     config: &BrokerConfig,
     machine: &Machine,
-    bound: &[(&Wanted, SocketAddr)],
+    bound: &[(&BindAddress, SocketAddr)],
 ) -> Vec<Endpoint> {
-    let whole = bound.iter().filter(|(wanted, _)| wanted.shard.is_none());
-    let endpoints = whole.filter_map(|(Wanted { listener, .. }, address)| {
+    let of_node = bound.iter().filter(|(requested, _)| requested.shard.is_none());
+    let endpoints = of_node.filter_map(|(BindAddress { listener, .. }, address)| {
         let advertised = config.listeners.advertised(&listener.name)?;
         let (host, port) = advertised.address(&machine.host_name, address.port());
         Some(Endpoint {
@@ -326,42 +392,39 @@ fn endpoints(
     endpoints.collect()
 }
 
-#[expect(clippy::too_many_lines, reason = "each field takes one line")]
-fn setup(
-    loaded: &Loaded,
-    machine: &Machine,
-    bound: &[(&Wanted, SocketAddr)],
-    directories: Directories,
-    memory: Arc<Memory>,
-    (secured, token_keys): (&keystores::Listeners, &token_keys::Listeners),
-) -> Setup {
+fn setup(launch: &Launch, bound: &[(&BindAddress, SocketAddr)]) -> Setup {
+    let Launch { loaded, machine, directories, memory, tls, token_keys, .. } = launch;
     let config = &loaded.config;
     let shards = shard_count(config.shards, machine.cpus);
     let member = config.membership.as_ref().filter(|membership| membership.is_broker_only());
-    let is_controllers =
-        |it: &Endpoint| config.listeners.controller.iter().any(|own| own.name == it.name);
+    let is_controller_endpoint = |endpoint: &Endpoint| {
+        config.listeners.controller.iter().any(|own| own.name == endpoint.name)
+    };
     let (controller_endpoints, endpoints) =
-        endpoints(config, machine, bound).into_iter().partition(is_controllers);
+        endpoints(config, machine, bound).into_iter().partition(is_controller_endpoint);
+
     let view = View::of(&loaded.statics);
+    // A negative count means none, and any other negative value means unlimited.
     let count = |name| usize::try_from(view.number(name)).unwrap_or(0);
-    let time = |name| u64::try_from(view.number(name)).unwrap_or(u64::MAX);
-    let names = || bound.iter().map(|(it, _)| &it.listener.name);
+    let unsigned = |name| u64::try_from(view.number(name)).unwrap_or(u64::MAX);
+    let names = || bound.iter().map(|(requested, _)| &requested.listener.name);
+
     Setup {
         node_id: config.node_id,
         shards,
         cluster_id: loaded.cluster_id.clone(),
-        log_dirs: directories.log_dirs,
-        metadata_dir: directories.metadata_dir,
+        log_dirs: directories.log_dirs.clone(),
+        metadata_dir: directories.metadata_dir.clone(),
         metadata_dir_index: directories.metadata_dir_index,
         endpoints,
         controller_endpoints,
         listeners: bound_listeners(config, bound),
         authorizer: config.authorizer.clone(),
         delegation: config.delegation.clone(),
-        secured: names().map(|name| secured.get(name).cloned()).collect(),
-        kernel_tls_bytes: keystores::kernel_tls_bytes(config, secured),
+        secured: names().map(|name| tls.get(name).cloned()).collect(),
+        kernel_tls_bytes: keystores::kernel_tls_bytes(config, tls),
         secured_controllers: member
-            .and_then(|it| secured.get(&it.to_controllers.listener).cloned()),
+            .and_then(|member| tls.get(&member.to_controllers.listener).cloned()),
         token_keys: names().map(|name| token_keys.get(name).cloned()).collect(),
         membership: config.membership.clone(),
         controller_quorum: config.controller_quorum.clone(),
@@ -370,14 +433,14 @@ fn setup(
         replicas: config.replicas,
         inter_broker: config.listeners.inter_broker.clone(),
         rack: config.rack.clone(),
-        tier: crate::config::tier::settings(&view, shards, &memory),
+        tier: crate::config::tier::settings(&view, shards, memory),
         replication_use: Arc::default(),
         descriptors: Arc::new(Descriptors::new(sys::open_files_max(), shards)),
         shard_loads: Arc::new(ShardLoads::new(shards, ShardLoads::HANDOFF_NS)),
         restrictions: Arc::default(),
         share_sessions: Arc::default(),
         telemetry: Arc::default(),
-        shard_counters: Vec::new(),
+        shard_counters: (0..shards).map(|_| Arc::default()).collect(),
         log_levels: logging::levels(),
         tables: TABLES,
         statics: loaded.statics.clone(),
@@ -388,24 +451,29 @@ fn setup(
         delete_topics: view.flag("delete.topic.enable"),
         request_bytes_max: count("socket.request.max.bytes"),
         small_request_bytes_max: count("millrace.small.request.max.bytes"),
-        memory,
+        memory: Arc::clone(memory),
         fetch_bytes_max: u32::try_from(view.int("fetch.max.bytes")).unwrap_or(0),
         fetch_sessions_max: count("max.incremental.fetch.session.cache.slots"),
-        hosts: config.connections.per_ip_overrides.keys().map(|host| addresses_of(host)).collect(),
+        hosts: config
+            .connections
+            .per_ip_overrides
+            .keys()
+            .map(|host| (host.clone(), addresses_of(host)))
+            .collect(),
         connections_max_idle_ms: u64::try_from(config.connections.idle_ms_max).ok(),
-        retention_check_ms: time("log.retention.check.interval.ms"),
-        initial_task_delay_ms: time("log.initial.task.delay.ms"),
-        metadata_snapshot_bytes: time("metadata.log.max.record.bytes.between.snapshots"),
+        retention_check_ms: unsigned("log.retention.check.interval.ms"),
+        initial_task_delay_ms: unsigned("log.initial.task.delay.ms"),
+        metadata_snapshot_bytes: unsigned("metadata.log.max.record.bytes.between.snapshots"),
         group_snapshot_bytes: GROUP_SNAPSHOT_BYTES,
-        wal_bytes: time("millrace.wal.bytes"),
+        wal_bytes: unsigned("millrace.wal.bytes"),
         logs_awaited: LOGS_AWAITED,
         // After a crash, the log start offsets come from the shard's checkpoint.
-        checkpoint_ms: time("log.flush.start.offset.checkpoint.interval.ms")
-            .clamp(CHECKPOINT_MS.0, CHECKPOINT_MS.1),
+        checkpoint_ms: unsigned("log.flush.start.offset.checkpoint.interval.ms")
+            .clamp(CHECKPOINT_MS_MIN, CHECKPOINT_MS_MAX),
         offset_files_ms: [
-            time("log.flush.offset.checkpoint.interval.ms"),
-            time("log.flush.start.offset.checkpoint.interval.ms"),
-            time("replica.high.watermark.checkpoint.interval.ms"),
+            unsigned("log.flush.offset.checkpoint.interval.ms"),
+            unsigned("log.flush.start.offset.checkpoint.interval.ms"),
+            unsigned("replica.high.watermark.checkpoint.interval.ms"),
         ],
         stop_grace_ms: STOP_GRACE_MS,
         boot_id: machine.boot_id,
@@ -414,10 +482,14 @@ fn setup(
     }
 }
 
-fn bound_listeners(config: &BrokerConfig, bound: &[(&Wanted, SocketAddr)]) -> Vec<BoundListener> {
-    let listeners = bound.iter().map(|(Wanted { listener, shard }, address)| {
+fn bound_listeners(
+    config: &BrokerConfig,
+    bound: &[(&BindAddress, SocketAddr)],
+) -> Vec<BoundListener> {
+    let listeners = bound.iter().map(|(BindAddress { listener, shard }, address)| {
         let advertised = config.listeners.advertised(&listener.name);
-        let is_derived = advertised.is_some_and(|it| it.host == AdvertisedHost::Derived);
+        let is_derived =
+            advertised.is_some_and(|advertised| advertised.host == AdvertisedHost::Derived);
         let name = listener.name.clone();
         let security = config.listeners.security[&listener.name].clone();
         BoundListener { name, is_derived, shard: *shard, port: address.port(), security }
@@ -426,9 +498,8 @@ fn bound_listeners(config: &BrokerConfig, bound: &[(&Wanted, SocketAddr)]) -> Ve
 }
 
 /// Resolves a host name. The list is empty if resolution fails.
-fn addresses_of(host: &str) -> (String, Vec<IpAddr>) {
-    let found = (host, 0).to_socket_addrs();
-    (host.to_owned(), found.map_or_else(|_| Vec::new(), |all| all.map(|it| it.ip()).collect()))
+fn addresses_of(host: &str) -> Vec<IpAddr> {
+    (host, 0).to_socket_addrs().into_iter().flatten().map(|address| address.ip()).collect()
 }
 
 /// A limit on open files below this value causes a warning.
@@ -441,6 +512,7 @@ const GROUP_SNAPSHOT_BYTES: u64 = 4 << 20;
 const LOGS_AWAITED: usize = 64;
 /// The minimum and maximum checkpoint interval. The maximum bounds how much is read during crash
 /// recovery.
-const CHECKPOINT_MS: (u64, u64) = (100, 5_000);
+const CHECKPOINT_MS_MIN: u64 = 100;
+const CHECKPOINT_MS_MAX: u64 = 5_000;
 /// How long a shutdown waits for in-flight requests.
 const STOP_GRACE_MS: u64 = 5_000;

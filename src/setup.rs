@@ -237,7 +237,7 @@ impl Setup {
     /// Whether the node runs alone or uses `--join`. Such a cluster assigns its own votes and has only Millrace
     /// controllers.
     pub(crate) fn manages_own_quorum(&self) -> bool {
-        self.membership().is_none_or(|it| it.is_joining)
+        self.membership().is_none_or(|member| member.is_joining)
     }
 
     /// Returns the features that tell the controller that this broker can mirror, and whether it has
@@ -255,32 +255,34 @@ impl Setup {
 
     /// Returns the name of the listener that voters use to reach each other.
     pub(crate) fn quorum_listener(&self) -> &str {
-        self.membership().map_or(&self.inter_broker, |it| &it.to_controllers.listener)
+        self.membership().map_or(&self.inter_broker, |member| &member.to_controllers.listener)
     }
 
     /// Returns this node's endpoint on the quorum listener, if it is advertised.
     pub(crate) fn quorum_endpoint(&self) -> Option<&Endpoint> {
-        let mut all = self.controller_endpoints.iter().chain(&self.endpoints);
-        all.find(|it| it.name == self.quorum_listener())
+        let mut endpoints = self.controller_endpoints.iter().chain(&self.endpoints);
+        endpoints.find(|endpoint| endpoint.name == self.quorum_listener())
     }
 
     /// Returns the settings for dialing other nodes at a listener.
     pub(crate) fn peer_config(&self, listener: &str) -> Option<&PeerConfig> {
-        let to_controllers = self.membership().map(|it| &it.to_controllers);
+        let to_controllers = self.membership().map(|member| &member.to_controllers);
         let mut usual = to_controllers.into_iter().chain(self.to_brokers.as_ref());
-        usual.find(|it| it.listener == listener).or_else(|| self.discovery.listeners.get(listener))
+        usual
+            .find(|config| config.listener == listener)
+            .or_else(|| self.discovery.listeners.get(listener))
     }
 
     /// Returns the name and the TLS state of each listener that this node serves or dials with TLS.
     fn tls_listeners(&self) -> impl Iterator<Item = (&str, &secured::ListenerTls)> {
-        let own = self.listeners.iter().map(|it| it.name.as_str()).zip(&self.secured);
+        let own = self.listeners.iter().map(|listener| listener.name.as_str()).zip(&self.secured);
         let all = own.chain([(self.quorum_listener(), &self.secured_controllers)]);
         all.filter_map(|(name, tls)| Some((name, tls.as_deref()?)))
     }
 
     /// Returns the TLS state of a listener.
     pub(crate) fn listener_tls(&self, listener: &str) -> Option<&secured::ListenerTls> {
-        self.tls_listeners().find(|it| it.0 == listener).map(|it| it.1)
+        self.tls_listeners().find(|(name, _)| *name == listener).map(|(_, tls)| tls)
     }
 
     /// Returns when the certificate of each TLS listener stops being valid.
@@ -304,8 +306,8 @@ impl Setup {
 
     /// Returns the per-shard ports of a listener.
     pub fn shard_ports(&self, listener: &str) -> impl Iterator<Item = (ShardId, u16)> {
-        let same = self.listeners.iter().filter(move |it| it.name == listener);
-        same.filter_map(|it| Some((it.shard?, it.port)))
+        let same = self.listeners.iter().filter(move |bound| bound.name == listener);
+        same.filter_map(|bound| Some((bound.shard?, bound.port)))
     }
 
     /// Returns all directories of this node: the log directories, then any separate metadata log

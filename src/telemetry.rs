@@ -87,7 +87,7 @@ impl Telemetry {
         identity: Identity,
     ) -> Result<Subscription, ErrorCode> {
         let mut state = self.state();
-        let session = &mut state.visit(now, identity, false).session;
+        let session = &mut state.touch(now, identity, false).session;
         if now >= session.next_get {
             session.next_get = now.plus_ms(session.subscription.interval_ms);
             // The first push may come early, because clients add jitter to it.
@@ -95,6 +95,7 @@ impl Telemetry {
         } else if !session.must_get {
             return Err(ErrorCode::ThrottlingQuotaExceeded);
         }
+
         session.must_get = false;
         Ok(session.subscription.clone())
     }
@@ -111,19 +112,22 @@ impl Telemetry {
         if identity.instance.0 <= 1 {
             return Err(ErrorCode::InvalidRequest);
         }
+
         let mut state = self.state();
-        let Instance { session, series, .. } = state.visit(now, identity, push.terminating);
+        let Instance { session, series, .. } = state.touch(now, identity, push.terminating);
         session.must_get = false;
         if session.has_terminated {
             return Err(ErrorCode::InvalidRequest);
         }
         session.has_terminated = push.terminating;
+
         if now < session.next_push && !push.terminating {
             return Err(ErrorCode::ThrottlingQuotaExceeded);
         }
         // Clients count whole milliseconds, so a punctual push can be almost one early.
         session.next_push = now.plus_ms(session.subscription.interval_ms - 1);
         session.next_get = session.next_push;
+
         let codec = if push.subscription_id == session.subscription.id {
             Codec::from_id(push.compression_type.into())
                 .ok_or(ErrorCode::UnsupportedCompressionType)
@@ -131,18 +135,24 @@ impl Telemetry {
             Err(ErrorCode::UnknownSubscriptionId)
         };
         session.must_get = codec.is_err();
-        Ok((codec?, (!session.subscription.metrics.is_empty()).then(|| Arc::clone(series))))
+
+        let has_metrics = !session.subscription.metrics.is_empty();
+        let previous = if has_metrics { Some(Arc::clone(series)) } else { None };
+        Ok((codec?, previous))
     }
 
     /// Replaces an instance's series. Returns how many were dropped to stay within `series_max`.
     pub(crate) fn store(&self, id: Uuid, mut series: Series, series_max: usize) -> usize {
         let state = &mut *self.state();
+        // The instance may have been evicted while its push was decoded.
         let Some(instance) = state.instances.get_mut(&id) else { return series.len() };
+
         let others = state.series - instance.series.len();
         let dropped = series.len().saturating_sub(series_max.saturating_sub(others));
         for _ in 0..dropped {
             series.pop_last();
         }
+
         state.series = others + series.len();
         instance.series = Arc::new(series);
         dropped
@@ -151,7 +161,7 @@ impl Telemetry {
     /// Forgets the instances that have gone silent.
     pub(crate) fn expire(&self, now: Mono) {
         let mut state = self.state();
-        while state.expiries.first().is_some_and(|(at, _)| *at <= now) {
+        while state.expiries.first().is_some_and(|(expiry, _)| *expiry <= now) {
             state.evict();
         }
     }
@@ -159,24 +169,30 @@ impl Telemetry {
     /// Returns the latest series of each instance that has any.
     pub(crate) fn pushed(&self) -> Vec<(Arc<Identity>, Arc<Series>)> {
         let state = self.state();
-        let instances = state.instances.values().filter(|it| !it.series.is_empty());
-        instances.map(|it| (Arc::clone(&it.identity), Arc::clone(&it.series))).collect()
+        state.check_invariants();
+
+        let instances = state.instances.values().filter(|instance| !instance.series.is_empty());
+        instances
+            .map(|instance| (Arc::clone(&instance.identity), Arc::clone(&instance.series)))
+            .collect()
     }
 }
 
 impl State {
     /// Finds or creates an instance, updates its subscription and postpones its expiry.
-    fn visit(&mut self, now: Mono, identity: Identity, is_last: bool) -> &mut Instance {
+    fn touch(&mut self, now: Mono, identity: Identity, is_last: bool) -> &mut Instance {
         let id = identity.instance;
         if self.instances.len() >= INSTANCES_MAX && !self.instances.contains_key(&id) {
             self.evict();
         }
+
         let instance = self.instances.entry(id).or_insert_with(|| Instance {
             identity: Arc::new(identity),
             session: Session::default(),
             expiry: now,
             series: Arc::default(),
         });
+
         if instance.session.version != Some(self.version) {
             let subscription = self.subscriptions.of_client(&instance.identity);
             if subscription.metrics != instance.session.subscription.metrics {
@@ -185,6 +201,7 @@ impl State {
             instance.session =
                 Session { version: Some(self.version), subscription, ..Session::default() };
         }
+
         let silence_ms = if is_last { 0 } else { 3 * instance.session.subscription.interval_ms };
         self.expiries.remove(&(instance.expiry, id));
         instance.expiry = now.plus_ms(silence_ms.max(EXPIRY_MS_MIN));
@@ -194,7 +211,15 @@ impl State {
 
     fn evict(&mut self) {
         let instance = self.expiries.pop_first().and_then(|(_, id)| self.instances.remove(&id));
-        self.series -= instance.map_or(0, |it| it.series.len());
+        self.series -= instance.map_or(0, |instance| instance.series.len());
+    }
+
+    fn check_invariants(&self) {
+        debug_assert_eq!(self.expiries.len(), self.instances.len());
+        debug_assert_eq!(
+            self.series,
+            self.instances.values().map(|instance| instance.series.len()).sum::<usize>()
+        );
     }
 }
 
@@ -212,8 +237,10 @@ mod tests {
             let series = [(("a".to_owned(), Vec::new()), sample)].into();
             assert_eq!(telemetry.store(Uuid(id), series, INSTANCES_MAX), 0);
         }
+
         telemetry.expire(Mono(0).plus_ms(899_999));
         assert_eq!(telemetry.pushed().len(), INSTANCES_MAX);
+
         telemetry.expire(Mono(0).plus_ms(900_000));
         assert_eq!(telemetry.pushed().len(), 0);
         assert_eq!(telemetry.state().series, 0);

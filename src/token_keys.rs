@@ -48,11 +48,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn asks_are_heard_once_until_somebody_looks() {
+    fn pending_refresh_requests_are_coalesced() {
         let (keys, requests) = TokenKeys::new(Keys::default());
         for _ in 0..3 {
             keys.request();
         }
+
         assert_eq!((requests.try_recv(), requests.try_recv().is_err()), (Ok(()), true));
         drop(keys);
         assert!(requests.recv().is_err(), "it ends with the keys");

@@ -4,31 +4,41 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::sync::Arc;
 
-use super::metrics::{COUNTER, Family, GAUGE, Label, head};
+use super::metrics::{COUNTER, Family, GAUGE, Label, write_header};
 use crate::telemetry::series::{OWN_LABELS, Series, format_number};
 use crate::telemetry::subscriptions::Identity;
 
 /// Appends the series of all clients, grouped by name.
-pub(super) fn text(out: &mut String, clients: &[(Arc<Identity>, Arc<Series>)]) {
+pub(super) fn write(out: &mut String, clients: &[(Arc<Identity>, Arc<Series>)]) {
     let mut families: BTreeMap<&str, Vec<_>> = BTreeMap::new();
     for (identity, series) in clients {
         for ((name, labels), sample) in series.iter() {
             families.entry(name).or_default().push((identity, labels, sample));
         }
     }
-    for (name, all) in families {
-        let kind = if all.iter().all(|(.., it)| it.is_counter) { COUNTER } else { GAUGE };
-        head(out, &Family::new(name, kind, "A metric that clients have pushed."));
-        for (identity, labels, sample) in all {
-            let [client_id, instance, software, ..] = &identity.fields;
-            let own = OWN_LABELS.into_iter().zip([client_id, instance, software, &identity.user]);
+
+    for (name, samples) in families {
+        let is_counter = samples.iter().all(|(.., sample)| sample.is_counter);
+        let kind = if is_counter { COUNTER } else { GAUGE };
+        write_header(out, &Family::new(name, kind, "A metric that clients have pushed."));
+
+        for (identity, labels, sample) in samples {
             out.push_str(name);
-            for (at, (key, value)) in own.chain(labels.iter().map(|it| (&*it.0, &it.1))).enumerate()
-            {
-                let _ =
-                    write!(out, "{}{key}=\"{}\"", if at == 0 { '{' } else { ',' }, Label(value));
-            }
-            let _ = writeln!(out, "}} {}", format_number(sample.value));
+            write_labels(out, identity, labels);
+            let _ = writeln!(out, " {}", format_number(sample.value));
         }
     }
+}
+
+/// Appends, in braces, the labels that identify the client and then those that it has pushed.
+fn write_labels(out: &mut String, identity: &Identity, pushed: &[(String, String)]) {
+    let [client_id, instance, software, ..] = &identity.fields;
+    let own = OWN_LABELS.into_iter().zip([client_id, instance, software, &identity.user]);
+    let pushed = pushed.iter().map(|(key, value)| (key.as_str(), value));
+
+    for (index, (key, value)) in own.chain(pushed).enumerate() {
+        let separator = if index == 0 { '{' } else { ',' };
+        let _ = write!(out, "{separator}{key}=\"{}\"", Label(value));
+    }
+    out.push('}');
 }

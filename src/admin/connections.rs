@@ -107,6 +107,7 @@ impl Connections {
                 // Without a descriptor, the call fails even if no connection is waiting.
                 Err(_) if attempt > 0 => return,
                 Err(_) => {
+                    // The process may have run out of descriptors, so one is freed for a second attempt.
                     if self.spare.take().is_none() {
                         self.close_oldest(&overloaded());
                     }
@@ -121,7 +122,8 @@ impl Connections {
                     if !std::mem::replace(&mut self.has_failed, true) {
                         warn!(target: target::ADMIN, %error, "cannot accept a connection on the admin port");
                     }
-                    return thread::sleep(ACCEPT_RETRY);
+                    thread::sleep(ACCEPT_RETRY);
+                    return;
                 }
             }
         }

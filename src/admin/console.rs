@@ -35,17 +35,19 @@ pub(super) fn reply(path: &str, query: &str, sources: &MetricSources) -> Reply {
         _ => return Reply::not_found(),
     };
     let Some(setup) = &sources.setup else { return Reply::not_found() };
+
     let snapshot = {
         let mut latest = sources.console.0.lock().unwrap_or_else(PoisonError::into_inner);
-        latest.take_if(|(at, _)| at.elapsed() >= REUSE);
+        latest.take_if(|(taken_at, _)| taken_at.elapsed() >= REUSE);
         let (_, snapshot) = latest.get_or_insert_with(|| {
             let snapshot = Snapshot::take(setup, sources.view(), &sources.peers);
             (Instant::now(), Arc::new(snapshot))
         });
         Arc::clone(snapshot)
     };
+
     match Query::parse(query).and_then(|query| render(&snapshot, &query)) {
         Ok(value) => Reply::json(format!("{}\n", printable_json(value.to_string()))),
-        Err(why) => Reply::bad_request(format!("{why}\n")),
+        Err(error) => Reply::bad_request(format!("{error}\n")),
     }
 }

@@ -5,15 +5,17 @@
 use std::fmt::Write;
 use std::sync::Arc;
 
-use super::metrics::{Family, GAUGE, Label, head};
+use millrace_coordinator::GroupReport;
+
+use super::metrics::{Family, GAUGE, Label, write_header};
 use crate::metrics::group_lag::{GroupLag, GroupLags};
 
 /// Returns the group metrics with their label names.
-pub(super) fn group_families() -> Vec<(Family, &'static str)> {
+pub(super) fn group_families() -> [(Family, &'static str); 5] {
     let family = |name: &str, labels, help| {
         (Family::new(&format!("millrace_consumer_group_{name}"), GAUGE, help), labels)
     };
-    vec![
+    [
         family(
             "lag",
             "group, topic, partition",
@@ -35,38 +37,49 @@ pub(super) fn group_families() -> Vec<(Family, &'static str)> {
 }
 
 /// Appends all group metrics to `out`.
-pub(super) fn text(out: &mut String, published: &[Arc<GroupLags>]) {
+pub(super) fn write(out: &mut String, published: &[Arc<GroupLags>]) {
     let groups = || published.iter().flat_map(|lags| &lags.groups);
-    for (index, (family, _)) in group_families().iter().enumerate() {
-        head(out, family);
-        let name = family.name.as_str();
-        match index {
-            0 => groups().for_each(|it| partitions(out, name, it, |at| it.lags[at])),
-            1 => groups()
-                .for_each(|it| partitions(out, name, it, |at| Some(it.report.offsets[at].2))),
-            2 => groups().for_each(|group| {
-                let group = &group.report;
-                let (label, members) = (Label(&group.name), group.members);
-                let _ = writeln!(out, "{name}{{group=\"{label}\"}} {members}");
-            }),
-            3 => groups().for_each(|group| {
-                let group = &group.report;
-                let (label, state) = (Label(&group.name), group.state);
-                let _ = writeln!(out, "{name}{{group=\"{label}\",state=\"{state}\"}} 1");
-            }),
-            _ => {
-                let left_out: usize = published.iter().map(|lags| lags.left_out).sum();
-                let _ = writeln!(out, "{name} {left_out}");
-            }
-        }
+    let [lag, committed, members, state, omitted] = group_families().map(|(family, _)| family);
+
+    write_header(out, &lag);
+    for GroupLag { report, lags } in groups() {
+        write_partitions(out, &lag.name, report, lags.iter().copied());
     }
+
+    write_header(out, &committed);
+    for GroupLag { report, .. } in groups() {
+        let offsets = report.offsets.iter().map(|(_, _, offset)| Some(*offset));
+        write_partitions(out, &committed.name, report, offsets);
+    }
+
+    write_header(out, &members);
+    for GroupLag { report, .. } in groups() {
+        let group = Label(&report.name);
+        let _ = writeln!(out, "{}{{group=\"{group}\"}} {}", members.name, report.members);
+    }
+
+    write_header(out, &state);
+    for GroupLag { report, .. } in groups() {
+        let group = Label(&report.name);
+        let _ = writeln!(out, "{}{{group=\"{group}\",state=\"{}\"}} 1", state.name, report.state);
+    }
+
+    write_header(out, &omitted);
+    let omitted_count: usize = published.iter().map(|lags| lags.left_out).sum();
+    let _ = writeln!(out, "{} {omitted_count}", omitted.name);
 }
 
-/// Appends a sample for each of a group's committed offsets whose position has a value.
-fn partitions(out: &mut String, name: &str, group: &GroupLag, of: impl Fn(usize) -> Option<i64>) {
-    let label = Label(&group.report.name);
-    for (at, (topic, index, _)) in group.report.offsets.iter().enumerate() {
-        let (topic, Some(value)) = (Label(topic), of(at)) else { continue };
+/// Appends a sample for each known value. `values` has an entry for each of the group's offsets.
+fn write_partitions(
+    out: &mut String,
+    name: &str,
+    group: &GroupReport,
+    values: impl Iterator<Item = Option<i64>>,
+) {
+    let label = Label(&group.name);
+    for ((topic, index, _), value) in group.offsets.iter().zip(values) {
+        let Some(value) = value else { continue };
+        let topic = Label(topic);
         let _ = writeln!(
             out,
             "{name}{{group=\"{label}\",topic=\"{topic}\",partition=\"{index}\"}} {value}"
@@ -77,10 +90,9 @@ fn partitions(out: &mut String, name: &str, group: &GroupLag, of: impl Fn(usize)
 #[cfg(test)]
 mod tests {
     use super::*;
-    use millrace_coordinator::GroupReport;
 
     #[test]
-    fn a_partition_that_is_gone_has_an_offset_and_no_lag() {
+    fn deleted_partition_has_an_offset_but_no_lag() {
         let report = GroupReport {
             name: Arc::from("a\"b\\c\n"),
             state: "Stable",
@@ -89,8 +101,10 @@ mod tests {
         };
         let group = GroupLag { report, lags: vec![Some(4), None] };
         let lags = GroupLags { groups: vec![group], left_out: 9 };
+
         let mut out = String::new();
-        text(&mut out, &[Arc::new(lags)]);
+        write(&mut out, &[Arc::new(lags)]);
+
         let samples: Vec<&str> = out.lines().filter(|line| !line.starts_with('#')).collect();
         let group = r#"group="a\"b\\c\n""#;
         assert_eq!(

@@ -10,7 +10,7 @@ use super::connections::{Connections, Responder};
 use super::http::Reply;
 use super::{Admin, MetricSources};
 
-/// How often a node that waits for its cluster looks for requests.
+/// How often a node that waits for its cluster checks for requests.
 const POLL: Duration = Duration::from_millis(20);
 
 impl Admin {
@@ -21,6 +21,7 @@ impl Admin {
         let responder: Responder = Arc::new(reply_while_waiting);
 
         thread::scope(|scope| {
+            // The sender is dropped when `wait` returns, which ends the thread.
             let (_waiting, ended) = mpsc::channel::<()>();
             let serve = move || {
                 while ended.recv_timeout(POLL) == Err(RecvTimeoutError::Timeout) {
@@ -45,12 +46,12 @@ pub(super) fn alive() -> Reply {
     Reply::text("alive\n".to_owned())
 }
 
-fn not_ready(why: &str) -> Reply {
-    Reply::unavailable(format!("not ready: {why}\n"))
+fn not_ready(reason: &str) -> Reply {
+    Reply::unavailable(format!("not ready: {reason}\n"))
 }
 
 /// Returns why the node has given up its work, if it has.
-fn sickness(sources: &MetricSources) -> Option<&'static str> {
+fn stall_reason(sources: &MetricSources) -> Option<&'static str> {
     if sources.sum(|shard| shard.log_dirs_stalled.get()) > 0 {
         Some("a disk is stalled")
     } else if sources.sum(|shard| shard.shards_stalled.get()) > 0 {
@@ -64,8 +65,8 @@ fn sickness(sources: &MetricSources) -> Option<&'static str> {
 
 /// Responds to `/readyz`, `/caughtup` or `/insync`.
 pub(super) fn readiness(path: &str, sources: &MetricSources) -> Reply {
-    if let Some(why) = sickness(sources) {
-        return not_ready(why);
+    if let Some(reason) = stall_reason(sources) {
+        return not_ready(reason);
     }
 
     if sources.sum(|shard| shard.tier_replaced.get()) > 0 {
@@ -74,23 +75,26 @@ pub(super) fn readiness(path: &str, sources: &MetricSources) -> Reply {
         );
     }
 
-    let (serving, all) = (sources.serving_count(), sources.shards.len());
-    let offline = sources.sum(|it| it.partitions_offline.get());
-    let behind = offline + sources.sum(|it| it.replicas_out_of_sync.get());
+    let serving = sources.serving_count();
+    let shard_count = sources.shards.len();
+    let offline = sources.sum(|shard| shard.partitions_offline.get());
+    let lagging = offline + sources.sum(|shard| shard.replicas_out_of_sync.get());
     let blocker = match path {
-        _ if serving < all => Some(format!("{serving} of {all} shards serve")),
-        "/caughtup" if sources.sum(|it| it.caught_up.get()) == 0 => {
-            Some(format!("this node is catching up; {behind} of its replicas are not in sync"))
+        _ if serving < shard_count => Some(format!("{serving} of {shard_count} shards serve")),
+        "/caughtup" if sources.sum(|shard| shard.caught_up.get()) == 0 => {
+            Some(format!("this node is catching up; {lagging} of its replicas are not in sync"))
         }
-        "/insync" if behind > 0 => Some(format!("{behind} replicas on this node are not in sync")),
+        "/insync" if lagging > 0 => {
+            Some(format!("{lagging} replicas on this node are not in sync"))
+        }
         "/insync" => {
-            let first = sources.shards.first().and_then(|it| it.get());
-            first.and_then(|it| (*it.restart_blocker.read()).clone())
+            sources.counters_of_shard_0().and_then(|shard| (*shard.restart_blocker.read()).clone())
         }
         _ => None,
     };
+
     match blocker {
-        Some(why) => not_ready(&why),
+        Some(reason) => not_ready(&reason),
         None if offline == 0 => Reply::text("ready\n".to_owned()),
         None => Reply::text(format!(
             "ready\n{offline} partitions offline: a log directory is missing\n"

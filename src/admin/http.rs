@@ -42,25 +42,32 @@ impl Head {
         let mut request = httparse::Request::new(&mut fields);
         match request.parse(bytes) {
             Ok(httparse::Status::Partial) => Self::Partial,
-            Ok(httparse::Status::Complete(_)) => {
-                let target = request.path.and_then(|it| it.split('#').next()).unwrap_or_default();
-                let path = target.split('?').next().unwrap_or_default();
-                // At `/`, a browser gets the admin page and other clients get a list of paths.
-                let wants_page = path == "/" && request.headers.iter().any(is_browsers);
-                let target = if wants_page { "/page" } else { target }.to_owned();
-                let is_shown = |password| {
-                    request.headers.iter().filter_map(shown_password).any(|it| &it == password)
-                };
-                let is_unfenced = HEALTH_CHECKS.contains(&path) || password.is_none_or(is_shown);
-                match request.method {
-                    _ if !is_unfenced => Self::Unauthorized,
-                    Some("GET") => Self::Get(target),
-                    Some("HEAD") => Self::Bodyless(target),
-                    _ => Self::Method,
-                }
-            }
+            Ok(httparse::Status::Complete(_)) => Self::of_complete(&request, password),
             Err(httparse::Error::TooManyHeaders) => Self::TooLarge,
             Err(_) => Self::Malformed,
+        }
+    }
+
+    fn of_complete(request: &httparse::Request<'_, '_>, password: Option<&Secret>) -> Self {
+        let target = request.path.and_then(|path| path.split('#').next()).unwrap_or_default();
+        let path = target.split('?').next().unwrap_or_default();
+
+        if let Some(password) = password
+            && !HEALTH_CHECKS.contains(&path)
+        {
+            let mut presented = request.headers.iter().filter_map(presented_password);
+            if !presented.any(|candidate| &candidate == password) {
+                return Self::Unauthorized;
+            }
+        }
+
+        // At `/`, a browser gets the admin page and other clients get a list of paths.
+        let wants_page = path == "/" && request.headers.iter().any(accepts_html);
+        let target = if wants_page { "/page" } else { target };
+        match request.method {
+            Some("GET") => Self::Get(target.to_owned()),
+            Some("HEAD") => Self::Bodyless(target.to_owned()),
+            _ => Self::Method,
         }
     }
 
@@ -87,20 +94,24 @@ impl Head {
 }
 
 /// Extracts the password from a header field, if it has one. Sources: RFC 7617, RFC 6750.
-fn shown_password(field: &httparse::Header<'_>) -> Option<Secret> {
-    let value = field.name.eq_ignore_ascii_case("authorization").then_some(field.value)?;
-    let (scheme, rest) = str::from_utf8(value).ok()?.split_once(' ')?;
+fn presented_password(field: &httparse::Header<'_>) -> Option<Secret> {
+    if !field.name.eq_ignore_ascii_case("authorization") {
+        return None;
+    }
+
+    let (scheme, rest) = str::from_utf8(field.value).ok()?.split_once(' ')?;
     match scheme.to_ascii_lowercase().as_str() {
         "bearer" => Some(Secret::new(rest.trim())),
         "basic" => {
             let pair = String::from_utf8(STANDARD.decode(rest.trim()).ok()?).ok()?;
-            Some(Secret::new(pair.split_once(':')?.1))
+            let (_user, password) = pair.split_once(':')?;
+            Some(Secret::new(password))
         }
         _ => None,
     }
 }
 
-fn is_browsers(field: &httparse::Header<'_>) -> bool {
+fn accepts_html(field: &httparse::Header<'_>) -> bool {
     field.name.eq_ignore_ascii_case("accept") && field.value.starts_with(b"text/html")
 }
 
@@ -173,6 +184,7 @@ impl Reply {
             "405" => "Allow: GET, HEAD\r\n",
             _ => "",
         };
+
         format!(
             "HTTP/1.1 {status}\r\nContent-Type: {content_type}\r\nContent-Length: {}\r\n\
              Cache-Control: no-store\r\nX-Content-Type-Options: nosniff\r\n\
@@ -193,34 +205,38 @@ mod tests {
     }
 
     #[test]
-    fn a_get_is_whole_only_with_its_empty_line() {
+    fn request_is_partial_until_its_empty_line() {
         let request = b"GET /metrics?x=1 HTTP/1.1\r\nHost: a\r\n\r\n";
         for length in 0..request.len() {
             assert_eq!(read(&request[..length]), Head::Partial, "{length} bytes");
         }
         assert_eq!(read(request), Head::Get("/metrics?x=1".to_owned()));
+
         let browser = b"GET / HTTP/1.1\r\naccept: text/html,*/*;q=0.8\r\n\r\n";
         assert_eq!(read(browser), Head::Get("/page".to_owned()));
         assert_eq!(read(b"GET / HTTP/1.1\r\naccept: */*\r\n\r\n"), Head::Get("/".to_owned()));
     }
 
     #[test]
-    fn a_head_is_answered_with_the_length_of_a_body_that_does_not_come() {
+    fn head_response_has_a_length_but_no_body() {
         let head = read(b"HEAD /healthz HTTP/1.1\r\n\r\n");
         assert_eq!(head.path(), Ok("/healthz"));
+
         let reply = Reply::text("alive\n".to_owned()).without_body().bytes();
         let reply = String::from_utf8_lossy(&reply).into_owned();
         assert!(reply.contains("\r\nContent-Length: 6\r\n") && reply.ends_with("\r\n\r\n"));
     }
 
     #[test]
-    fn what_is_neither_is_told_so() {
+    fn other_methods_and_malformed_requests_are_rejected() {
         assert_eq!(read(b"POST / HTTP/1.1\r\n\r\n"), Head::Method);
         assert_eq!(read(b"\x16\x03\x01\x02\x00\x01"), Head::Malformed);
         assert_eq!(read(b"GET / HTTP/9.9\r\n\r\n"), Head::Malformed);
+
         let fields = "a: b\r\n".repeat(FIELDS_MAX + 1);
         let request = format!("GET / HTTP/1.1\r\n{fields}\r\n");
         assert_eq!(read(request.as_bytes()), Head::TooLarge);
+
         let reply = Head::Method.path().expect_err("no path");
         assert!(String::from_utf8_lossy(&reply.bytes()).contains("\r\nAllow: GET, HEAD\r\n"));
     }

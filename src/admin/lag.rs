@@ -27,34 +27,41 @@ impl Remote {
         index: i32,
     ) -> Option<Self> {
         let topic = image.topic(topic)?;
-        let it = topic.partition(index)?;
-        let is_remote = it.leader != BrokerId::NONE && !it.isr.contains(&coordinator);
-        is_remote.then_some(Self { leader: it.leader, topic: topic.id, index })
+        let partition = topic.partition(index)?;
+        let is_remote = partition.leader != BrokerId::NONE && !partition.isr.contains(&coordinator);
+        is_remote.then_some(Self { leader: partition.leader, topic: topic.id, index })
     }
 
     pub(super) fn lag(&self, reports: &Reports, committed: i64) -> Option<i64> {
-        let it = replica(reports, self.leader, self.topic, self.index)?;
-        Some(lag(&(it.log_start..it.high_watermark), committed))
+        let report = replica(reports, self.leader, self.topic, self.index)?;
+        Some(lag(&(report.log_start..report.high_watermark), committed))
     }
 }
 
 /// Returns the lag of the groups that this node coordinates.
 pub(super) fn of_own_groups(sources: &MetricSources) -> Vec<Arc<GroupLags>> {
-    let mut all: Vec<_> = sources.counters().iter().map(|it| it.group_lags.read()).collect();
-    let (Some(setup), view) = (&sources.setup, sources.view()) else { return all };
+    let mut shard_lags: Vec<_> =
+        sources.counters().iter().map(|shard| shard.group_lags.read()).collect();
+    let Some(setup) = &sources.setup else { return shard_lags };
+
+    let view = sources.view();
     let remote =
         |topic: &str, index| Remote::find(&view.image, BrokerId(setup.node_id), topic, index);
-    let offsets = all.iter().flat_map(|it| &it.groups).flat_map(|it| &it.report.offsets);
+    let offsets =
+        shard_lags.iter().flat_map(|lags| &lags.groups).flat_map(|group| &group.report.offsets);
     let leaders: BTreeSet<_> =
         offsets.filter_map(|(topic, index, _)| Some(remote(topic, *index)?.leader)).collect();
     if leaders.is_empty() {
-        return all;
+        return shard_lags;
     }
+
     let reports = sources.peers.reports(setup, &view, &leaders);
-    for group in all.iter_mut().flat_map(|it| &mut Arc::make_mut(it).groups) {
+    for group in shard_lags.iter_mut().flat_map(|lags| &mut Arc::make_mut(lags).groups) {
         for ((topic, index, offset), lag) in group.report.offsets.iter().zip(&mut group.lags) {
-            *lag = remote(topic, *index).map_or(*lag, |it| it.lag(&reports, *offset));
+            if let Some(partition) = remote(topic, *index) {
+                *lag = partition.lag(&reports, *offset);
+            }
         }
     }
-    all
+    shard_lags
 }

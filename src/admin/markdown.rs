@@ -68,11 +68,13 @@ fn metrics_md() -> String {
     table(&mut out, "Backpressure and memory", &overload_families());
     let replacements = DEPRECATED.map(|(_, name, help)| Family::new(name, COUNTER, help));
     table(&mut out, "Replacements for deprecated names", &replacements);
+
     out.push_str(
         "\n## Quorum, disks, certificates and topics\n\nThe figures of topics are updated every 5 s, \
          for at most `millrace.topic.metrics.max` topics.\n\n",
     );
     with_labels(&mut out, &resource_families());
+
     out.push_str("\n## Latency\n\n");
     let Family { name, kind, help } = latency_family();
     let _ = writeln!(out, "`{name}` ({kind}, label `api`): {help}");
@@ -80,6 +82,7 @@ fn metrics_md() -> String {
         "Its buckets are powers of two from 1 µs (`le=\"0.000001\"`) to about 67 s. The APIs are \
          those that this\nbroker handles, by Kafka's names.\n",
     );
+
     let Family { name, kind, help } = stage_family();
     let _ = writeln!(out, "\n`{name}` ({kind}, label `stage`): {help}");
     out.push_str(
@@ -88,14 +91,17 @@ fn metrics_md() -> String {
          `append` without a slow `sync`\npoints to the disk or the CPU. A slow `send` means that the \
          client does not read its responses.\n",
     );
+
     out.push_str(
         "\n## Consumer groups\n\nThe shards that coordinate the groups compute these every \
          `millrace.group.metrics.interval.ms`, for the\nfirst `millrace.group.metrics.max` groups and \
          partitions by name.\n\n",
     );
     with_labels(&mut out, &group_families());
+
     out.push_str(QUOTAS);
     with_labels(&mut out, &quota_families());
+
     table(&mut out, "Driver", &driver_families());
     table(&mut out, "Process", &process_families());
     out
@@ -116,13 +122,14 @@ fn table(out: &mut String, title: &str, families: &[Family]) {
 }
 
 #[test]
-fn metrics_md_is_what_the_code_says() {
+fn metrics_md_is_up_to_date() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/METRICS.md");
-    let wanted = metrics_md();
+    let expected = metrics_md();
     #[expect(clippy::disallowed_methods, reason = "the test regenerates its file on request")]
     if std::env::var("BLESS").is_ok() {
-        std::fs::write(path, &wanted).expect("docs/METRICS.md can be written");
+        std::fs::write(path, &expected).expect("docs/METRICS.md can be written");
     }
-    let found = std::fs::read_to_string(path).unwrap_or_default();
-    assert!(found == wanted, "docs/METRICS.md is out of date; regenerate it with BLESS=1");
+
+    let actual = std::fs::read_to_string(path).unwrap_or_default();
+    assert!(actual == expected, "docs/METRICS.md is out of date; regenerate it with BLESS=1");
 }

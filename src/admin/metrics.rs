@@ -5,7 +5,7 @@ use std::fmt::Write;
 use millrace_uring::CounterValues;
 
 use super::MetricSources;
-use super::process::ProcessFacts;
+use super::process::ProcessUsage;
 use crate::metrics::counters::{Counters, Kind, LATENCY_BUCKETS, Latency, STAGES, UNBOUNDED};
 use crate::shard::api::table::HANDLED;
 
@@ -126,102 +126,118 @@ pub(super) const DEPRECATED: [(&str, &str, &str); 2] = [
 pub(super) fn text(sources: &MetricSources, query: &str) -> String {
     let shards = sources.counters();
     let mut out = String::with_capacity(64 << 10);
-    let mut sums = [0_u64; Counters::DESCRIBED.len()];
-    for shard in &shards {
-        let described = Counters::DESCRIBED.iter().map(|described| described.kind);
-        for ((sum, value), kind) in sums.iter_mut().zip(shard.values()).zip(described) {
-            *sum = match kind {
-                Kind::Gauge if *sum == UNBOUNDED || value == UNBOUNDED => UNBOUNDED,
-                Kind::Counter | Kind::Gauge => sum.wrapping_add(value),
-                Kind::Max => (*sum).max(value),
-            };
-        }
-    }
-    for (family, sum) in broker_families().iter().zip(sums) {
-        if let Some((_, name, help)) = DEPRECATED.iter().find(|it| it.0 == family.name) {
-            sample(
-                &mut out,
-                &Family::new(name, COUNTER, help),
-                "",
-                &seconds(sum.saturating_mul(1000)),
-            );
-            if query.split('&').any(|it| it == "deprecated=false") {
-                continue;
-            }
-        }
-        let value = if sum == UNBOUNDED { "+Inf".to_owned() } else { sum.to_string() };
-        sample(&mut out, family, "", &value);
-    }
-    latencies(&mut out, &shards);
-    stages(&mut out, &shards);
-    super::overload::text(&mut out, sources);
-    super::resources::text(&mut out, sources);
-    super::groups::text(&mut out, &super::lag::of_own_groups(sources));
-    super::quotas::text(&mut out, &shards);
-    let values = sources.drivers.iter().map(|counters| counters.values());
-    let driver = values.fold(CounterValues::default(), |sum, one| sum.plus(&one));
-    let numbers = driver.iter().map(|(_, value)| value).chain([driver.syscalls()]);
-    for (family, value) in driver_families().iter().zip(numbers) {
-        sample(&mut out, family, "", &value.to_string());
-    }
+
+    let omits_deprecated = query.split('&').any(|parameter| parameter == "deprecated=false");
+    write_broker_metrics(&mut out, &shards, omits_deprecated);
+    write_api_latencies(&mut out, &shards);
+    write_stage_latencies(&mut out, &shards);
+    super::overload::write(&mut out, sources);
+    super::resources::write(&mut out, sources);
+    super::groups::write(&mut out, &super::lag::of_own_groups(sources));
+    super::quotas::write(&mut out, &shards);
+    write_driver_metrics(&mut out, sources);
     for (family, (labels, value)) in process_families().iter().zip(process_values(sources)) {
-        sample(&mut out, family, &labels, &value);
+        write_sample(&mut out, family, &labels, &value);
     }
-    super::clients::text(&mut out, &sources.telemetry.pushed());
+    super::clients::write(&mut out, &sources.telemetry.pushed());
     out
 }
 
+fn write_broker_metrics(out: &mut String, shards: &[&Counters], omits_deprecated: bool) {
+    for (family, total) in broker_families().iter().zip(aggregate(shards)) {
+        let replacement = DEPRECATED.iter().find(|(deprecated, ..)| *deprecated == family.name);
+        if let Some((_, name, help)) = replacement {
+            let total_us = total.saturating_mul(1000);
+            write_sample(out, &Family::new(name, COUNTER, help), "", &seconds(total_us));
+            if omits_deprecated {
+                continue;
+            }
+        }
+
+        let value = if total == UNBOUNDED { "+Inf".to_owned() } else { total.to_string() };
+        write_sample(out, family, "", &value);
+    }
+}
+
+/// Combines each counter over the shards, in the order of [`Counters::DESCRIBED`].
+fn aggregate(shards: &[&Counters]) -> [u64; Counters::DESCRIBED.len()] {
+    let mut totals = [0_u64; Counters::DESCRIBED.len()];
+    for shard in shards {
+        for (index, value) in shard.values().into_iter().enumerate() {
+            let total = totals[index];
+            totals[index] = match Counters::DESCRIBED[index].kind {
+                Kind::Gauge if total == UNBOUNDED || value == UNBOUNDED => UNBOUNDED,
+                Kind::Counter | Kind::Gauge => total.wrapping_add(value),
+                Kind::Max => total.max(value),
+            };
+        }
+    }
+    totals
+}
+
+fn write_driver_metrics(out: &mut String, sources: &MetricSources) {
+    let per_driver = sources.drivers.iter().map(|counters| counters.values());
+    let totals = per_driver.fold(CounterValues::default(), |sum, values| sum.plus(&values));
+
+    let values = totals.iter().map(|(_, value)| value).chain([totals.syscalls()]);
+    for (family, value) in driver_families().iter().zip(values) {
+        write_sample(out, family, "", &value.to_string());
+    }
+}
+
+/// Returns the labels and the value of each of [`process_families`].
 fn process_values(sources: &MetricSources) -> Vec<(String, String)> {
-    let facts = ProcessFacts::read();
+    let usage = ProcessUsage::read();
     let build =
         format!("{{version=\"{}\",io_backend=\"{}\"}}", env!("CARGO_PKG_VERSION"), sources.backend);
     let plain = |value: String| (String::new(), value);
+
     vec![
         plain(sources.shards.len().to_string()),
         (build, "1".to_owned()),
         plain(crate::logging::lines_dropped().to_string()),
         plain(crate::logging::lines_suppressed().to_string()),
-        plain(seconds(facts.cpu_us)),
-        plain(facts.resident_bytes.to_string()),
-        plain(facts.virtual_bytes.to_string()),
-        plain(facts.open_fds.to_string()),
-        plain(facts.threads.to_string()),
-        plain(seconds(facts.start_us)),
+        plain(seconds(usage.cpu_us)),
+        plain(usage.resident_bytes.to_string()),
+        plain(usage.virtual_bytes.to_string()),
+        plain(usage.open_fds.to_string()),
+        plain(usage.threads.to_string()),
+        plain(seconds(usage.start_us)),
     ]
 }
 
 // Writing to a `String` cannot fail, so the results are ignored here and below.
-pub(super) fn head(out: &mut String, family: &Family) {
+pub(super) fn write_header(out: &mut String, family: &Family) {
     let Family { name, kind, help } = family;
     let _ = writeln!(out, "# HELP {name} {}", help.replace('\\', "\\\\"));
     let _ = writeln!(out, "# TYPE {name} {kind}");
 }
 
-fn sample(out: &mut String, family: &Family, labels: &str, value: &str) {
-    head(out, family);
+fn write_sample(out: &mut String, family: &Family, labels: &str, value: &str) {
+    write_header(out, family);
     let _ = writeln!(out, "{}{labels} {value}", family.name);
 }
 
-fn latencies(out: &mut String, shards: &[&Counters]) {
+fn write_api_latencies(out: &mut String, shards: &[&Counters]) {
     let family = latency_family();
-    head(out, &family);
+    write_header(out, &family);
     for key in HANDLED {
-        let all = shards.iter().map(|shard| shard.api(*key));
-        histogram(out, &family.name, &format!("api=\"{}\"", key.name()), all);
+        let per_shard = shards.iter().map(|shard| shard.api(*key));
+        write_histogram(out, &family.name, &format!("api=\"{}\"", key.name()), per_shard);
     }
 }
 
-fn stages(out: &mut String, shards: &[&Counters]) {
+fn write_stage_latencies(out: &mut String, shards: &[&Counters]) {
     let family = stage_family();
-    head(out, &family);
+    write_header(out, &family);
     for stage in STAGES {
-        let all = shards.iter().map(|shard| shard.stage(stage));
-        histogram(out, &family.name, &format!("stage=\"{}\"", stage.name()), all);
+        let per_shard = shards.iter().map(|shard| shard.stage(stage));
+        write_histogram(out, &family.name, &format!("stage=\"{}\"", stage.name()), per_shard);
     }
 }
 
 /// Appends one histogram, summed over the shards.
-fn histogram<'a>(
+fn write_histogram<'a>(
     out: &mut String,
     name: &str,
     label: &str,
@@ -230,19 +246,20 @@ fn histogram<'a>(
     let mut counts = [0_u64; LATENCY_BUCKETS];
     let mut sum_ns = 0_u64;
     for latency in latencies {
-        for (count, more) in counts.iter_mut().zip(latency.counts()) {
-            *count += more;
+        for (count, shard_count) in counts.iter_mut().zip(latency.counts()) {
+            *count += shard_count;
         }
         sum_ns = sum_ns.wrapping_add(latency.sum_ns());
     }
-    let mut below = 0;
+
+    let mut cumulative = 0;
     for (power, count) in counts.iter().enumerate() {
-        below += count;
+        cumulative += count;
         let le = if power + 1 < counts.len() { seconds(1 << power) } else { "+Inf".to_owned() };
-        let _ = writeln!(out, "{name}_bucket{{{label},le=\"{le}\"}} {below}");
+        let _ = writeln!(out, "{name}_bucket{{{label},le=\"{le}\"}} {cumulative}");
     }
     let _ = writeln!(out, "{name}_sum{{{label}}} {}", seconds(sum_ns / 1000));
-    let _ = writeln!(out, "{name}_count{{{label}}} {below}");
+    let _ = writeln!(out, "{name}_count{{{label}}} {cumulative}");
 }
 
 /// Displays a label value with its quotes, backslashes and line feeds escaped.
@@ -305,6 +322,7 @@ mod tests {
             let line = text.lines().find_map(|line| line.strip_prefix(start.as_str()));
             line.map(str::to_owned)
         };
+
         assert_eq!(bucket("0.000002").as_deref(), Some("0"));
         assert_eq!(bucket("0.000004").as_deref(), Some("2"));
         assert_eq!(bucket("+Inf").as_deref(), Some("2"));
@@ -316,6 +334,7 @@ mod tests {
         let sources = sources();
         let counters = sources.shards[0].get().expect("begun");
         counters.stage(Stage::Sync).observe(5_000_000);
+
         let text = text(&sources, "");
         assert!(text.contains("millrace_stage_seconds_count{stage=\"sync\"} 1\n"), "{text}");
         assert!(text.contains("millrace_stage_seconds_sum{stage=\"sync\"} 0.005\n"));

@@ -3,10 +3,10 @@
 use std::fmt::Write;
 
 use super::MetricSources;
-use super::metrics::{COUNTER, Family, GAUGE, head};
+use super::metrics::{COUNTER, Family, GAUGE, write_header};
 use crate::metrics::backpressure::Resource;
 
-/// Returns the families in the order in which [`text`] renders them.
+/// Returns the families in the order in which [`write()`] renders them.
 pub(super) fn overload_families() -> [Family; 4] {
     [
         Family::new(
@@ -24,26 +24,27 @@ pub(super) fn overload_families() -> [Family; 4] {
     ]
 }
 
-pub(super) fn text(out: &mut String, sources: &MetricSources) {
+pub(super) fn write(out: &mut String, sources: &MetricSources) {
     let [backpressure, limit, sizes, reserved] = overload_families();
 
-    head(out, &backpressure);
+    write_header(out, &backpressure);
     let shards = sources.counters();
     for resource in Resource::ALL {
         let sum: u64 = shards.iter().map(|shard| shard.backpressure[resource as usize].get()).sum();
         let _ = writeln!(out, "{}{{resource=\"{}\"}} {sum}", backpressure.name, resource.name());
     }
 
+    // Only unit tests have no setup.
     let Some(memory) = sources.setup.as_ref().map(|setup| &setup.memory) else { return };
-    head(out, &limit);
+    write_header(out, &limit);
     let _ = writeln!(out, "{} {}", limit.name, memory.limit_bytes);
 
-    head(out, &sizes);
+    write_header(out, &sizes);
     for (name, budget) in memory.budgets() {
         let _ = writeln!(out, "{}{{budget=\"{name}\"}} {}", sizes.name, budget.limit());
     }
 
-    head(out, &reserved);
+    write_header(out, &reserved);
     for (name, budget) in memory.budgets() {
         let _ = writeln!(out, "{}{{budget=\"{name}\"}} {}", reserved.name, budget.used());
     }

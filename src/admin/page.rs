@@ -10,7 +10,7 @@ use millrace_uring::sys;
 use serde_json::{Value, json};
 
 use super::MetricSources;
-use super::process::number_behind;
+use super::process::number_after;
 use crate::metrics::topics::totals;
 
 pub(super) const PAGE: &str = concat!(
@@ -32,7 +32,7 @@ const TOPICS_MAX: usize = 20;
 pub(super) fn shards(sources: &MetricSources) -> String {
     let shards = sources.shards.iter().enumerate();
     let shards = shards.filter_map(|(number, shard)| Some((number, shard.get()?)));
-    let all = shards.map(|(number, shard)| {
+    let rows = shards.map(|(number, shard)| {
         json!({
             "shard": number,
             "connections": shard.connections.get(),
@@ -42,14 +42,15 @@ pub(super) fn shards(sources: &MetricSources) -> String {
             "bytes_out": shard.bytes_out.get(),
         })
     });
-    text(&all.collect())
+    text(&rows.collect())
 }
 
 /// Renders `/topics`: the busiest topics, then the largest, counting their replicas on this node.
 pub(super) fn topics(sources: &MetricSources) -> String {
     let mut topics = totals(&sources.counters());
     topics.sort_by_key(|(_, totals)| Reverse((totals.records_per_s, totals.bytes)));
-    let all = topics.iter().take(TOPICS_MAX).map(|(topic, totals)| {
+
+    let rows = topics.iter().take(TOPICS_MAX).map(|(topic, totals)| {
         json!({
             "topic": &**topic,
             "partitions": totals.partitions,
@@ -57,7 +58,7 @@ pub(super) fn topics(sources: &MetricSources) -> String {
             "records_per_second": totals.records_per_s,
         })
     });
-    text(&all.collect())
+    text(&rows.collect())
 }
 
 /// Renders `/storage`: the free space of each log directory, the host's page cache, and this
@@ -68,20 +69,23 @@ pub(super) fn storage(sources: &MetricSources) -> String {
         let info = sys::fs_info_at(dir).ok();
         json!({
             "path": dir.to_string_lossy(),
-            "bytes": info.map(|it| it.bytes_total),
-            "bytes_free": info.map(|it| it.bytes_free),
+            "bytes": info.map(|info| info.bytes_total),
+            "bytes_free": info.map(|info| info.bytes_free),
         })
     });
+
     let read = |path| std::fs::read_to_string(path).unwrap_or_default();
-    let (memory, io) = (read("/proc/meminfo"), read("/proc/self/io"));
-    let bytes = |name| number_behind(&memory, name).map(|kib| kib << 10);
+    let memory = read("/proc/meminfo");
+    let io = read("/proc/self/io");
+    let bytes = |name| number_after(&memory, name).map(|kib| kib << 10);
+
     text(&json!({
         "log_dirs": log_dirs.collect::<Value>(),
         "cached_bytes": bytes("Cached:"),
         "dirty_bytes": bytes("Dirty:"),
         "writeback_bytes": bytes("Writeback:"),
-        "read_bytes": number_behind(&io, "read_bytes:"),
-        "written_bytes": number_behind(&io, "write_bytes:"),
+        "read_bytes": number_after(&io, "read_bytes:"),
+        "written_bytes": number_after(&io, "write_bytes:"),
     }))
 }
 
@@ -89,14 +93,15 @@ pub(super) fn storage(sources: &MetricSources) -> String {
 pub(super) fn host(sources: &MetricSources) -> String {
     let data_dir: PathBuf = sources.log_dirs.first().cloned().unwrap_or_default();
     let findings = check_here(&data_dir).unwrap_or_default();
-    let bad = findings.iter().filter(|finding| finding.grade > Grade::Good);
-    let all = bad.map(|Finding { name, grade, found, wanted, why, who, .. }| {
+    let problems = findings.iter().filter(|finding| finding.grade > Grade::Good);
+
+    let rows = problems.map(|Finding { name, grade, found, wanted, why, who, .. }| {
         json!({
             "name": name, "grade": grade.name(), "found": found, "wanted": wanted, "why": why,
             "who": who.name(),
         })
     });
-    text(&all.collect())
+    text(&rows.collect())
 }
 
 fn text(value: &Value) -> String {

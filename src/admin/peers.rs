@@ -43,7 +43,7 @@ pub(super) type Reports = BTreeMap<BrokerId, Outcome>;
 /// The connections to other nodes, and their latest reports.
 #[derive(Debug, Default)]
 pub struct Peers {
-    all: Mutex<BTreeMap<BrokerId, Peer>>,
+    by_id: Mutex<BTreeMap<BrokerId, Peer>>,
     changed: Condvar,
 }
 
@@ -51,22 +51,29 @@ pub struct Peers {
 struct Peer {
     client: Option<Client>,
     /// The start of the call in flight.
-    calling: Option<Instant>,
+    call_started: Option<Instant>,
     last: Option<(Instant, Outcome)>,
 }
 
 impl Peer {
+    fn needs_call(&self) -> bool {
+        let is_recent = self.last.as_ref().is_some_and(|(ended_at, _)| ended_at.elapsed() < REUSE);
+        self.call_started.is_none() && !is_recent
+    }
+
     fn is_awaited(&self) -> bool {
-        let has_failed = matches!(&self.last, Some((at, Err(_))) if at.elapsed() < AGE_MAX);
-        !has_failed && self.calling.is_some_and(|since| since.elapsed() < WAIT)
+        let has_failed =
+            matches!(&self.last, Some((ended_at, Err(_))) if ended_at.elapsed() < AGE_MAX);
+        !has_failed && self.call_started.is_some_and(|since| since.elapsed() < WAIT)
     }
 
     fn outcome(&self) -> Outcome {
+        if self.call_started.is_some_and(|since| since.elapsed() > TIMEOUT) {
+            return Err(Missing::Unreachable("it does not respond".to_owned()));
+        }
+
         match &self.last {
-            _ if self.calling.is_some_and(|since| since.elapsed() > TIMEOUT) => {
-                Err(Missing::Unreachable("it does not respond".to_owned()))
-            }
-            Some((at, outcome)) if at.elapsed() < AGE_MAX => outcome.clone(),
+            Some((ended_at, outcome)) if ended_at.elapsed() < AGE_MAX => outcome.clone(),
             _ => Err(Missing::Unreported("it has not responded yet".to_owned())),
         }
     }
@@ -74,7 +81,7 @@ impl Peer {
 
 impl Peers {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<BrokerId, Peer>> {
-        self.all.lock().unwrap_or_else(PoisonError::into_inner)
+        self.by_id.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the outcome for each of `nodes`.
@@ -84,32 +91,50 @@ impl Peers {
         view: &Arc<ClusterView>,
         nodes: &BTreeSet<BrokerId>,
     ) -> Reports {
-        let mut all = self.lock();
-        all.retain(|id, _| nodes.contains(id) || route(setup, view, *id).is_some());
+        let mut peers = self.lock();
+        peers.retain(|id, _| nodes.contains(id) || route(setup, view, *id).is_some());
+
         for &id in nodes {
-            let peer = all.entry(id).or_default();
-            if peer.calling.is_some() || peer.last.as_ref().is_some_and(|it| it.0.elapsed() < REUSE)
-            {
-                continue;
+            let peer = peers.entry(id).or_default();
+            if peer.needs_call() {
+                self.start_call(setup, view, id, peer);
             }
-            let (peers, setup, view) = (Arc::clone(self), Arc::clone(setup), Arc::clone(view));
-            let mut client = peer.client.take();
-            let thread =
-                thread::Builder::new().name("millrace-admin-peer".to_owned()).spawn(move || {
-                    let outcome = call(&setup, &view, id, &mut client);
-                    let client = client.filter(|_| outcome.is_ok());
-                    peers.lock().insert(
-                        id,
-                        Peer { client, calling: None, last: Some((Instant::now(), outcome)) },
-                    );
-                    peers.changed.notify_all();
-                });
-            peer.calling = thread.is_ok().then(Instant::now);
         }
-        let waited =
-            self.changed.wait_timeout_while(all, WAIT, |all| all.values().any(Peer::is_awaited));
-        let (mut all, _) = waited.unwrap_or_else(PoisonError::into_inner);
-        nodes.iter().map(|id| (*id, all.entry(*id).or_default().outcome())).collect()
+
+        let waited = self
+            .changed
+            .wait_timeout_while(peers, WAIT, |peers| peers.values().any(Peer::is_awaited));
+        let (mut peers, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        nodes.iter().map(|id| (*id, peers.entry(*id).or_default().outcome())).collect()
+    }
+
+    /// Requests a node's report on a new thread. If that cannot start, the next request tries again.
+    fn start_call(
+        self: &Arc<Self>,
+        setup: &Arc<Setup>,
+        view: &Arc<ClusterView>,
+        id: BrokerId,
+        peer: &mut Peer,
+    ) {
+        let peers = Arc::clone(self);
+        let setup = Arc::clone(setup);
+        let view = Arc::clone(view);
+        let mut client = peer.client.take();
+
+        let run = move || {
+            let outcome = call(&setup, &view, id, &mut client);
+            if outcome.is_err() {
+                client = None;
+            }
+
+            let last = Some((Instant::now(), outcome));
+            peers.lock().insert(id, Peer { client, call_started: None, last });
+            peers.changed.notify_all();
+        };
+
+        if thread::Builder::new().name("millrace-admin-peer".to_owned()).spawn(run).is_ok() {
+            peer.call_started = Some(Instant::now());
+        }
     }
 }
 
@@ -119,20 +144,25 @@ pub(super) fn route<'a>(
     view: &ClusterView,
     id: BrokerId,
 ) -> Option<(&'a str, String)> {
-    let mut listeners =
-        std::iter::once(&setup.inter_broker).chain(setup.discovery.listeners.keys());
-    if let Some((name, it)) =
-        listeners.find_map(|name| Some((name, view.image.broker(id)?.endpoint(name)?)))
-    {
-        return Some((name, host_and_port(&it.host, it.port)));
+    if let Some(broker) = view.image.broker(id) {
+        for listener in std::iter::once(&setup.inter_broker).chain(setup.discovery.listeners.keys())
+        {
+            if let Some(endpoint) = broker.endpoint(listener) {
+                return Some((listener, host_and_port(&endpoint.host, endpoint.port)));
+            }
+        }
     }
-    let voter = view.voters.iter().filter(|it| it.id == id).flat_map(|it| &it.endpoints);
-    let registered = view.image.controllers().filter(|it| it.id == id).flat_map(|it| &it.endpoints);
-    let mut all = voter
-        .map(|it| (&it.0, &it.1, it.2))
-        .chain(registered.map(|it| (&it.name, &it.host, it.port)));
-    let (_, host, port) = all.find(|it| it.0 == setup.quorum_listener())?;
-    Some((setup.quorum_listener(), host_and_port(host, port)))
+
+    let listener = setup.quorum_listener();
+    for voter in view.voters.iter().filter(|voter| voter.id == id) {
+        if let Some((_, host, port)) = voter.endpoints.iter().find(|(name, ..)| name == listener) {
+            return Some((listener, host_and_port(host, *port)));
+        }
+    }
+
+    let controller = view.image.controllers().find(|controller| controller.id == id)?;
+    let endpoint = controller.endpoints.iter().find(|endpoint| endpoint.name == listener)?;
+    Some((listener, host_and_port(&endpoint.host, endpoint.port)))
 }
 
 fn call(setup: &Setup, view: &ClusterView, id: BrokerId, client: &mut Option<Client>) -> Outcome {
@@ -143,11 +173,13 @@ fn call(setup: &Setup, view: &ClusterView, id: BrokerId, client: &mut Option<Cli
         wants_report: true,
         ..greeting()
     };
-    let response = match client.as_mut().map(|it| it.call(&request)) {
+
+    let response = match client.as_mut().map(|client| client.call(&request)) {
         Some(Ok(response)) => response,
         // The node may have closed an idle connection.
         _ => client.insert(connect(setup, view, id)?).call(&request).map_err(unreachable)?,
     };
+
     Error::check("it refused the request", response.error_code, None)
         .map_err(|error| Missing::Unreported(error.to_string()))?;
     if response.report.release.is_empty() {
@@ -157,15 +189,17 @@ fn call(setup: &Setup, view: &ClusterView, id: BrokerId, client: &mut Option<Cli
 }
 
 fn connect(setup: &Setup, view: &ClusterView, id: BrokerId) -> Result<Client, Missing> {
-    let found = route(setup, view, id)
+    let destination = route(setup, view, id)
         .and_then(|(listener, address)| Some((setup.peer_config(listener)?, address)));
-    let Some((config, address)) = found else {
+    let Some((config, address)) = destination else {
         return Err(Missing::Unreported(
             "this node has no settings for its inter-broker listener".to_owned(),
         ));
     };
+
     let security = crate::startup::security_with(config, setup.listener_tls(&config.listener))
-        .map_err(Missing::Unreported)?;
+        .map_err(|error| Missing::Unreported(error.to_string()))?;
+
     let connection =
         Connection::open(&address, &security, "millrace-admin").map_err(unreachable)?;
     connection.socket().set_read_timeout(Some(TIMEOUT)).map_err(unreachable)?;
@@ -184,8 +218,6 @@ pub(super) fn replica(
     index: i32,
 ) -> Option<&ReplicaReport> {
     let topics = &reports.get(&node)?.as_ref().ok()?.topics;
-    find_replica(
-        &topics[topics.binary_search_by_key(&topic, |it| it.topic_id).ok()?].replicas,
-        index,
-    )
+    let position = topics.binary_search_by_key(&topic, |report| report.topic_id).ok()?;
+    find_replica(&topics[position].replicas, index)
 }

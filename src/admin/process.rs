@@ -5,9 +5,15 @@ use std::fs;
 /// `USER_HZ`, the unit of times in `/proc`. It is 100 on every supported architecture.
 const TICKS_PER_SECOND: u64 = 100;
 
+/// The numbers of fields in `/proc/self/stat`. The state is the first after the command name.
+const STATE_FIELD: usize = 3;
+const USER_TIME_FIELD: usize = 14;
+const SYSTEM_TIME_FIELD: usize = 15;
+const START_TIME_FIELD: usize = 22;
+
 /// The resource usage of the process. A value that cannot be read is 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct ProcessFacts {
+pub(super) struct ProcessUsage {
     /// The sum of user and system CPU time.
     pub(super) cpu_us: u64,
     pub(super) resident_bytes: u64,
@@ -18,36 +24,37 @@ pub(super) struct ProcessFacts {
     pub(super) start_us: u64,
 }
 
-impl ProcessFacts {
+impl ProcessUsage {
     pub(super) fn read() -> Self {
         let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
         let open_fds = fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
-        let facts =
+        let usage =
             parse(&text("/proc/self/stat"), &text("/proc/self/status"), &text("/proc/stat"));
-        Self { open_fds, ..facts }
+        Self { open_fds, ..usage }
     }
 }
 
 /// Returns the number after `name` on the first line that starts with `name`.
-pub(super) fn number_behind(text: &str, name: &str) -> Option<u64> {
+pub(super) fn number_after(text: &str, name: &str) -> Option<u64> {
     text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()
 }
 
-fn parse(stat: &str, status: &str, system: &str) -> ProcessFacts {
+fn parse(stat: &str, status: &str, system: &str) -> ProcessUsage {
     // The command name in parentheses may contain any character, so fields are counted from its
     // end. Source: proc(5).
     let fields: Vec<&str> =
         stat.rsplit_once(')').map_or("", |(_, rest)| rest).split_whitespace().collect();
-    let field = |number: usize| fields.get(number - 3).and_then(|text| text.parse().ok());
-    let ticks = |number| field(number).unwrap_or(0_u64) * (1_000_000 / TICKS_PER_SECOND);
-    let line = |text, name| number_behind(text, name).unwrap_or(0);
-    ProcessFacts {
-        cpu_us: ticks(14) + ticks(15),
+    let field = |number: usize| fields.get(number - STATE_FIELD).and_then(|text| text.parse().ok());
+    let time_us = |number| field(number).unwrap_or(0_u64) * (1_000_000 / TICKS_PER_SECOND);
+    let line = |text, name| number_after(text, name).unwrap_or(0);
+
+    ProcessUsage {
+        cpu_us: time_us(USER_TIME_FIELD) + time_us(SYSTEM_TIME_FIELD),
         resident_bytes: line(status, "VmRSS:") << 10,
         virtual_bytes: line(status, "VmSize:") << 10,
         open_fds: 0,
         threads: line(status, "Threads:"),
-        start_us: line(system, "btime ") * 1_000_000 + ticks(22),
+        start_us: line(system, "btime ") * 1_000_000 + time_us(START_TIME_FIELD),
     }
 }
 
@@ -56,16 +63,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fields_are_counted_behind_the_name_whatever_it_holds() {
+    fn command_name_may_contain_parentheses() {
         let stat = "1 (a) b) S 0 1 1 0 -1 4194560 9 0 0 0 250 150 0 0 20 0 5 0 300 1 2";
-        let facts = parse(stat, "VmSize:\t 20 kB\nVmRSS:\t  8 kB\nThreads:\t5\n", "btime 1000\n");
-        assert_eq!(facts.cpu_us, 4_000_000);
-        assert_eq!((facts.resident_bytes, facts.virtual_bytes), (8 << 10, 20 << 10));
-        assert_eq!((facts.threads, facts.start_us), (5, 1_003_000_000));
+        let usage = parse(stat, "VmSize:\t 20 kB\nVmRSS:\t  8 kB\nThreads:\t5\n", "btime 1000\n");
+        assert_eq!(usage.cpu_us, 4_000_000);
+        assert_eq!((usage.resident_bytes, usage.virtual_bytes), (8 << 10, 20 << 10));
+        assert_eq!((usage.threads, usage.start_us), (5, 1_003_000_000));
     }
 
     #[test]
-    fn nothing_readable_is_nothing_known() {
-        assert_eq!(parse("", "", ""), ProcessFacts::default());
+    fn unreadable_files_give_zeros() {
+        assert_eq!(parse("", "", ""), ProcessUsage::default());
     }
 }

@@ -9,19 +9,19 @@ use std::sync::Arc;
 
 use millrace_net::quota::{Holder, QuotaKind};
 
-use super::metrics::{COUNTER, Family, GAUGE, Label, head, seconds};
+use super::metrics::{COUNTER, Family, GAUGE, Label, seconds, write_header};
 use crate::metrics::counters::Counters;
 use crate::metrics::quota_use::{QuotaUse, Totals};
 
 const WITH_TYPE: &str = "type, user, client_id";
-const WITHOUT: &str = "user, client_id";
+const WITHOUT_TYPE: &str = "user, client_id";
 
 /// Returns the quota metrics with their label names.
-pub(super) fn quota_families() -> Vec<(Family, &'static str)> {
+pub(super) fn quota_families() -> [(Family, &'static str); 6] {
     let family = |name: &str, kind, labels, help| {
         (Family::new(&format!("millrace_quota_{name}"), kind, help), labels)
     };
-    vec![
+    [
         family(
             "throttled_total",
             COUNTER,
@@ -43,13 +43,13 @@ pub(super) fn quota_families() -> Vec<(Family, &'static str)> {
         family(
             "request_seconds_total",
             COUNTER,
-            WITHOUT,
+            WITHOUT_TYPE,
             "Shard thread time that counts against `request_percentage`.",
         ),
         family(
             "mutations_total",
             COUNTER,
-            WITHOUT,
+            WITHOUT_TYPE,
             "Partitions created and deleted that count against `controller_mutation_rate`.",
         ),
         family(
@@ -62,52 +62,60 @@ pub(super) fn quota_families() -> Vec<(Family, &'static str)> {
 }
 
 /// Appends all quota metrics to `out`.
-pub(super) fn text(out: &mut String, shards: &[&Counters]) {
+pub(super) fn write(out: &mut String, shards: &[&Counters]) {
     let published: Vec<Arc<QuotaUse>> = shards.iter().map(|shard| shard.quota_use.read()).collect();
     let mut sums: BTreeMap<&Holder, Totals> = BTreeMap::new();
     for (holder, totals) in published.iter().flat_map(|shard| &shard.holders) {
         let sum = sums.entry(holder).or_default();
         *sum = sum.plus(*totals);
     }
-    for (index, (family, labels)) in quota_families().iter().enumerate() {
-        head(out, family);
-        let name = family.name.as_str();
-        if labels.is_empty() {
-            let left_out: usize = published.iter().map(|shard| shard.left_out).sum();
-            let _ = writeln!(out, "{name} {left_out}");
-            continue;
-        }
-        for (holder, totals) in &sums {
-            let Some(value) = value(index, holder.kind, *totals) else { continue };
-            let (user, client) = (Label(&holder.user), Label(&holder.client));
-            out.push_str(name);
-            out.push('{');
-            if *labels == WITH_TYPE {
-                let _ = write!(out, "type=\"{}\",", type_of(holder.kind));
-            }
-            let _ = writeln!(out, "user=\"{user}\",client_id=\"{client}\"}} {value}");
-        }
-    }
+
+    let [throttled, throttle_time, bytes, request_time, mutations, (omitted, _)] = quota_families();
+    write_family(out, &throttled, &sums, |_, totals| Some(totals.waits.to_string()));
+    write_family(out, &throttle_time, &sums, |_, totals| {
+        Some(seconds(totals.wait_ms.saturating_mul(1000)))
+    });
+    write_family(out, &bytes, &sums, |kind, totals| {
+        matches!(kind, QuotaKind::Produce | QuotaKind::Fetch).then(|| totals.used.to_string())
+    });
+    write_family(out, &request_time, &sums, |kind, totals| {
+        (kind == QuotaKind::Request).then(|| seconds(totals.used / 1000))
+    });
+    write_family(out, &mutations, &sums, |kind, totals| {
+        (kind == QuotaKind::Mutation).then(|| totals.used.to_string())
+    });
+
+    write_header(out, &omitted);
+    let omitted_count: usize = published.iter().map(|shard| shard.left_out).sum();
+    let _ = writeln!(out, "{} {omitted_count}", omitted.name);
 }
 
-/// Returns an entity's value for the metric at `index`, or `None` if that metric does not apply to
-/// the quota type.
-fn value(index: usize, kind: QuotaKind, totals: Totals) -> Option<String> {
-    match (index, kind) {
-        (0, _) => Some(totals.waits.to_string()),
-        (1, _) => Some(seconds(totals.wait_ms.saturating_mul(1000))),
-        (2, QuotaKind::Produce | QuotaKind::Fetch) | (4, QuotaKind::Mutation) => {
-            Some(totals.used.to_string())
+/// Appends one entry of [`quota_families`]. `value_of` returns `None` for a quota type to which
+/// the metric does not apply.
+fn write_family(
+    out: &mut String,
+    metric: &(Family, &str),
+    sums: &BTreeMap<&Holder, Totals>,
+    value_of: impl Fn(QuotaKind, Totals) -> Option<String>,
+) {
+    let (family, labels) = metric;
+    write_header(out, family);
+
+    for (holder, totals) in sums {
+        let Some(value) = value_of(holder.kind, *totals) else { continue };
+        let user = Label(&holder.user);
+        let client = Label(&holder.client);
+
+        let _ = write!(out, "{}{{", family.name);
+        if *labels == WITH_TYPE {
+            let _ = write!(out, "type=\"{}\",", type_label(holder.kind));
         }
-        (3, QuotaKind::Request) => Some(seconds(totals.used / 1000)),
-        (_, QuotaKind::Produce | QuotaKind::Fetch | QuotaKind::Request | QuotaKind::Mutation) => {
-            None
-        }
+        let _ = writeln!(out, "user=\"{user}\",client_id=\"{client}\"}} {value}");
     }
 }
 
 /// Returns the name of a quota type in Kafka's metrics.
-const fn type_of(kind: QuotaKind) -> &'static str {
+const fn type_label(kind: QuotaKind) -> &'static str {
     match kind {
         QuotaKind::Produce => "Produce",
         QuotaKind::Fetch => "Fetch",
@@ -121,27 +129,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_on_two_shards_is_told_of_once_each_kind_in_its_own_unit() {
+    fn usage_is_summed_over_shards_in_the_unit_of_its_quota() {
         let holder = |kind, user: &str, client: &str| {
             Arc::new(Holder { kind, user: user.into(), client: client.into() })
         };
-        let one = holder(QuotaKind::Produce, "", "a\"b");
+        let producer = holder(QuotaKind::Produce, "", "a\"b");
         let busy = holder(QuotaKind::Request, "ANONYMOUS", "");
-        let maker = holder(QuotaKind::Mutation, "ANONYMOUS", "c");
+        let creator = holder(QuotaKind::Mutation, "ANONYMOUS", "c");
         let totals = |used| Totals { used, waits: 1, wait_ms: 1_500 };
         let shard = |holders: Vec<(&Arc<Holder>, Totals)>, left_out| {
             let counters = Counters::default();
-            let holders = holders.into_iter().map(|(it, totals)| (Arc::clone(it), totals));
+            let holders = holders.into_iter().map(|(holder, totals)| (Arc::clone(holder), totals));
             let reported = QuotaUse { holders: holders.collect(), left_out };
             assert!(counters.quota_use.publish(Arc::new(reported)));
             Box::new(counters)
         };
         let shards = [
-            shard(vec![(&one, totals(10)), (&busy, totals(2_000_000))], 4),
-            shard(vec![(&one, totals(5)), (&maker, totals(7))], 0),
+            shard(vec![(&producer, totals(10)), (&busy, totals(2_000_000))], 4),
+            shard(vec![(&producer, totals(5)), (&creator, totals(7))], 0),
         ];
+
         let mut out = String::new();
-        text(&mut out, &shards.each_ref().map(AsRef::as_ref));
+        write(&mut out, &shards.each_ref().map(AsRef::as_ref));
+
         let samples: Vec<&str> = out.lines().filter(|line| !line.starts_with('#')).collect();
         let produce = r#"{type="Produce",user="",client_id="a\"b"}"#;
         let request = r#"{type="Request",user="ANONYMOUS",client_id=""}"#;

@@ -7,20 +7,26 @@ use std::sync::Arc;
 use millrace_uring::sys;
 
 use super::MetricSources;
-use super::metrics::{COUNTER, Family, GAUGE, Label, head};
+use super::metrics::{COUNTER, Family, GAUGE, Label, write_header};
 use crate::config::topic_config;
 use crate::metrics::cluster::ClusterView;
 use crate::metrics::topics::{TopicTotals, totals};
 use crate::setup::Setup;
 
 /// What one scrape has read.
-struct Facts<'a> {
+struct Scrape<'a> {
     setup: &'a Setup,
     view: &'a ClusterView,
-    /// The name, the size and the free space of each online directory.
-    dirs: Vec<(&'a str, u64, u64)>,
+    dirs: Vec<DirSpace<'a>>,
     topics: Vec<(Arc<str>, TopicTotals)>,
     topics_left_out: usize,
+}
+
+/// The file system of an online directory.
+struct DirSpace<'a> {
+    name: &'a str,
+    bytes_total: u64,
+    bytes_free: u64,
 }
 
 /// The value of the label, which is ignored if the metric has none, and the value of each sample.
@@ -30,7 +36,7 @@ struct Metric {
     name: &'static str,
     label: &'static str,
     help: &'static str,
-    samples: fn(&Facts<'_>) -> Samples,
+    samples: fn(&Scrape<'_>) -> Samples,
 }
 
 const METRICS: &[Metric] = &[
@@ -38,149 +44,177 @@ const METRICS: &[Metric] = &[
         name: "node_id",
         label: "cluster_id",
         help: "The id of this node.",
-        samples: |it| each([(&it.view.id, it.setup.node_id)]),
+        samples: |scrape| labeled([(&scrape.view.id, scrape.setup.node_id)]),
     },
     Metric {
         name: "broker_fenced",
         label: "broker",
         help: "For each registered broker, 1 if the controller has fenced it. Every node reports the whole cluster.",
-        samples: |it| each(it.view.image.brokers().map(|it| (it.id, u8::from(it.fenced)))),
+        samples: |scrape| {
+            labeled(scrape.view.image.brokers().map(|broker| (broker.id, u8::from(broker.fenced))))
+        },
     },
     Metric {
         name: "quorum_has_leader",
         label: "",
         help: "1 if this node is the active controller or is in contact with it.",
-        samples: |it| one(Some(u8::from(it.view.controller.is_some()))),
+        samples: |scrape| unlabeled(Some(u8::from(scrape.view.controller.is_some()))),
     },
     Metric {
         name: "quorum_leader_id",
         label: "",
         help: "The node id of that controller, or -1.",
-        samples: |it| one(Some(it.view.controller.map_or(-1, |id| id.0))),
+        samples: |scrape| unlabeled(Some(scrape.view.controller.map_or(-1, |id| id.0))),
     },
     Metric {
         name: "quorum_epoch",
         label: "",
         help: "The leader epoch of the metadata log. It rises with each election.",
-        samples: |it| one(Some(it.view.epoch)),
+        samples: |scrape| unlabeled(Some(scrape.view.epoch)),
     },
     Metric {
         name: "quorum_voters",
         label: "",
         help: "Number of voters. It is absent without a quorum, and with `process.roles=broker`.",
-        samples: |it| one(it.view.voters_reachable.map(|_| it.view.voters.len())),
+        samples: |scrape| unlabeled(scrape.view.voters_reachable.map(|_| scrape.view.voters.len())),
     },
     Metric {
         name: "quorum_voters_reachable",
         label: "",
         help: "Voters that respond to this node, including itself. It is absent in the same cases.",
-        samples: |it| one(it.view.voters_reachable),
+        samples: |scrape| unlabeled(scrape.view.voters_reachable),
     },
     Metric {
         name: "quorum_lag_records_max",
         label: "",
         help: "Committed metadata records that the slowest voter has not confirmed. Only the quorum's leader reports it.",
-        samples: |it| one(it.view.voter_lag),
+        samples: |scrape| unlabeled(scrape.view.voter_lag),
     },
     Metric {
         name: "metadata_offset",
         label: "",
         help: "The offset of the last metadata record that this node has applied.",
-        samples: |it| one(Some(it.view.image.offset())),
+        samples: |scrape| unlabeled(Some(scrape.view.image.offset())),
     },
     Metric {
         name: "log_dir_capacity_bytes",
         label: "path",
         help: "Size of the file system of each online log directory, and of `metadata.log.dir`.",
-        samples: |it| each(it.dirs.iter().map(|(path, size, _)| (path, size))),
+        samples: |scrape| labeled(scrape.dirs.iter().map(|dir| (dir.name, dir.bytes_total))),
     },
     Metric {
         name: "log_dir_free_bytes",
         label: "path",
         help: "Space on that file system that the broker may still use.",
-        samples: |it| each(it.dirs.iter().map(|(path, _, free)| (path, free))),
+        samples: |scrape| labeled(scrape.dirs.iter().map(|dir| (dir.name, dir.bytes_free))),
     },
     Metric {
         name: "certificate_expiry_timestamp_seconds",
         label: "listener",
         help: "Earliest expiry of the certificate in use, its chain, and its CA in the truststore, in seconds since the Unix epoch.",
-        samples: |it| {
-            each(it.setup.certificate_expiries().iter().map(|(name, at)| (name, at.0 / 1000)))
+        samples: |scrape| {
+            labeled(
+                scrape
+                    .setup
+                    .certificate_expiries()
+                    .iter()
+                    .map(|(name, expiry)| (name, expiry.0 / 1000)),
+            )
         },
     },
     Metric {
         name: "topic_bytes_in_total",
         label: "topic",
         help: "Bytes of batches that this node appended as the leader, including mirrored ones. Rejected and duplicate batches do not count.",
-        samples: |it| each(it.topics.iter().map(|(name, it)| (name, it.bytes_in))),
+        samples: |scrape| {
+            labeled(scrape.topics.iter().map(|(name, totals)| (name, totals.bytes_in)))
+        },
     },
     Metric {
         name: "topic_bytes_out_total",
         label: "topic",
         help: "Bytes of batches that this node sent to consumers and share consumers. Replication does not count.",
-        samples: |it| each(it.topics.iter().map(|(name, it)| (name, it.bytes_out))),
+        samples: |scrape| {
+            labeled(scrape.topics.iter().map(|(name, totals)| (name, totals.bytes_out)))
+        },
     },
     Metric {
         name: "topic_size_bytes",
         label: "topic",
         help: "Size of the local segments of the topic's replicas on this node.",
-        samples: |it| each(it.topics.iter().map(|(name, it)| (name, it.bytes))),
+        samples: |scrape| labeled(scrape.topics.iter().map(|(name, totals)| (name, totals.bytes))),
     },
     Metric {
         name: "topics_left_out",
         label: "",
         help: "Topics that are omitted because `millrace.topic.metrics.max` was reached.",
-        samples: |it| one(Some(it.topics_left_out)),
+        samples: |scrape| unlabeled(Some(scrape.topics_left_out)),
     },
 ];
 
-fn each(samples: impl IntoIterator<Item = (impl ToString, impl ToString)>) -> Samples {
+fn labeled(samples: impl IntoIterator<Item = (impl ToString, impl ToString)>) -> Samples {
     samples.into_iter().map(|(label, value)| (label.to_string(), value.to_string())).collect()
 }
 
-fn one(value: Option<impl ToString>) -> Samples {
-    each(value.map(|value| ("", value)))
+fn unlabeled(value: Option<impl ToString>) -> Samples {
+    labeled(value.map(|value| ("", value)))
 }
 
 /// Returns the metrics with their label names.
 pub(super) fn resource_families() -> Vec<(Family, &'static str)> {
-    let family = |it: &Metric| {
-        let kind = if it.name.ends_with("_total") { COUNTER } else { GAUGE };
-        (Family::new(&format!("millrace_{}", it.name), kind, it.help), it.label)
+    let family = |metric: &Metric| {
+        let kind = if metric.name.ends_with("_total") { COUNTER } else { GAUGE };
+        (Family::new(&format!("millrace_{}", metric.name), kind, metric.help), metric.label)
     };
     METRICS.iter().map(family).collect()
 }
 
-/// Appends the metrics to `out`.
-pub(super) fn text(out: &mut String, sources: &MetricSources) {
-    let (Some(setup), view) = (&sources.setup, &sources.view()) else { return };
-    // The path of an unmounted directory leads to another file system.
-    let online = setup
-        .dirs()
-        .enumerate()
-        .filter(|(at, _)| view.log_dirs.get(*at).is_none_or(|it| it.size >= 0));
-    // A scrape must report a stall, and not hang with the file system.
-    let has_stall = sources.sum(|shard| shard.log_dirs_stalled.get()) > 0;
-    let dirs = online.filter_map(|(index, dir)| {
-        if has_stall {
-            let last = view.log_dirs.get(index)?;
-            return Some((dir.name.as_str(), last.size as u64, last.free as u64));
+/// Measures the online directories. During a stall it uses the last published figures, because a
+/// scrape must report the stall and not hang with the file system.
+fn measure_dirs<'a>(setup: &'a Setup, view: &ClusterView, has_stall: bool) -> Vec<DirSpace<'a>> {
+    let spaces = setup.dirs().enumerate().filter_map(|(index, dir)| {
+        let published = view.log_dirs.get(index);
+        // The path of an unmounted directory leads to another file system.
+        let is_offline = published.is_some_and(|report| report.size < 0);
+        if is_offline {
+            return None;
         }
-        let info = sys::fs_info_at(&dir.path).ok()?;
-        Some((dir.name.as_str(), info.bytes_total, info.bytes_free))
+
+        let name = dir.name.as_str();
+        if has_stall {
+            let report = published?;
+            Some(DirSpace { name, bytes_total: report.size as u64, bytes_free: report.free as u64 })
+        } else {
+            let info = sys::fs_info_at(&dir.path).ok()?;
+            Some(DirSpace { name, bytes_total: info.bytes_total, bytes_free: info.bytes_free })
+        }
     });
+    spaces.collect()
+}
+
+/// Appends the metrics to `out`.
+pub(super) fn write(out: &mut String, sources: &MetricSources) {
+    // Only unit tests have no setup.
+    let Some(setup) = &sources.setup else { return };
+    let view = &sources.view();
+    let has_stall = sources.sum(|shard| shard.log_dirs_stalled.get()) > 0;
+    let dirs = measure_dirs(setup, view, has_stall);
+
     let limit = topic_config::view(setup, &view.image).int("millrace.topic.metrics.max") as usize;
     let mut topics = totals(&sources.counters());
     let topics_left_out = topics.len().saturating_sub(limit);
-    topics.sort_by_key(|(_, it)| Reverse(it.bytes + it.bytes_in + it.bytes_out));
+    topics.sort_by_key(|(_, totals)| Reverse(totals.bytes + totals.bytes_in + totals.bytes_out));
     topics.truncate(limit);
-    let facts = Facts { setup, view, dirs: dirs.collect(), topics, topics_left_out };
+
+    let scrape = Scrape { setup, view, dirs, topics, topics_left_out };
     for (metric, (family, label)) in METRICS.iter().zip(resource_families()) {
-        head(out, &family);
-        for (of, value) in (metric.samples)(&facts) {
+        write_header(out, &family);
+        for (label_value, value) in (metric.samples)(&scrape) {
             let _ = match label {
                 "" => writeln!(out, "{} {value}", family.name),
-                _ => writeln!(out, "{}{{{label}=\"{}\"}} {value}", family.name, Label(&of)),
+                _ => {
+                    writeln!(out, "{}{{{label}=\"{}\"}} {value}", family.name, Label(&label_value))
+                }
             };
         }
     }

@@ -8,9 +8,10 @@ use millrace_text::escapes::printable_json;
 /// Renders the requests that the shards have kept, slowest first.
 pub(super) fn json(sources: &MetricSources, now: Mono) -> String {
     let shards = sources.shards.iter().filter_map(|shard| shard.get());
-    let mut all: Vec<SlowRequest> = shards.flat_map(|shard| shard.slowest.all(now)).collect();
-    all.sort_by_key(|request| std::cmp::Reverse(request.total_ns()));
-    let lines = all.iter().map(|request| {
+    let mut requests: Vec<SlowRequest> = shards.flat_map(|shard| shard.slowest.all(now)).collect();
+    requests.sort_by_key(|request| std::cmp::Reverse(request.total_ns()));
+
+    let lines = requests.iter().map(|request| {
         let object = serde_json::json!({
             "api": request.api.name(),
             "client_id": request.client_id,
@@ -52,6 +53,7 @@ mod tests {
             shards: vec![shard(2_000_000, "a"), shard(7_000_000, "\"\n"), Arc::default()],
             ..MetricSources::default()
         };
+
         assert_eq!(
             json(&sources, Mono(0)),
             "[\n{\"api\":\"Fetch\",\"client_id\":\"\\\"\\n\",\"connection\":\"127.0.0.1:5\",\

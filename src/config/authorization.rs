@@ -18,32 +18,36 @@ use super::view::View;
 const CLASS: &str = "authorizer.class.name";
 const STANDARD: &str = "org.apache.kafka.metadata.authorizer.StandardAuthorizer";
 const SUPER_USERS: &str = "super.users";
-const ALLOWS: &str = "allow.everyone.if.no.acl.found";
+const ALLOW_EVERYONE: &str = "allow.everyone.if.no.acl.found";
 
 /// Returns the authorizer's settings, if one is configured.
 pub(super) fn authorizer(view: &View<'_>) -> Result<Option<AuthorizerConfig>, ConfigError> {
     let text = |name| view.statics.get(name).map(str::trim).unwrap_or_default();
-    let allows_if_no_entry = parse_bool(text(ALLOWS));
+    let allows_if_no_entry = parse_bool(text(ALLOW_EVERYONE));
+    // The shards read this setting, so it is only validated here.
     principals(view, "millrace.node.principals")?;
+
     match view.text_not_empty(CLASS).as_deref() {
         None => {
-            let only = format!("set together with {CLASS}={STANDARD}, or it would not be enforced");
+            let expected =
+                format!("set together with {CLASS}={STANDARD}, or it would not be enforced");
             if !text(SUPER_USERS).is_empty() {
-                return Err(view.statics.refuse(SUPER_USERS, &only));
+                return Err(view.statics.refuse(SUPER_USERS, &expected));
             }
             if allows_if_no_entry == Some(false) {
-                return Err(view.statics.refuse(ALLOWS, &only));
+                return Err(view.statics.refuse(ALLOW_EVERYONE, &expected));
             }
             return Ok(None);
         }
         Some(STANDARD) => {}
         Some(_) => {
-            let right = format!(
+            let expected = format!(
                 "{STANDARD}; Millrace cannot load another authorizer, so its rules would not be enforced"
             );
-            return Err(view.statics.refuse(CLASS, &right));
+            return Err(view.statics.refuse(CLASS, &expected));
         }
     }
+
     Ok(Some(AuthorizerConfig {
         super_users: principals(view, SUPER_USERS)?,
         allows_if_no_entry: allows_if_no_entry.unwrap_or(false),
@@ -54,7 +58,7 @@ pub(super) fn authorizer(view: &View<'_>) -> Result<Option<AuthorizerConfig>, Co
 fn principals(view: &View<'_>, name: &str) -> Result<BTreeSet<String>, ConfigError> {
     let users = view.statics.get(name).unwrap_or_default().split(';').map(str::trim);
     let parse = |user: &str| {
-        Principal::parse(user).map(|it| it.as_str().to_owned()).ok_or_else(|| {
+        Principal::parse(user).map(|principal| principal.as_str().to_owned()).ok_or_else(|| {
             view.statics
                 .refuse(name, &format!("User:NAME entries separated by semicolons, not '{user}'"))
         })
@@ -69,11 +73,13 @@ pub(super) fn open_listeners(
 ) -> Vec<String> {
     let anonymous = Principal::anonymous();
     let Some(config) = authorizer else { return Vec::new() };
-    let open = listeners.bound.iter().filter(|it| it.protocol == SecurityProtocol::Plaintext);
+    let open =
+        listeners.bound.iter().filter(|listener| listener.protocol == SecurityProtocol::Plaintext);
     let names: Vec<&str> = open.map(|listener| listener.name.as_str()).collect();
     if !config.super_users.contains(anonymous.as_str()) || names.is_empty() {
         return Vec::new();
     }
+
     vec![format!(
         "{SUPER_USERS} has {anonymous}: every client of listener {} is a super user. Apache Kafka \
          needs that entry for an unauthenticated controller listener; a single Millrace node does not",
@@ -101,17 +107,17 @@ mod tests {
     }
 
     #[test]
-    fn rules_without_somebody_who_keeps_them_stop_the_start() {
+    fn rules_without_an_authorizer_are_rejected() {
         assert_eq!(resolve(&[]), Ok(None));
-        assert_eq!(resolve(&[(ALLOWS, "true")]), Ok(None));
+        assert_eq!(resolve(&[(ALLOW_EVERYONE, "true")]), Ok(None));
         assert!(resolve(&[(SUPER_USERS, "User:a")]).unwrap_err().contains(CLASS));
-        assert!(resolve(&[(ALLOWS, "false")]).unwrap_err().contains(CLASS));
+        assert!(resolve(&[(ALLOW_EVERYONE, "false")]).unwrap_err().contains(CLASS));
         let other = resolve(&[(CLASS, "com.example.Own")]).unwrap_err();
         assert!(other.contains(STANDARD), "{other}");
     }
 
     #[test]
-    fn a_door_that_stands_open_is_told() {
+    fn anonymous_super_user_causes_a_warning() {
         let statics = Statics::default();
         let listeners = Listeners::resolve(&View::of(&statics)).unwrap();
         let config = |user: &str| AuthorizerConfig {

@@ -19,14 +19,14 @@ use super::view::View;
 const URL: &str = "sasl.oauthbearer.jwks.endpoint.url";
 const HANDLER: &str = "sasl.server.callback.handler.class";
 /// Kafka's callback handlers that validate tokens. The second is the name before Kafka 3.4.
-const CHECKED: [&str; 2] = [
+const VALIDATING_HANDLERS: [&str; 2] = [
     "org.apache.kafka.common.security.oauthbearer.OAuthBearerValidatorCallbackHandler",
     "org.apache.kafka.common.security.oauthbearer.secured.OAuthBearerValidatorCallbackHandler",
 ];
 const UNSECURED: &str = "org.apache.kafka.common.security.oauthbearer.internals.unsecured.\
                          OAuthBearerUnsecuredValidatorCallbackHandler";
 /// Kafka's built-in callback handlers for the other mechanisms.
-const OF_OTHERS: [&str; 2] = [
+const OTHER_HANDLERS: [&str; 2] = [
     "org.apache.kafka.common.security.plain.internals.PlainServerCallbackHandler",
     "org.apache.kafka.common.security.scram.internals.ScramServerCallbackHandler",
 ];
@@ -44,11 +44,13 @@ pub struct BearerConfig {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeySource {
     /// `sasl.oauthbearer.jwks.endpoint.url`.
-    pub place: KeyPlace,
+    pub location: KeyLocation,
     /// `sasl.oauthbearer.jwks.endpoint.refresh.ms`.
     pub refresh_ms: u64,
-    /// `sasl.oauthbearer.jwks.endpoint.retry.backoff.ms` and `.max.ms`.
-    pub retry_ms: (u64, u64),
+    /// `sasl.oauthbearer.jwks.endpoint.retry.backoff.ms`.
+    pub backoff_ms: u64,
+    /// `sasl.oauthbearer.jwks.endpoint.retry.backoff.max.ms`.
+    pub backoff_ms_max: u64,
     /// `ssl.truststore.location` and `ssl.truststore.password` of the login module, which verify
     /// the provider's certificate. Without them, the system's trusted CAs are used.
     pub truststore: Option<(PathBuf, Option<Secret>)>,
@@ -56,14 +58,14 @@ pub struct KeySource {
 
 /// The location of a key set.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum KeyPlace {
+pub enum KeyLocation {
     /// A local file.
     File(PathBuf),
     /// An `https:` or `http:` URL.
     Url(String),
 }
 
-impl std::fmt::Display for KeyPlace {
+impl std::fmt::Display for KeyLocation {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::File(path) => write!(f, "{}", path.display()),
@@ -80,11 +82,12 @@ pub(super) fn check_handler(
     mechanism: Mechanism,
 ) -> Result<(), ConfigError> {
     let Some(class) = at_mechanism(view, listener, mechanism, HANDLER) else { return Ok(()) };
-    let known = CHECKED.iter().chain([&UNSECURED]).chain(&OF_OTHERS);
-    if class.trim().is_empty() || known.into_iter().any(|known| *known == class.trim()) {
+    let mut built_in = VALIDATING_HANDLERS.iter().chain([&UNSECURED]).chain(&OTHER_HANDLERS);
+    if class.trim().is_empty() || built_in.any(|handler| *handler == class.trim()) {
         return Ok(());
     }
-    Err(ConfigError::Together(format!(
+
+    Err(ConfigError::Invalid(format!(
         "{HANDLER} of {} at listener {listener}: {class} is not supported: Millrace cannot \
              load it, so its authentication rules would not be enforced",
         mechanism.name()
@@ -92,13 +95,13 @@ pub(super) fn check_handler(
 }
 
 /// Looks up the OAUTHBEARER settings of one listener.
-struct At<'a> {
+struct ListenerSettings<'a> {
     view: &'a View<'a>,
     listener: &'a str,
     entries: &'a [Entry],
 }
 
-impl At<'_> {
+impl ListenerSettings<'_> {
     fn text(&self, name: &'static str) -> Option<String> {
         let value = at_mechanism(self.view, self.listener, Mechanism::Bearer, name)?;
         Some(value.trim().to_owned()).filter(|value| !value.is_empty())
@@ -112,8 +115,8 @@ impl At<'_> {
         self.entries.iter().find_map(|entry| entry.option(name))
     }
 
-    fn refuse(&self, what: &str) -> ConfigError {
-        ConfigError::Together(format!("OAUTHBEARER at listener {}: {what}", self.listener))
+    fn refuse(&self, problem: &str) -> ConfigError {
+        ConfigError::Invalid(format!("OAUTHBEARER at listener {}: {problem}", self.listener))
     }
 
     /// Returns the name of a setting with this listener's prefix.
@@ -122,28 +125,27 @@ impl At<'_> {
     }
 
     fn keys(&self, url: &str) -> Result<KeySource, ConfigError> {
-        let place = match url.split_once(':') {
+        let location = match url.split_once(':') {
             Some(("file", path)) => {
                 let path = path.strip_prefix("//").unwrap_or(path);
-                KeyPlace::File(
-                    path.strip_prefix("localhost/")
-                        .map_or(path.into(), |path| PathBuf::from("/").join(path)),
-                )
+                match path.strip_prefix("localhost/") {
+                    Some(relative) => KeyLocation::File(PathBuf::from("/").join(relative)),
+                    None => KeyLocation::File(path.into()),
+                }
             }
             Some(("http" | "https", rest)) if rest.starts_with("//") => {
-                KeyPlace::Url(url.to_owned())
+                KeyLocation::Url(url.to_owned())
             }
             _ => return Err(self.refuse(&format!("{URL} must begin with https:, http: or file:"))),
         };
+
         let password = self.option("ssl.truststore.password").cloned();
         let truststore = self.option("ssl.truststore.location");
         Ok(KeySource {
-            place,
+            location,
             refresh_ms: self.number("sasl.oauthbearer.jwks.endpoint.refresh.ms"),
-            retry_ms: (
-                self.number("sasl.oauthbearer.jwks.endpoint.retry.backoff.ms"),
-                self.number("sasl.oauthbearer.jwks.endpoint.retry.backoff.max.ms"),
-            ),
+            backoff_ms: self.number("sasl.oauthbearer.jwks.endpoint.retry.backoff.ms"),
+            backoff_ms_max: self.number("sasl.oauthbearer.jwks.endpoint.retry.backoff.max.ms"),
             truststore: truststore.map(|path| (path.reveal().into(), password)),
         })
     }
@@ -152,14 +154,14 @@ impl At<'_> {
     fn expected(
         &self,
         name: &'static str,
-        unless: &'static str,
+        opt_out: &'static str,
     ) -> Result<Option<String>, ConfigError> {
         let expected = self.text(name);
-        let is_open = self.text(unless).and_then(|text| parse_bool(&text)) == Some(true);
-        if expected.is_none() && !is_open {
+        let allows_unverified = self.text(opt_out).and_then(|text| parse_bool(&text)) == Some(true);
+        if expected.is_none() && !allows_unverified {
             return Err(self.refuse(&format!(
                 "{name} is not set, so tokens that the provider issues for other services would be \
-                     accepted; set it, or set {unless}=true to accept them"
+                     accepted; set it, or set {opt_out}=true to accept them"
             )));
         }
         Ok(expected)
@@ -170,14 +172,16 @@ impl At<'_> {
         const VALIDATORS: [&str; 2] = ["DefaultJwtValidator", "BrokerJwtValidator"];
         let package = "org.apache.kafka.common.security.oauthbearer.";
         let class = self.text(VALIDATOR).unwrap_or_default();
-        if !VALIDATORS.iter().any(|known| class.strip_prefix(package) == Some(known)) {
+        if !VALIDATORS.iter().any(|validator| class.strip_prefix(package) == Some(validator)) {
             return Err(self.refuse(&format!("{VALIDATOR}: {class} is not supported")));
         }
+
         let audiences = self.expected(
             "sasl.oauthbearer.expected.audience",
             "sasl.oauthbearer.allow.unverified.audience",
         )?;
         let audiences = audiences.unwrap_or_default();
+
         let text = |name: &'static str| self.text(name).unwrap_or_default();
         let skew_s = self.number("sasl.oauthbearer.clock.skew.seconds");
         let rules = Rules {
@@ -189,6 +193,7 @@ impl At<'_> {
             subject_claim: text("sasl.oauthbearer.sub.claim.name"),
             scope_claim: text("sasl.oauthbearer.scope.claim.name"),
             scopes: Vec::new(),
+            // The setting was validated as a 32-bit integer.
             skew_ms: i64::try_from(skew_s).unwrap_or(0).saturating_mul(1000),
         };
         Ok(BearerConfig { keys: Some(self.keys(url)?), rules })
@@ -198,6 +203,7 @@ impl At<'_> {
         let option = |name: &str| self.option(name).map(Secret::reveal).map(str::trim);
         let scopes = option("unsecuredValidatorRequiredScope").unwrap_or_default();
         let skew_ms = option("unsecuredValidatorAllowableClockSkewMs");
+
         let rules = Rules {
             audiences: Vec::new(),
             issuer: None,
@@ -219,17 +225,17 @@ impl BearerConfig {
         listener: &str,
         entries: &[Entry],
     ) -> Result<Self, ConfigError> {
-        let at = At { view, listener, entries };
-        let handler = at.text(HANDLER);
-        match (handler.as_deref(), at.text(URL)) {
-            (Some(UNSECURED), _) => Ok(at.unsecured()),
-            (_, Some(url)) => at.signed(&url),
-            (_, None) => Err(at.refuse(&format!(
+        let settings = ListenerSettings { view, listener, entries };
+        let handler = settings.text(HANDLER);
+        match (handler.as_deref(), settings.text(URL)) {
+            (Some(UNSECURED), _) => Ok(settings.unsecured()),
+            (_, Some(url)) => settings.signed(&url),
+            (_, None) => Err(settings.refuse(&format!(
                 "tokens must be verified with their provider's keys: set {} to the JWKS location \
                  (https:, http: or file:). Without it and without {HANDLER}, Apache Kafka accepts \
                  any unsigned token; to allow that in a test, set {}={UNSECURED}",
-                at.own_name(URL),
-                at.own_name(HANDLER)
+                settings.own_name(URL),
+                settings.own_name(HANDLER)
             ))),
         }
     }
@@ -255,7 +261,10 @@ mod tests {
     #[test]
     fn a_provider_is_described_as_for_kafka() {
         let config = resolve(&[
-            ("listener.name.app.oauthbearer.sasl.server.callback.handler.class", CHECKED[0]),
+            (
+                "listener.name.app.oauthbearer.sasl.server.callback.handler.class",
+                VALIDATING_HANDLERS[0],
+            ),
             ("listener.name.app.oauthbearer.sasl.oauthbearer.jwks.endpoint.url", "https://a/keys"),
             (
                 "listener.name.app.oauthbearer.sasl.jaas.config",
@@ -265,10 +274,14 @@ mod tests {
             ("sasl.oauthbearer.expected.audience", "kafka, other"),
             ("listener.name.app.sasl.oauthbearer.expected.issuer", "https://a"),
         ]);
+
         let BearerConfig { keys, rules } = config.unwrap();
         let keys = keys.unwrap();
-        assert_eq!(keys.place, KeyPlace::Url("https://a/keys".to_owned()));
-        assert_eq!((keys.refresh_ms, keys.retry_ms), (3_600_000, (100, 10_000)));
+        assert_eq!(keys.location, KeyLocation::Url("https://a/keys".to_owned()));
+        assert_eq!(
+            (keys.refresh_ms, keys.backoff_ms, keys.backoff_ms_max),
+            (3_600_000, 100, 10_000)
+        );
         assert_eq!(keys.truststore, Some(("/ca.pem".into(), None)));
         assert_eq!(rules.audiences, ["kafka", "other"]);
         assert_eq!(rules.issuer.as_deref(), Some("https://a"));
@@ -280,7 +293,7 @@ mod tests {
     fn files_are_named_by_urls() {
         for url in ["file:/a/keys", "file:///a/keys", "file://localhost/a/keys"] {
             let config = resolve(&[OPEN[0], OPEN[1], (URL, url)]).unwrap();
-            assert_eq!(config.keys.unwrap().place, KeyPlace::File("/a/keys".into()), "{url}");
+            assert_eq!(config.keys.unwrap().location, KeyLocation::File("/a/keys".into()), "{url}");
         }
         assert!(resolve(&[OPEN[0], OPEN[1], (URL, "ftp://a")]).unwrap_err().contains("https:"));
     }
@@ -288,11 +301,11 @@ mod tests {
     /// Covers CVE-2026-33557, CVE-2026-110985 and CVE-2026-110952, in which checks were skipped
     /// unless they were configured.
     #[test]
-    fn tokens_that_nobody_checks_let_in_nobody_unless_that_is_meant() {
+    fn token_checks_are_skipped_only_if_explicitly_disabled() {
         let url = (URL, "https://a/keys");
         for (settings, part) in [
             (&[][..], "accepts any unsigned token"),
-            (&[(HANDLER, CHECKED[0])], "provider's keys"),
+            (&[(HANDLER, VALIDATING_HANDLERS[0])], "provider's keys"),
             (&[url], "expected.audience is not set"),
             (&[url, OPEN[0]], "expected.issuer is not set"),
             (&[url, (HANDLER, "com.example.Own")], "com.example.Own is not supported"),
@@ -300,6 +313,7 @@ mod tests {
             let refused = resolve(settings).unwrap_err();
             assert!(refused.contains(part), "{refused}");
         }
+
         let config = resolve(&[(HANDLER, UNSECURED)]).unwrap();
         assert_eq!((config.keys, config.rules.skew_ms), (None, 0));
         assert!(resolve(&[url, OPEN[0], OPEN[1]]).unwrap().keys.is_some());

@@ -86,18 +86,22 @@ impl BrokerConfig {
         let node_id = node_id(view)?;
         check_times(view)?;
         check_requests(view)?;
-        super::tier::check(view).map_err(ConfigError::Together)?;
+        super::tier::check(view)?;
+
         let log_dirs = log_dirs(view)?;
         cordon::check(view, &[], &view.list(CORDONED))
-            .map_err(|right| view.statics.refuse(CORDONED, &right))?;
+            .map_err(|expected| view.statics.refuse(CORDONED, &expected))?;
+
+        // The table's rule keeps the value within 16 bits.
         let shards = u16::try_from(view.number("millrace.shards")).unwrap_or(0);
         let listeners = Listeners::resolve(view)?;
-        if !listeners.of_shards.is_empty() && node_id >= SHARD_ID_STEP {
-            return Err(ConfigError::Together(format!(
+        if !listeners.per_shard.is_empty() && node_id >= SHARD_ID_STEP {
+            return Err(ConfigError::Invalid(format!(
                 "millrace.shard.listeners needs a node.id below {SHARD_ID_STEP}: higher IDs are \
                  reserved for shards"
             )));
         }
+
         Ok(Self {
             node_id,
             membership: Membership::resolve(view, &listeners, BrokerId(node_id))?,
@@ -125,21 +129,22 @@ impl BrokerConfig {
 }
 
 fn node_id(view: &View<'_>) -> Result<i32, ConfigError> {
-    let given = view.statics.get("node.id").is_some();
-    let older = view.int("broker.id");
-    if view.statics.get("broker.id").is_none() || older == -1 {
+    let has_node_id = view.statics.get("node.id").is_some();
+    let broker_id = view.int("broker.id");
+    if view.statics.get("broker.id").is_none() || broker_id == -1 {
         return Ok(view.int("node.id"));
     }
-    if given && view.int("node.id") != older {
-        return Err(ConfigError::Together(format!(
-            "node.id {} and broker.id {older} must agree",
+
+    if has_node_id && view.int("node.id") != broker_id {
+        return Err(ConfigError::Invalid(format!(
+            "node.id {} and broker.id {broker_id} must agree",
             view.int("node.id")
         )));
     }
-    if older < 0 {
+    if broker_id < 0 {
         return Err(view.statics.refuse("broker.id", "0 or more"));
     }
-    Ok(older)
+    Ok(broker_id)
 }
 
 /// The settings of partition leaders and followers.
@@ -200,21 +205,25 @@ pub(super) fn log_dirs(view: &View<'_>) -> Result<Vec<String>, ConfigError> {
 /// Validates times and their bounds. A retention time of 0 is invalid; -1 means unlimited.
 fn check_times(view: &View<'_>) -> Result<(), ConfigError> {
     let number = |name| view.statics.get(name).and_then(|text| text.trim().parse::<i64>().ok());
+
     for name in ["log.retention.ms", "log.retention.minutes", "log.retention.hours"] {
         if number(name) == Some(0) {
             return Err(view.statics.refuse(name, "at least 1, or -1 for unlimited"));
         }
     }
+
     for name in ["log.roll.ms", "log.roll.hours"] {
         if number(name).is_some_and(|number| number < 1) {
             return Err(view.statics.refuse(name, "at least 1"));
         }
     }
+
     for name in ["log.roll.jitter.ms", "log.roll.jitter.hours"] {
         if number(name).is_some_and(|number| number < 0) {
             return Err(view.statics.refuse(name, "at least 0"));
         }
     }
+
     for (min, max) in [
         ("log.cleaner.min.compaction.lag.ms", "log.cleaner.max.compaction.lag.ms"),
         ("group.min.session.timeout.ms", "group.max.session.timeout.ms"),
@@ -222,9 +231,10 @@ fn check_times(view: &View<'_>) -> Result<(), ConfigError> {
         ("group.consumer.min.heartbeat.interval.ms", "group.consumer.max.heartbeat.interval.ms"),
         ("broker.heartbeat.interval.ms", "broker.session.timeout.ms"),
     ] {
-        let (low, high) = (view.number(min), view.number(max));
+        let low = view.number(min);
+        let high = view.number(max);
         if low > high {
-            return Err(ConfigError::Together(format!("{min} {low} must not exceed {max} {high}")));
+            return Err(ConfigError::Invalid(format!("{min} {low} must not exceed {max} {high}")));
         }
     }
     Ok(())
@@ -245,22 +255,25 @@ pub fn connections(view: &View<'_>) -> Result<ConnectionLimits, ConfigError> {
         };
         per_ip_overrides.insert(host.to_owned(), count);
     }
+
     let per_ip_max = view.int("max.connections.per.ip");
     if per_ip_max == 0 && per_ip_overrides.values().all(|count| *count == 0) {
-        return Err(ConfigError::Together(format!(
+        return Err(ConfigError::Invalid(format!(
             "max.connections.per.ip may be 0 only if {OVERRIDES} admits a host; otherwise no client \
              could connect to change it back"
         )));
     }
+
     const IDLE: &str = "connections.max.idle.ms";
     let idle_ms_max = view.number(IDLE);
     let delay_ms = view.number("connection.failed.authentication.delay.ms");
     if (0..=delay_ms).contains(&idle_ms_max) {
-        let right = format!(
+        let expected = format!(
             "above connection.failed.authentication.delay.ms, {delay_ms}, or -1 for unlimited"
         );
-        return Err(view.statics.refuse(IDLE, &right));
+        return Err(view.statics.refuse(IDLE, &expected));
     }
+
     Ok(ConnectionLimits {
         idle_ms_max,
         count_max: view.int("max.connections"),
@@ -283,12 +296,14 @@ fn socket_buffer<'a>(view: &View<'a>, name: &'a str) -> Result<Option<i32>, Conf
 fn check_requests(view: &View<'_>) -> Result<(), ConfigError> {
     const FRAME: &str = "socket.request.max.bytes";
     /// No client's requests fit in a smaller frame.
-    const FRAME_BYTES_LEAST: i32 = 1024;
+    const FRAME_BYTES_MIN: i32 = 1024;
+
     let frame_bytes_max = view.int(FRAME);
-    if frame_bytes_max < FRAME_BYTES_LEAST {
-        let right = format!("at least {FRAME_BYTES_LEAST}, or no client's requests would fit");
-        return Err(view.statics.refuse(FRAME, &right));
+    if frame_bytes_max < FRAME_BYTES_MIN {
+        let expected = format!("at least {FRAME_BYTES_MIN}, or no client's requests would fit");
+        return Err(view.statics.refuse(FRAME, &expected));
     }
+
     let queued = view.number("queued.max.request.bytes");
     if queued > 0 && queued < frame_bytes_max.into() {
         return Err(view.statics.refuse(
@@ -310,7 +325,7 @@ fn check_requests(view: &View<'_>) -> Result<(), ConfigError> {
 fn admin_password(view: &View<'_>) -> Result<Option<Secret>, ConfigError> {
     const NAME: &str = "millrace.admin.password";
     match view.text_not_empty(NAME) {
-        None if view.statics.get(NAME).is_some() => Err(ConfigError::Together(format!(
+        None if view.statics.get(NAME).is_some() => Err(ConfigError::Invalid(format!(
             "{NAME} is empty; remove it to run the admin port without authentication"
         ))),
         password => Ok(password.map(Secret::new)),
@@ -322,6 +337,7 @@ fn admin(view: &View<'_>) -> Result<Option<(String, u16)>, ConfigError> {
     let Some(text) = view.text_not_empty(NAME) else {
         return Ok(None);
     };
+
     let parsed = text.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
     match parsed {
         Some((host, port)) => {

@@ -16,10 +16,17 @@ const ALL: &str = "*";
 /// Returns the indexes of the cordoned log directories.
 pub(crate) fn cordoned(setup: &Setup, image: &Image) -> Vec<usize> {
     let view = topic_config::view(setup, image);
-    let entries = if can_cordon(image) { view.list(CORDONED) } else { Vec::new() };
-    let names =
-        |entry: &String, dir| entry == ALL || find(&view, &setup.log_dirs, entry) == Some(dir);
-    (0..setup.log_dirs.len()).filter(|dir| entries.iter().any(|it| names(it, *dir))).collect()
+    if !can_cordon(image) {
+        return Vec::new();
+    }
+
+    let entries = view.list(CORDONED);
+    let is_cordoned = |dir: &usize| {
+        entries
+            .iter()
+            .any(|entry| entry == ALL || find(&view, &setup.log_dirs, entry) == Some(*dir))
+    };
+    (0..setup.log_dirs.len()).filter(is_cordoned).collect()
 }
 
 /// Checks that the entries are `*` alone, or log directories. The error describes the valid values.
@@ -34,8 +41,8 @@ pub(crate) fn check(view: &View<'_>, dirs: &[LogDir], entries: &[String]) -> Res
 
 /// Finds a log directory by the path that DescribeLogDirs reports, or by its entry in `log.dirs`.
 fn find(view: &View<'_>, dirs: &[LogDir], entry: &str) -> Option<usize> {
-    let is_it = |name: &String| Path::new(name) == Path::new(entry);
+    let is_same_path = |name: &String| Path::new(name) == Path::new(entry);
     dirs.iter()
-        .position(|dir| is_it(&dir.name))
-        .or_else(|| log_dirs(view).ok()?.iter().position(is_it))
+        .position(|dir| is_same_path(&dir.name))
+        .or_else(|| log_dirs(view).ok()?.iter().position(is_same_path))
 }

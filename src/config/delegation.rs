@@ -37,7 +37,7 @@ mod tests {
     use crate::config::Statics;
 
     #[test]
-    fn there_are_tokens_where_there_is_a_key() {
+    fn secret_key_enables_tokens() {
         assert!(DelegationConfig::resolve(&View::of(&Statics::default())).is_none());
         let statics = Statics::of([("delegation.token.secret.key", "hunter2")]);
         let config = DelegationConfig::resolve(&View::of(&statics)).unwrap();

@@ -10,7 +10,7 @@ use super::tables::{
     BROKER, CLIENT_METRICS, GROUP, TOPIC, broker_key, group_synonym, is_always_described,
     is_listed_synonym, topic_synonym,
 };
-use super::view::{Found, Source, View};
+use super::view::{LayerValue, Source, View};
 use crate::logging::LogLevels;
 
 /// A value that would take effect if the values of higher precedence were removed.
@@ -66,24 +66,33 @@ pub fn describe_topic(
         .iter()
         .filter(|key| is_set(overrides, key.name) || is_always_described(key))
         .filter(|key| is_wanted(wanted, key.name))
-        .map(|key| {
-            let mut found = view.all_of_topic(overrides, key.name);
-            let value = found.first().map(|found| found.value.clone());
-            found.retain(|found| found.name == key.name || is_listed_synonym(found.name));
-            match topic_synonym(key.name) {
-                // Kafka's list of broker values starts with the topic setting's direct counterpart.
-                // A synonym in another unit is not listed before it or without it.
-                Some(broker) => {
-                    let own = found.iter().take_while(|it| it.source == Source::Topic).count();
-                    let others = found[own..].iter().take_while(|it| it.name != broker).count();
-                    found.drain(own..own + others);
-                }
-                // Kafka also lists no default for a setting that exists only for topics.
-                None => found.retain(|found| found.source != Source::Default),
-            }
-            Described { value, ..described(key, &found, false) }
-        })
+        .map(|key| describe_topic_setting(view, overrides, key))
         .collect()
+}
+
+fn describe_topic_setting(
+    view: &View<'_>,
+    overrides: Option<&Overrides>,
+    key: &'static ConfigKey,
+) -> Described {
+    let mut layers = view.all_of_topic(overrides, key.name);
+    let value = layers.first().map(|layer| layer.value.clone());
+
+    layers.retain(|layer| layer.name == key.name || is_listed_synonym(layer.name));
+    match topic_synonym(key.name) {
+        // Kafka's list of broker values starts with the topic setting's direct counterpart.
+        // A synonym in another unit is not listed before it or without it.
+        Some(counterpart) => {
+            let start = layers.iter().take_while(|layer| layer.source == Source::Topic).count();
+            let unlisted =
+                layers[start..].iter().take_while(|layer| layer.name != counterpart).count();
+            layers.drain(start..start + unlisted);
+        }
+        // Kafka also lists no default for a setting that exists only for topics.
+        None => layers.retain(|layer| layer.source != Source::Default),
+    }
+
+    Described { value, ..describe_known(key, &layers, false) }
 }
 
 /// Describes the requested settings of this broker, sorted by name. Unknown names that are set are
@@ -95,21 +104,24 @@ pub fn describe_broker(view: &View<'_>, wanted: Wanted<'_>) -> Vec<Described> {
     for overrides in [view.broker, view.cluster].into_iter().flatten() {
         names.extend(overrides.keys().map(String::as_str));
     }
+
     names
         .into_iter()
         .filter(|name| is_wanted(wanted, name))
         .map(|name| {
-            let mut found = view.all(name);
+            let mut layers = view.all(name);
             // A synonym in another unit is not listed before the name itself.
-            let others = found.iter().take_while(|found| found.name != name).count();
-            found.drain(..others);
+            let unlisted = layers.iter().take_while(|layer| layer.name != name).count();
+            layers.drain(..unlisted);
+
             match broker_key(name) {
                 Some(key) => {
-                    let mut described = described(key, &found, key.update == UpdateMode::ReadOnly);
-                    described.value = own_value(&found, name, key);
-                    described
+                    let mut description =
+                        describe_known(key, &layers, key.update == UpdateMode::ReadOnly);
+                    description.value = own_value(&layers, name, key);
+                    description
                 }
-                None => of_listener(view, name, found),
+                None => describe_listener_setting(view, name, layers),
             }
         })
         .collect()
@@ -117,34 +129,40 @@ pub fn describe_broker(view: &View<'_>, wanted: Wanted<'_>) -> Vec<Described> {
 
 /// Lists the values of a listener-prefixed setting, followed by those of the unprefixed setting.
 /// The value is reported as written, because Kafka's configuration does not know the prefixed name.
-fn of_listener<'a>(view: &View<'a>, name: &'a str, mut found: Vec<Found<'a>>) -> Described {
+fn describe_listener_setting<'a>(
+    view: &View<'a>,
+    name: &'a str,
+    mut layers: Vec<LayerValue<'a>>,
+) -> Described {
     let Some(key) = any_key(name).filter(|key| key.name != name) else {
-        return unknown(name, &found);
+        return describe_unknown(name, &layers);
     };
-    found.extend(view.all(key.name));
-    let described = described(key, &found, true);
-    let written = found.first().map(|found| found.written.to_owned());
-    Described { name: name.to_owned(), value: described.value.and(written), ..described }
+
+    layers.extend(view.all(key.name));
+    let description = describe_known(key, &layers, true);
+    let written = layers.first().map(|layer| layer.written.to_owned());
+    // A sensitive setting has no value, and must not get one here.
+    Described { name: name.to_owned(), value: description.value.and(written), ..description }
 }
 
 /// Returns the value under the setting's own name. As in Kafka, it is null if only a synonym is
 /// set.
-fn own_value(found: &[Found<'_>], name: &str, key: &ConfigKey) -> Option<String> {
+fn own_value(layers: &[LayerValue<'_>], name: &str, key: &ConfigKey) -> Option<String> {
     if key.is_sensitive() {
         return None;
     }
-    found.iter().find(|found| found.name == name).map(|found| key.plain(found.written))
+    layers.iter().find(|layer| layer.name == name).map(|layer| key.plain(layer.written))
 }
 
 /// Describes the cluster-wide dynamic broker settings. Only those that are set are returned.
 pub fn describe_cluster(cluster: Option<&Overrides>, wanted: Wanted<'_>) -> Vec<Described> {
-    stored(cluster, wanted, any_key, Source::DynamicDefaultBroker)
+    describe_overrides(cluster, wanted, any_key, Source::DynamicDefaultBroker)
 }
 
 /// Describes the requested loggers with their effective levels.
 pub fn describe_loggers(levels: &LogLevels, wanted: Wanted<'_>) -> Vec<Described> {
-    let loggers = levels.all().filter(|(name, _)| wanted.is_none_or(|names| names.contains(name)));
-    let described = loggers.map(|(name, level)| Described {
+    let loggers = levels.all().filter(|(name, _)| is_wanted(wanted, name));
+    let descriptions = loggers.map(|(name, level)| Described {
         name: name.to_owned(),
         value: Some(level.name().to_owned()),
         source: Source::BrokerLogger,
@@ -154,7 +172,7 @@ pub fn describe_loggers(levels: &LogLevels, wanted: Wanted<'_>) -> Vec<Described
         kind: 0,
         documentation: None,
     });
-    described.collect()
+    descriptions.collect()
 }
 
 /// Describes the requested settings of a group.
@@ -168,15 +186,16 @@ pub fn describe_group(
         .filter(|key| is_set(overrides, key.name) || is_always_described(key))
         .filter(|key| is_wanted(wanted, key.name))
         .map(|key| {
-            let mut found: Vec<_> = own(overrides, key.name, Source::Group).collect();
+            let mut layers: Vec<_> = override_of(overrides, key.name, Source::Group).collect();
             match group_synonym(key.name) {
-                Some(broker) => found.extend(view.all(broker)),
-                None => found.extend(built_in(key)),
+                Some(broker) => layers.extend(view.all(broker)),
+                None => layers.extend(built_in(key)),
             }
-            for found in &mut found {
-                found.value = key.plain(&found.value);
+
+            for layer in &mut layers {
+                layer.value = key.plain(&layer.value);
             }
-            described(key, &found, false)
+            describe_known(key, &layers, false)
         })
         .collect()
 }
@@ -190,32 +209,33 @@ pub fn describe_client_metrics(
         .iter()
         .filter(|key| is_wanted(wanted, key.name))
         .map(|key| {
-            let found: Vec<_> = own(overrides, key.name, Source::ClientMetrics).collect();
-            let mut described = described(key, &found, false);
-            described.value = described.value.or_else(|| key.default.map(str::to_owned));
-            described
+            let layers: Vec<_> = override_of(overrides, key.name, Source::ClientMetrics).collect();
+            let mut description = describe_known(key, &layers, false);
+            description.value = description.value.or_else(|| key.default.map(str::to_owned));
+            description
         })
         .collect()
 }
 
-fn own<'a>(
+fn override_of<'a>(
     overrides: Option<&'a Overrides>,
     name: &'a str,
     source: Source,
-) -> impl Iterator<Item = Found<'a>> {
+) -> impl Iterator<Item = LayerValue<'a>> {
     let value = overrides.and_then(|overrides| overrides.get(name));
-    value.map(|value| found_at(name, value, source)).into_iter()
+    value.map(|value| layer_value(name, value, source)).into_iter()
 }
 
-fn built_in(key: &'static ConfigKey) -> Option<Found<'static>> {
-    key.default.map(|value| found_at(key.name, value, Source::Default))
+fn built_in(key: &'static ConfigKey) -> Option<LayerValue<'static>> {
+    key.default.map(|value| layer_value(key.name, value, Source::Default))
 }
 
-fn found_at<'a>(name: &'a str, value: &'a str, source: Source) -> Found<'a> {
-    Found { name, written: value, value: value.trim().to_owned(), source }
+fn layer_value<'a>(name: &'a str, value: &'a str, source: Source) -> LayerValue<'a> {
+    LayerValue { name, written: value, value: value.trim().to_owned(), source }
 }
 
-fn stored(
+/// Describes only the settings in `overrides`. `key` looks up the definition of a setting.
+fn describe_overrides(
     overrides: Option<&Overrides>,
     wanted: Wanted<'_>,
     key: impl Fn(&str) -> Option<&'static ConfigKey>,
@@ -227,58 +247,65 @@ fn stored(
         .filter(|(name, _)| is_wanted(wanted, name))
         .map(|(name, value)| {
             // The value is reported as written, because nothing has parsed it.
-            let found = [Found { name, written: value, value: value.clone(), source }];
+            let layers = [LayerValue { name, written: value, value: value.clone(), source }];
             match key(name) {
                 Some(key) => Described {
                     name: name.clone(),
-                    ..described(key, &found, key.name != name.as_str())
+                    ..describe_known(key, &layers, key.name != name.as_str())
                 },
-                None => unknown(name, &found),
+                None => describe_unknown(name, &layers),
             }
         })
         .collect()
 }
 
-fn described(key: &'static ConfigKey, found: &[Found<'_>], read_only: bool) -> Described {
+/// Describes a known setting. `layers` starts with the effective value.
+fn describe_known(
+    key: &'static ConfigKey,
+    layers: &[LayerValue<'_>],
+    read_only: bool,
+) -> Described {
     let hidden = key.is_sensitive();
-    let show = |value: &str| (!hidden).then(|| value.to_owned());
     Described {
         name: key.name.to_owned(),
-        value: found.first().and_then(|found| show(&found.value)),
-        source: found.first().map_or(Source::Default, |found| found.source),
+        value: if hidden { None } else { layers.first().map(|layer| layer.value.clone()) },
+        source: layers.first().map_or(Source::Default, |layer| layer.source),
         read_only,
         sensitive: hidden,
-        synonyms: synonyms(found, hidden),
+        synonyms: synonyms(layers, hidden),
         kind: key.kind.id(),
         documentation: Some(key.doc),
     }
 }
 
 /// Describes an unknown setting. It may hold a secret, so its value is hidden.
-fn unknown(name: &str, found: &[Found<'_>]) -> Described {
+fn describe_unknown(name: &str, layers: &[LayerValue<'_>]) -> Described {
     Described {
         name: name.to_owned(),
         value: None,
-        source: found.first().map_or(Source::Default, |found| found.source),
+        source: layers.first().map_or(Source::Default, |layer| layer.source),
         read_only: true,
         sensitive: true,
-        synonyms: synonyms(found, true),
+        synonyms: synonyms(layers, true),
         kind: 0,
         documentation: None,
     }
 }
 
-fn synonyms(found: &[Found<'_>], hidden: bool) -> Vec<Synonym> {
-    found
+fn synonyms(layers: &[LayerValue<'_>], hidden: bool) -> Vec<Synonym> {
+    layers
         .iter()
-        .map(|found| Synonym {
-            name: found.name.to_owned(),
-            // A topic's own value needs no unit conversion.
-            value: (!hidden).then(|| {
-                let is_own = found.source == Source::Topic;
-                if is_own { found.value.clone() } else { found.written.to_owned() }
-            }),
-            source: found.source,
+        .map(|layer| Synonym {
+            name: layer.name.to_owned(),
+            value: if hidden {
+                None
+            } else if layer.source == Source::Topic {
+                // A topic's own value needs no unit conversion.
+                Some(layer.value.clone())
+            } else {
+                Some(layer.written.to_owned())
+            },
+            source: layer.source,
         })
         .collect()
 }

@@ -32,11 +32,12 @@ pub(super) fn cluster_id(
     environment: &[(String, String)],
     warnings: &mut Vec<String>,
 ) -> Option<String> {
-    let mut set = CLUSTER_ID.iter().filter_map(|name| {
+    let mut defined = CLUSTER_ID.iter().filter_map(|name| {
         environment.iter().find(|(variable, value)| variable == name && !value.is_empty())
     });
-    let (first, id) = set.next()?;
-    warnings.extend(set.filter(|(_, other)| other != id).map(|(variable, _)| {
+    let (first, id) = defined.next()?;
+
+    warnings.extend(defined.filter(|(_, other)| other != id).map(|(variable, _)| {
         format!("environment variable {variable} is ignored: {first} sets a different cluster id")
     }));
     Some(id.clone())
@@ -50,6 +51,7 @@ pub fn config_name(variable: &str) -> Option<String> {
     {
         return None;
     }
+
     if variable.strip_prefix("MILLRACE_").is_some_and(|rest| !rest.is_empty()) {
         return Some(dotted(variable));
     }
@@ -60,7 +62,7 @@ pub fn config_name(variable: &str) -> Option<String> {
 /// Whether a variable is a Kubernetes service link. For a service named `kafka`, Kubernetes sets
 /// `KAFKA_PORT=tcp://10.0.0.1:9092`, `KAFKA_SERVICE_HOST` and similar variables in every container.
 fn is_service_link(variable: &str) -> bool {
-    let is_port = |rest: &str| rest.is_empty() || rest.starts_with(|it: char| it.is_ascii_digit());
+    let is_port = |rest: &str| rest.is_empty() || rest.starts_with(|c: char| c.is_ascii_digit());
     variable.contains("_SERVICE_HOST")
         || variable.contains("_SERVICE_PORT")
         || variable
@@ -69,6 +71,7 @@ fn is_service_link(variable: &str) -> bool {
 }
 
 fn dotted(variable: &str) -> String {
+    // NUL, which no variable contains, protects a literal underscore from the next replacement.
     variable
         .to_ascii_lowercase()
         .replace("___", "-")
@@ -82,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_become_what_kafkas_image_makes_of_them() {
+    fn variables_map_to_settings_as_in_kafkas_image() {
         // The expected names were printed by the wrapper class in the image of Kafka 4.3.1.
         for (variable, name) in [
             ("KAFKA_LOG_RETENTION_HOURS", "log.retention.hours"),
@@ -103,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn variables_of_the_java_process_and_of_others_are_no_configuration() {
+    fn jvm_and_client_variables_are_ignored() {
         for variable in [
             "KAFKA_HEAP_OPTS",
             "KAFKA_OPTS",
@@ -121,7 +124,7 @@ mod tests {
 
     /// Kafka images often fail to start next to a service named `kafka`.
     #[test]
-    fn what_kubernetes_tells_of_a_service_is_no_configuration() {
+    fn kubernetes_service_links_are_ignored() {
         for variable in [
             "KAFKA_PORT",
             "KAFKA_PORT_9092_TCP",
@@ -134,6 +137,7 @@ mod tests {
         ] {
             assert_eq!(config_name(variable), None, "{variable}");
         }
+
         for key in crate::config::tables::BROKER {
             let variable = key.name.replace('.', "_").to_ascii_uppercase();
             assert!(!is_service_link(&variable), "{variable}");
@@ -150,6 +154,7 @@ mod tests {
             assert_eq!(config_name(name), None);
         }
         assert!(warnings.is_empty());
+
         let both = [set("KAFKA_KRAFT_CLUSTER_ID", "b"), set("CLUSTER_ID", "a")];
         assert_eq!(cluster_id(&both, &mut warnings).as_deref(), Some("a"));
         assert!(warnings[0].contains("KAFKA_KRAFT_CLUSTER_ID is ignored"));

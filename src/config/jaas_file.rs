@@ -7,10 +7,11 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use millrace_sasl::Secret;
-use millrace_sasl::jaas::{self, Entry};
+use millrace_sasl::jaas::{self, Entry, JaasError};
 
 use super::decode::decode;
 use super::layers::Inputs;
+use super::sasl::MODULES;
 
 const PROPERTY: &str = "java.security.auth.login.config";
 const SECTION: &str = "KafkaServer";
@@ -26,11 +27,28 @@ const JVM_OPTIONS: [&str; 6] = [
 
 type Sections = BTreeMap<String, Vec<Entry>>;
 
+/// The reason why a JAAS file or `sasl.jaas.config` is unusable. It never quotes a password.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum JaasConfigError {
+    #[error("reading files is not available")]
+    NoFileAccess,
+    #[error("{0}")]
+    Unreadable(String),
+    #[error("{0}")]
+    Syntax(JaasError),
+    #[error("option {option} refers to a ${{property}} that no -D option sets")]
+    UnsetProperty { option: String },
+    #[error("{0} is not supported; the supported modules are: {modules}", modules = MODULES.join(", "))]
+    UnsupportedModule(String),
+    #[error("it must begin with one of {}", MODULES.join(", "))]
+    NoModule,
+}
+
 /// A JAAS file. An error in it is kept until a listener needs the file, because only SASL does.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct JaasFile {
     path: String,
-    sections: Result<Sections, String>,
+    sections: Result<Sections, JaasConfigError>,
     /// The JVM's system properties, to which a value may refer as `${NAME}`.
     properties: BTreeMap<String, Secret>,
 }
@@ -42,10 +60,8 @@ impl JaasFile {
         // Java allows a second `=` before the path, and a URL.
         let path = properties.get(PROPERTY)?.reveal().trim_start_matches('=');
         let path = path.strip_prefix("file://").or(path.strip_prefix("file:")).unwrap_or(path);
-        let read = inputs.read.ok_or("reading files is not available".to_owned());
-        let sections = read.and_then(|read| read(Path::new(path))).and_then(|bytes| {
-            jaas::parse_file(&decode(&bytes)?).map_err(|error| error.to_string())
-        });
+        let sections = read_sections(inputs, Path::new(path));
+
         Some(Self { path: path.to_owned(), sections, properties })
     }
 
@@ -55,14 +71,15 @@ impl JaasFile {
     }
 
     /// The login modules of a listener; none if the file has no section for it.
-    pub(super) fn entries(&self, listener: &str) -> Result<Vec<Entry>, String> {
-        let sections = self.sections.as_ref().map_err(String::clone)?;
+    pub(super) fn entries(&self, listener: &str) -> Result<Vec<Entry>, JaasConfigError> {
+        let sections = self.sections.as_ref().map_err(JaasConfigError::clone)?;
         let own = sections.get(&format!("{}.{SECTION}", listener.to_ascii_lowercase()));
         let mut entries = own.or_else(|| sections.get(SECTION)).cloned().unwrap_or_default();
+
         for (name, value) in entries.iter_mut().flat_map(|entry| &mut entry.options) {
-            *value = self.expand(value.reveal()).ok_or_else(|| {
-                format!("option {name} refers to a ${{property}} that no -D option sets")
-            })?;
+            *value = self
+                .expand(value.reveal())
+                .ok_or_else(|| JaasConfigError::UnsetProperty { option: name.clone() })?;
         }
         Ok(entries)
     }
@@ -80,10 +97,19 @@ impl JaasFile {
     }
 }
 
+fn read_sections(inputs: &Inputs<'_>, path: &Path) -> Result<Sections, JaasConfigError> {
+    let read = inputs.read.ok_or(JaasConfigError::NoFileAccess)?;
+    let bytes = read(path).map_err(|error| JaasConfigError::Unreadable(error.to_string()))?;
+    let text = decode(&bytes).map_err(|reason| JaasConfigError::Unreadable(reason.to_owned()))?;
+    jaas::parse_file(&text).map_err(JaasConfigError::Syntax)
+}
+
 /// The `-DNAME=VALUE` options. Quotes that a Compose or env file left in place are removed.
 fn system_properties(environment: &[(String, String)]) -> BTreeMap<String, Secret> {
     const QUOTES: [char; 2] = ['"', '\''];
-    let options = JVM_OPTIONS.iter().filter_map(|name| environment.iter().find(|it| it.0 == *name));
+    let options = JVM_OPTIONS
+        .iter()
+        .filter_map(|name| environment.iter().find(|(variable, _)| variable == name));
     options
         .flat_map(|(_, options)| options.split_whitespace())
         .filter_map(|word| word.trim_start_matches(QUOTES).strip_prefix("-D")?.split_once('='))
@@ -108,11 +134,11 @@ mod tests {
         Client { org.apache.zookeeper.server.auth.DigestLoginModule required; };"#;
     const OPTIONS: &str = "-Xmx1g -Djava.security.auth.login.config=/jaas -Dapp=hunter2";
 
-    fn read(path: &Path) -> Result<Vec<u8>, String> {
+    fn read(path: &Path) -> std::io::Result<Vec<u8>> {
         match path.to_str() {
             Some("/jaas") => Ok(FILE.into()),
             Some("/jndi") => Ok(b"KafkaServer { com.sun.JndiLoginModule required; };".into()),
-            _ => Err("no such file".to_owned()),
+            _ => Err(std::io::Error::other("no such file")),
         }
     }
 
@@ -125,6 +151,7 @@ mod tests {
             ("KAFKA_SASL_ENABLED_MECHANISMS", "PLAIN"),
             ("KAFKA_SASL_MECHANISM_INTER_BROKER_PROTOCOL", "PLAIN"),
         ];
+
         let owned = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
         let environment: Vec<_> = variables.iter().chain(more).map(owned).collect();
         let inputs = Inputs { environment: &environment, read: Some(read), ..Inputs::default() };
@@ -163,8 +190,8 @@ mod tests {
         let plaintext = ("KAFKA_LISTENER_SECURITY_PROTOCOL_MAP", "IN:PLAINTEXT,OUT:PLAINTEXT");
         for (path, part) in [("/none", "no such file"), ("/jndi", "Jndi"), ("/jaas", "user_app")] {
             let options = format!("-D{PROPERTY}={path}");
-            let refused = start(&options, &[]).unwrap_err();
-            assert!(refused.contains(path) && refused.contains(part), "{refused}");
+            let message = start(&options, &[]).unwrap_err();
+            assert!(message.contains(path) && message.contains(part), "{message}");
             assert!(start(&options, &[plaintext]).is_ok());
         }
     }

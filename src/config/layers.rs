@@ -18,7 +18,7 @@ use super::tables::{AUTHORIZER, broker_key};
 
 pub use flags::Flags;
 use flags::{advertise, apply_flags};
-use warnings::{is_quoted, of_no_listener, quoted, surprising_defaults, unknown, without_tls};
+use warnings::{is_quoted, quoted, surprising_defaults, unknown, unknown_listeners, without_tls};
 
 /// The place where a static setting was set.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -98,7 +98,7 @@ impl Statics {
     }
 
     /// Copies `from` to its alias `to`, unless `to` is already set.
-    fn mirror(&mut self, from: &str, to: &str) {
+    fn copy_to_alias(&mut self, from: &str, to: &str) {
         if let Some(setting) = self.settings.get(from).cloned()
             && !self.settings.contains_key(to)
         {
@@ -106,20 +106,20 @@ impl Statics {
         }
     }
 
-    /// Builds the error for an invalid value. `right` completes the phrase "must be".
-    pub(super) fn refuse(&self, name: &str, right: &str) -> ConfigError {
+    /// Builds the error for an invalid value. `expected` completes the phrase "must be".
+    pub(super) fn refuse(&self, name: &str, expected: &str) -> ConfigError {
         let setting = self.settings.get(name);
         ConfigError::Value {
             name: name.to_owned(),
-            value: setting.map(|setting| shown(name, &setting.value)),
+            value: setting.map(|setting| redacted(name, &setting.value)),
             origin: setting.map(|setting| setting.origin.clone()),
-            right: right.to_owned(),
+            expected: expected.to_owned(),
         }
     }
 }
 
 /// Returns a value for display, with secrets hidden.
-fn shown(name: &str, value: &str) -> String {
+fn redacted(name: &str, value: &str) -> String {
     let hidden = match broker_key(base_name(name)) {
         Some(key) => key.is_sensitive(),
         // A typo in the name of a secret must not print the secret.
@@ -140,7 +140,7 @@ pub enum ConfigError {
         /// The place where it was set.
         origin: Option<Origin>,
         /// The valid values, as a phrase that completes "must be".
-        right: String,
+        expected: String,
     },
     /// A flag names a setting that does not exist. Its value is left out, because it may be a secret.
     UnknownFlag {
@@ -155,26 +155,26 @@ pub enum ConfigError {
         line: usize,
     },
     /// Values that are each valid conflict with one another.
-    Together(String),
+    Invalid(String),
     /// Settings enable features that this broker does not support.
-    Promises(Vec<Promised>),
+    Unsupported(Vec<UnsupportedSetting>),
 }
 
 /// A setting that enables an unsupported feature.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Promised {
+pub struct UnsupportedSetting {
     /// The name of the setting, including any listener prefix.
     pub name: String,
     /// The place where it was set.
     pub origin: Origin,
     /// The effect that the setting has in Kafka, as a phrase that completes "it would".
-    pub promise: &'static str,
+    pub effect: &'static str,
 }
 
 impl std::fmt::Display for ConfigError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Value { name, value, origin, right } => {
+            Self::Value { name, value, origin, expected } => {
                 match value {
                     Some(value) => write!(f, "{name} = '{value}'")?,
                     None => write!(f, "{name} is not set")?,
@@ -182,7 +182,7 @@ impl std::fmt::Display for ConfigError {
                 if let Some(origin) = origin {
                     write!(f, " ({origin})")?;
                 }
-                write!(f, ": must be {right}")
+                write!(f, ": must be {expected}")
             }
             Self::UnknownFlag { name, nearest } => {
                 write!(f, "{name} (flag): unknown setting")?;
@@ -194,20 +194,17 @@ impl std::fmt::Display for ConfigError {
             Self::Syntax { line } => {
                 write!(f, "line {line} of the file: \\u must be followed by four hex digits")
             }
-            Self::Together(what) => f.write_str(what),
-            Self::Promises(promised) => {
-                let mut before = "";
-                for Promised { name, origin, promise } in promised {
-                    let so = if *promise == before {
-                        "would too".to_owned()
-                    } else {
-                        format!("would {promise}")
-                    };
-                    let comma = if before.is_empty() { "" } else { "; " };
-                    write!(f, "{comma}{name} ({origin}) {so}")?;
-                    before = promise;
+            Self::Invalid(message) => f.write_str(message),
+            Self::Unsupported(settings) => {
+                let mut previous_effect = None;
+                for UnsupportedSetting { name, origin, effect } in settings {
+                    let separator = if previous_effect.is_some() { "; " } else { "" };
+                    let phrase = if previous_effect == Some(effect) { "too" } else { effect };
+                    write!(f, "{separator}{name} ({origin}) would {phrase}")?;
+                    previous_effect = Some(effect);
                 }
-                let them = if promised.len() == 1 { "it" } else { "them" };
+
+                let them = if settings.len() == 1 { "it" } else { "them" };
                 write!(
                     f,
                     ". Millrace does not support that: remove {them} if you do not need the feature, or keep \
@@ -220,8 +217,8 @@ impl std::fmt::Display for ConfigError {
 
 impl std::error::Error for ConfigError {}
 
-/// Reads a file, or returns the reason why it cannot be read.
-pub type ReadFile = fn(&Path) -> Result<Vec<u8>, String>;
+/// Reads a whole file.
+pub type ReadFile = fn(&Path) -> std::io::Result<Vec<u8>>;
 
 /// The inputs from which a configuration is loaded. The caller does all I/O.
 #[derive(Clone, Debug, Default)]
@@ -265,9 +262,10 @@ pub fn load(inputs: &Inputs<'_>) -> Result<Loaded, ConfigError> {
         }
         statics.set(name, value, origin);
     };
-    for property in properties::parse(inputs.file.unwrap_or_default())
-        .map_err(|bad| ConfigError::Syntax { line: bad.line })?
-    {
+
+    let file = properties::parse(inputs.file.unwrap_or_default())
+        .map_err(|error| ConfigError::Syntax { line: error.line })?;
+    for property in file {
         set(&mut statics, &property.key, &property.value, Origin::File { line: property.line });
     }
     for (variable, value) in inputs.environment {
@@ -276,23 +274,28 @@ pub fn load(inputs: &Inputs<'_>) -> Result<Loaded, ConfigError> {
             set(&mut statics, &name, value, origin);
         }
     }
+
     set_local_defaults(&mut statics, inputs);
     apply_flags(&mut statics, &inputs.flags)?;
     warnings.extend(super::logging::apply_rust_log(&mut statics, inputs.environment));
     warnings.extend(providers::resolve(&mut statics, inputs)?);
     advertise(&mut statics, &inputs.flags);
+
     check_values(&statics)?;
     warnings.extend(quoted(&statics));
     if inputs.file.is_some() {
         warnings.extend(surprising_defaults(&statics, inputs));
     }
-    statics.mirror("node.id", "broker.id");
-    statics.mirror("broker.id", "node.id");
+
+    statics.copy_to_alias("node.id", "broker.id");
+    statics.copy_to_alias("broker.id", "node.id");
     let config = BrokerConfig::resolve(&super::View::of(&statics))?;
-    warnings.extend(of_no_listener(&statics, &config.listeners));
+
+    warnings.extend(unknown_listeners(&statics, &config.listeners));
     warnings.extend(without_tls(&statics, &config.listeners));
     warnings.extend(open_listeners(config.authorizer.as_ref(), &config.listeners));
-    warnings.extend(super::assumed::assumed(&super::View::of(&statics), &config));
+    warnings.extend(super::assumed::missing_security_settings(&super::View::of(&statics), &config));
+
     let cluster_id = env::cluster_id(inputs.environment, &mut warnings);
     Ok(Loaded { accepted: accepted(&statics, &config), statics, config, cluster_id, warnings })
 }
@@ -303,9 +306,11 @@ pub fn load(inputs: &Inputs<'_>) -> Result<Loaded, ConfigError> {
 fn set_local_defaults(statics: &mut Statics, inputs: &Inputs<'_>) {
     const NODE: [&str; 5] =
         ["advertised.listeners", "broker.id", "listeners", "node.id", "process.roles"];
+
     if inputs.file.is_some() && (!inputs.has_local_data || inputs.has_default_data) {
         return;
     }
+
     if NODE.iter().all(|name| statics.get(name).is_none()) {
         statics.set("listeners", "PLAINTEXT://127.0.0.1:9092", Origin::Local);
     }
@@ -318,7 +323,7 @@ fn set_local_defaults(statics: &mut Statics, inputs: &Inputs<'_>) {
 /// `listener.name.external.ssl.key.password` becomes `ssl.key.password`, and
 /// `listener.name.external.plain.sasl.jaas.config` becomes `sasl.jaas.config`.
 pub(crate) fn base_name(name: &str) -> &str {
-    let Some((_, rest)) = name.strip_prefix(OF_LISTENER).and_then(|rest| rest.split_once('.'))
+    let Some((_, rest)) = name.strip_prefix(LISTENER_PREFIX).and_then(|rest| rest.split_once('.'))
     else {
         return name;
     };
@@ -329,7 +334,7 @@ pub(crate) fn base_name(name: &str) -> &str {
 }
 
 /// The prefix of per-listener settings.
-const OF_LISTENER: &str = "listener.name.";
+const LISTENER_PREFIX: &str = "listener.name.";
 
 /// The prefixes under which Kafka plug-ins have their own settings.
 const PLUG_IN_PREFIXES: [&str; 3] = ["config.providers.", "rlmm.config.", "rsm.config."];
@@ -346,18 +351,21 @@ fn is_known(name: &str) -> bool {
 /// The settings that have no effect, in general or in the roles of this node.
 fn accepted(statics: &Statics, config: &BrokerConfig) -> Vec<String> {
     let of_other_role: &[&str] = match &config.membership {
-        Some(it) if it.is_broker_only() => &OF_CONTROLLERS,
-        Some(it) if it.controller_role.as_ref().is_some_and(|role| !role.has_broker) => &OF_BROKERS,
+        Some(member) if member.is_broker_only() => &CONTROLLER_PREFIXES,
+        Some(member) if member.controller_role.as_ref().is_some_and(|role| !role.has_broker) => {
+            &BROKER_PREFIXES
+        }
         Some(_) | None => &[],
     };
+
     let names = statics.iter().map(|(name, _)| name);
     let is_of_other_role =
-        |name: &str| is_known(name) && of_other_role.iter().any(|it| name.starts_with(it));
-    names.filter(|name| is_idle(name) || is_of_other_role(name)).map(str::to_owned).collect()
+        |name: &str| is_known(name) && of_other_role.iter().any(|prefix| name.starts_with(prefix));
+    names.filter(|name| has_no_effect(name) || is_of_other_role(name)).map(str::to_owned).collect()
 }
 
 /// Prefixes of the settings that only a controller reads.
-const OF_CONTROLLERS: [&str; 11] = [
+const CONTROLLER_PREFIXES: [&str; 11] = [
     "auto.leader.rebalance.enable",
     "broker.session.timeout.ms",
     "controller.quorum.auto.join.enable",
@@ -372,7 +380,7 @@ const OF_CONTROLLERS: [&str; 11] = [
 ];
 
 /// Prefixes of the settings that only a broker reads.
-const OF_BROKERS: [&str; 15] = [
+const BROKER_PREFIXES: [&str; 15] = [
     "auto.create.topics.enable",
     "broker.rack",
     "group.coordinator.",
@@ -391,7 +399,7 @@ const OF_BROKERS: [&str; 15] = [
 ];
 
 /// The settings that take effect with a listener prefix.
-const OF_LISTENERS: [&str; 7] = [
+const PER_LISTENER_SETTINGS: [&str; 7] = [
     "connections.max.reauth.ms",
     "max.connection.creation.rate",
     "max.connections",
@@ -402,15 +410,17 @@ const OF_LISTENERS: [&str; 7] = [
 ];
 
 /// Whether a setting is known but has no effect.
-fn is_idle(name: &str) -> bool {
+fn has_no_effect(name: &str) -> bool {
     match any_key(name) {
         // These prefixes belong to plug-ins that cannot be loaded.
         None => name.starts_with("rlmm.") || name.starts_with("rsm."),
         Some(key) => match key.status {
             Status::Accepted | Status::Internal => true,
             Status::Used | Status::InternalUsed => {
-                let is_of_listeners = OF_LISTENERS.contains(&key.name)
-                    || ["ssl.", "sasl.oauthbearer."].iter().any(|it| key.name.starts_with(it));
+                let is_of_listeners = PER_LISTENER_SETTINGS.contains(&key.name)
+                    || ["ssl.", "sasl.oauthbearer."]
+                        .iter()
+                        .any(|prefix| key.name.starts_with(prefix));
                 key.name != name && !is_of_listeners
             }
             Status::Promise(_) => false,
@@ -421,25 +431,29 @@ fn is_idle(name: &str) -> bool {
 fn check_values(statics: &Statics) -> Result<(), ConfigError> {
     for (name, setting) in statics.iter() {
         if let Some(key) = any_key(name) {
-            key.check_form(&setting.value).map_err(|right| {
+            key.check_form(&setting.value).map_err(|expected| {
                 let quotes = if is_quoted(&setting.value) { ", without the quotes" } else { "" };
-                statics.refuse(name, &format!("{right}{quotes}"))
+                statics.refuse(name, &format!("{expected}{quotes}"))
             })?;
         }
     }
-    check_promises(statics)
+    check_supported(statics)
 }
 
 /// Rejects settings that enable unsupported features, and reports all of them in one error.
-fn check_promises(statics: &Statics) -> Result<(), ConfigError> {
-    let promised: Vec<_> = statics
+fn check_supported(statics: &Statics) -> Result<(), ConfigError> {
+    let unsupported: Vec<_> = statics
         .iter()
         .filter_map(|(name, setting)| {
-            let promise = any_key(name)?.promise(&setting.value)?;
-            Some(Promised { name: name.to_owned(), origin: setting.origin.clone(), promise })
+            let effect = any_key(name)?.promise(&setting.value)?;
+            Some(UnsupportedSetting {
+                name: name.to_owned(),
+                origin: setting.origin.clone(),
+                effect,
+            })
         })
         .collect();
-    if promised.is_empty() { Ok(()) } else { Err(ConfigError::Promises(promised)) }
+    if unsupported.is_empty() { Ok(()) } else { Err(ConfigError::Unsupported(unsupported)) }
 }
 
 #[cfg(test)]

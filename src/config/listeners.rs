@@ -103,7 +103,7 @@ pub struct Listeners {
     /// The name of the inter-broker listener.
     pub inter_broker: String,
     /// `millrace.shard.listeners`: the first shard's own address for each listener.
-    pub of_shards: Vec<Listener>,
+    pub per_shard: Vec<Listener>,
 }
 
 impl Listeners {
@@ -115,42 +115,40 @@ impl Listeners {
         let controller_names = upper_list(view, "controller.listener.names");
         let (controller, mut bound): (Vec<_>, Vec<_>) =
             all.into_iter().partition(|listener| controller_names.contains(&listener.name));
+
         let has_broker = has_role(view, "broker");
         if !has_broker && !bound.is_empty() {
-            let right = "only the listeners in controller.listener.names, because this node is not a broker";
-            return Err(view.statics.refuse("listeners", right));
+            let expected = "only the listeners in controller.listener.names, because this node is not a broker";
+            return Err(view.statics.refuse("listeners", expected));
         }
         if has_broker && bound.is_empty() {
-            let right = "at least one listener that is not a controller listener";
-            return Err(view.statics.refuse("listeners", right));
+            let expected = "at least one listener that is not a controller listener";
+            return Err(view.statics.refuse("listeners", expected));
         }
-        let (mut reported, mut between) = (Vec::new(), String::new());
+
+        let mut advertised = Vec::new();
+        let mut inter_broker = String::new();
         if has_broker {
-            reported = advertised(view, &map, &bound, &controller_names)?;
-            between = inter_broker(view, &reported)?;
+            advertised = resolve_advertised(view, &map, &bound, &controller_names)?;
+            inter_broker = resolve_inter_broker(view, &advertised)?;
         }
-        let of_shards = of_shards(view, &map, &reported)?;
+        let per_shard = resolve_shard_listeners(view, &map, &advertised)?;
+
         if has_role(view, "controller") {
-            let named = endpoints(view, "advertised.listeners", &map)?;
-            for own in &controller {
-                reported.push(Advertised::of(
-                    named.iter().find(|it| it.name == own.name).unwrap_or(own),
-                ));
+            let configured = endpoints(view, "advertised.listeners", &map)?;
+            for listener in &controller {
+                let address = configured.iter().find(|address| address.name == listener.name);
+                advertised.push(Advertised::of(address.unwrap_or(listener)));
             }
             bound.extend(controller.iter().cloned());
         }
-        let secured = bound.iter().map(|Listener { name, protocol, .. }| {
-            Ok((name.clone(), ListenerSecurity::resolve(view, name, *protocol)?))
-        });
-        let security = secured.collect::<Result<_, ConfigError>>()?;
-        Ok(Self {
-            bound,
-            security,
-            advertised: reported,
-            controller,
-            inter_broker: between,
-            of_shards,
-        })
+
+        let mut security = BTreeMap::new();
+        for Listener { name, protocol, .. } in &bound {
+            security.insert(name.clone(), ListenerSecurity::resolve(view, name, *protocol)?);
+        }
+
+        Ok(Self { bound, security, advertised, controller, inter_broker, per_shard })
     }
 
     /// Returns the settings for connections to the controllers. The settings for connections to
@@ -161,32 +159,39 @@ impl Listeners {
         if !view.list("millrace.join").is_empty() {
             return self.to_brokers(view);
         }
+
         let Some(name) = upper_list(view, NAME).into_iter().next() else {
             return Err(view.statics.refuse(NAME, "the name of the controller listener"));
         };
         self.to_brokers(view)?;
-        peer_at(view, &name, "sasl.mechanism.controller.protocol")
+        peer_config(view, &name, "sasl.mechanism.controller.protocol")
     }
 
     /// Returns the settings for connections to other brokers.
     pub(super) fn to_brokers(&self, view: &View<'_>) -> Result<PeerConfig, ConfigError> {
-        peer_at(view, &self.inter_broker, "sasl.mechanism.inter.broker.protocol")
+        peer_config(view, &self.inter_broker, "sasl.mechanism.inter.broker.protocol")
     }
 
     /// Returns the settings for discovering other nodes. A listener whose settings do not allow
     /// outgoing connections is omitted.
     pub(super) fn discovery(&self, view: &View<'_>) -> Discovery {
-        let dial = |name: String| peer_at(view, &name, "sasl.mechanism.inter.broker.protocol").ok();
+        let mut names: Vec<_> = self.bound.iter().map(|listener| listener.name.clone()).collect();
         // A controller-only node has no inter-broker listener, but its admin port calls the brokers.
-        let of_brokers = view
-            .text_not_empty("inter.broker.listener.name")
-            .or_else(|| view.text_not_empty("security.inter.broker.protocol"));
-        let of_brokers =
-            of_brokers.filter(|_| self.inter_broker.is_empty()).map(|it| it.to_ascii_uppercase());
-        let names = self.bound.iter().map(|it| it.name.clone()).chain(of_brokers);
-        let listeners = names.filter_map(dial).map(|it| (it.listener.clone(), it));
+        if self.inter_broker.is_empty() {
+            let configured = view
+                .text_not_empty("inter.broker.listener.name")
+                .or_else(|| view.text_not_empty("security.inter.broker.protocol"));
+            names.extend(configured.map(|name| name.to_ascii_uppercase()));
+        }
+
+        let listeners = names.into_iter().filter_map(|name| {
+            let config = peer_config(view, &name, "sasl.mechanism.inter.broker.protocol").ok()?;
+            Some((name, config))
+        });
+
         // No cluster can know a port that the kernel has yet to choose.
-        let has_port = self.advertised(&self.inter_broker).is_some_and(|it| it.port.is_some());
+        let has_port =
+            self.advertised(&self.inter_broker).is_some_and(|advertised| advertised.port.is_some());
         let wait_ms = view.unsigned("millrace.discovery.ms");
         Discovery {
             wait_ms: if has_port { wait_ms } else { 0 },
@@ -197,32 +202,34 @@ impl Listeners {
     }
 
     /// Returns the bound listeners other than the controller listeners.
-    pub(super) fn of_broker(&self) -> impl Iterator<Item = &Listener> {
+    pub(super) fn broker_listeners(&self) -> impl Iterator<Item = &Listener> {
         self.bound.iter().filter(|listener| !self.controller.contains(listener))
     }
 
     /// Whether the settings alone show that an address is one of this node's controller listeners.
     pub(super) fn is_own_controller(&self, host: &str, port: u16) -> bool {
         self.controller.iter().any(|own| {
-            let advertised = self.advertised(&own.name).map(|it| it.address("localhost", own.port));
+            let advertised = self
+                .advertised(&own.name)
+                .map(|advertised| advertised.address("localhost", own.port));
             advertised == Some((host, port)) || own.host == host && own.port == port
         })
     }
 
     /// Returns the advertised address of the bound listener `name`, if it has one.
     pub fn advertised(&self, name: &str) -> Option<&Advertised> {
-        self.advertised.iter().find(|one| one.name == name)
+        self.advertised.iter().find(|listener| listener.name == name)
     }
 }
 
-fn peer_at(
+fn peer_config(
     view: &View<'_>,
     name: &str,
-    mechanism: &'static str,
+    mechanism_setting: &'static str,
 ) -> Result<PeerConfig, ConfigError> {
     let protocol =
         ProtocolMap::resolve(view)?.protocol(name).unwrap_or(SecurityProtocol::Plaintext);
-    PeerConfig::resolve(view, (name, protocol), mechanism)
+    PeerConfig::resolve(view, name, protocol, mechanism_setting)
 }
 
 fn upper_list<'a>(view: &View<'a>, name: &'a str) -> Vec<String> {
@@ -246,18 +253,20 @@ impl ProtocolMap {
                 Some((name.trim().to_ascii_uppercase(), protocol))
             });
             let Some((name, protocol)) = parsed.filter(|(name, _)| !name.is_empty()) else {
-                let right = format!(
+                let expected = format!(
                     "NAME:PROTOCOL pairs, PROTOCOL one of PLAINTEXT, SSL, SASL_PLAINTEXT, \
                          SASL_SSL; not '{entry}'"
                 );
-                return Err(view.statics.refuse(Self::NAME, &right));
+                return Err(view.statics.refuse(Self::NAME, &expected));
             };
+
             if entries.iter().any(|(other, _)| *other == name) {
-                let right = format!("free of duplicates, but repeats '{name}'");
-                return Err(view.statics.refuse(Self::NAME, &right));
+                let expected = format!("free of duplicates, but repeats '{name}'");
+                return Err(view.statics.refuse(Self::NAME, &expected));
             }
             entries.push((name, protocol));
         }
+
         // As in Kafka on a combined node, a controller listener needs no entry in the default map.
         if view.statics.get(Self::NAME).is_none() {
             for name in upper_list(view, "controller.listener.names") {
@@ -280,8 +289,9 @@ fn split_endpoint(text: &str) -> Option<(&str, &str, u16)> {
     let (host, port) = address.rsplit_once(':')?;
     let host = host.strip_prefix('[').unwrap_or(host);
     let host = host.strip_suffix(']').unwrap_or(host);
-    let legal = |byte: u8| byte.is_ascii_alphanumeric() || b"-%._:".contains(&byte);
-    if name.is_empty() || !host.bytes().all(legal) {
+
+    let is_legal = |byte: u8| byte.is_ascii_alphanumeric() || b"-%._:".contains(&byte);
+    if name.is_empty() || !host.bytes().all(is_legal) {
         return None;
     }
     Some((name, host, port.parse().ok()?))
@@ -289,28 +299,31 @@ fn split_endpoint(text: &str) -> Option<(&str, &str, u16)> {
 
 fn endpoints<'a>(
     view: &View<'a>,
-    config: &'a str,
+    setting: &'a str,
     map: &ProtocolMap,
 ) -> Result<Vec<Listener>, ConfigError> {
     let mut listeners: Vec<Listener> = Vec::new();
-    let text = view.text(config).unwrap_or_default();
+    let text = view.text(setting).unwrap_or_default();
     for endpoint in split_list(&text) {
         let Some((name, host, port)) = split_endpoint(endpoint) else {
-            let right = format!(
+            let expected = format!(
                 "comma-separated NAME://host:port entries with a port from 0 to 65535; not '{endpoint}'"
             );
-            return Err(view.statics.refuse(config, &right));
+            return Err(view.statics.refuse(setting, &expected));
         };
+
         let name = name.to_ascii_uppercase();
         let Some(protocol) = map.protocol(&name) else {
-            let right =
+            let expected =
                 format!("names from listener.security.protocol.map; '{name}' is missing there");
-            return Err(view.statics.refuse(config, &right));
+            return Err(view.statics.refuse(setting, &expected));
         };
+
         if listeners.iter().any(|other| other.name == name) {
-            let right = format!("a list of unique names; '{name}' appears twice");
-            return Err(view.statics.refuse(config, &right));
+            let expected = format!("a list of unique names; '{name}' appears twice");
+            return Err(view.statics.refuse(setting, &expected));
         }
+
         listeners.push(Listener { name, protocol, host: host.to_owned(), port });
     }
     Ok(listeners)
@@ -318,17 +331,18 @@ fn endpoints<'a>(
 
 /// Checks that listeners have distinct ports. Only an IPv4 and an IPv6 address may share one.
 fn distinct_ports(listeners: &[Listener]) -> Result<(), ConfigError> {
-    for (index, one) in listeners.iter().enumerate() {
-        for other in &listeners[..index] {
-            let families = [one, other].map(|listener| listener.host.parse::<std::net::IpAddr>());
-            let apart = matches!(
+    for (index, later) in listeners.iter().enumerate() {
+        for earlier in &listeners[..index] {
+            let families =
+                [later, earlier].map(|listener| listener.host.parse::<std::net::IpAddr>());
+            let is_dual_stack = matches!(
                 &families,
-                [Ok(one), Ok(other)] if one.is_ipv4() != other.is_ipv4()
+                [Ok(later), Ok(earlier)] if later.is_ipv4() != earlier.is_ipv4()
             );
-            if one.port == other.port && one.port != 0 && !apart {
-                return Err(ConfigError::Together(format!(
+            if later.port == earlier.port && later.port != 0 && !is_dual_stack {
+                return Err(ConfigError::Invalid(format!(
                     "listeners {} and {} must not share port {}",
-                    other.name, one.name, one.port
+                    earlier.name, later.name, later.port
                 )));
             }
         }
@@ -336,7 +350,7 @@ fn distinct_ports(listeners: &[Listener]) -> Result<(), ConfigError> {
     Ok(())
 }
 
-fn advertised(
+fn resolve_advertised(
     view: &View<'_>,
     map: &ProtocolMap,
     bound: &[Listener],
@@ -346,21 +360,24 @@ fn advertised(
     if view.text_not_empty(NAME).is_none() {
         return Ok(bound.iter().map(Advertised::of).collect());
     }
+
     let mut all = endpoints(view, NAME, map)?;
     all.retain(|listener| !controller_names.contains(&listener.name));
+
     let mut advertised = Vec::with_capacity(all.len());
     for listener in all {
         if bound.iter().all(|other| other.name != listener.name) {
-            let right = format!("names from listeners; '{}' is missing there", listener.name);
-            return Err(view.statics.refuse(NAME, &right));
+            let expected = format!("names from listeners; '{}' is missing there", listener.name);
+            return Err(view.statics.refuse(NAME, &expected));
         }
         if listener.is_wildcard() && !listener.host.is_empty() {
-            let right =
+            let expected =
                 format!("addresses that clients can reach; {} is not routable", listener.host);
-            return Err(view.statics.refuse(NAME, &right));
+            return Err(view.statics.refuse(NAME, &expected));
         }
         advertised.push(Advertised::of(&listener));
     }
+
     if advertised.is_empty() {
         return Err(view
             .statics
@@ -369,24 +386,28 @@ fn advertised(
     Ok(advertised)
 }
 
-fn of_shards(
+fn resolve_shard_listeners(
     view: &View<'_>,
     map: &ProtocolMap,
     advertised: &[Advertised],
 ) -> Result<Vec<Listener>, ConfigError> {
     const NAME: &str = "millrace.shard.listeners";
-    let all = endpoints(view, NAME, map)?;
-    if let Some(other) = all.iter().find(|it| advertised.iter().all(|one| one.name != it.name)) {
-        let right = format!("names that are advertised; '{}' is not", other.name);
-        return Err(view.statics.refuse(NAME, &right));
+    let listeners = endpoints(view, NAME, map)?;
+
+    for Listener { name, .. } in &listeners {
+        if !advertised.iter().any(|listener| listener.name == *name) {
+            let expected = format!("names that are advertised; '{name}' is not");
+            return Err(view.statics.refuse(NAME, &expected));
+        }
     }
-    Ok(all)
+    Ok(listeners)
 }
 
-fn inter_broker(view: &View<'_>, advertised: &[Advertised]) -> Result<String, ConfigError> {
+fn resolve_inter_broker(view: &View<'_>, advertised: &[Advertised]) -> Result<String, ConfigError> {
     const NAME: &str = "inter.broker.listener.name";
     const PROTOCOL: &str = "security.inter.broker.protocol";
-    let named = |name: &str| advertised.iter().find(|one| one.name == name);
+
+    let named = |name: &str| advertised.iter().find(|listener| listener.name == name);
     let Some(name) = view.text_not_empty(NAME) else {
         let protocol = view.text(PROTOCOL).unwrap_or_default();
         // Kafka does not start if no listener is named after the protocol. A single node does not
@@ -395,11 +416,13 @@ fn inter_broker(view: &View<'_>, advertised: &[Advertised]) -> Result<String, Co
             return Err(view.statics.refuse(PROTOCOL, "the name of an advertised listener"));
         }
         let listener = named(&protocol).or(advertised.first());
-        return Ok(listener.map(|one| one.name.clone()).unwrap_or_default());
+        return Ok(listener.map(|listener| listener.name.clone()).unwrap_or_default());
     };
+
     if view.statics.get(PROTOCOL).is_some() {
-        return Err(ConfigError::Together(format!("only one of {NAME} and {PROTOCOL} may be set")));
+        return Err(ConfigError::Invalid(format!("only one of {NAME} and {PROTOCOL} may be set")));
     }
+
     let name = name.to_ascii_uppercase();
     match named(&name) {
         Some(_) => Ok(name),

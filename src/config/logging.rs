@@ -18,7 +18,8 @@ pub(super) fn resolve(view: &View<'_>) -> Result<LoggingConfig, ConfigError> {
         );
         return Err(view.statics.refuse(LEVEL, &expected));
     }
-    let is_json = view.text(FORMAT).is_some_and(|it| it.trim() == "json");
+
+    let is_json = view.text(FORMAT).is_some_and(|format| format.trim() == "json");
     Ok(LoggingConfig {
         filter,
         format: if is_json { Format::Json } else { Format::Text },
@@ -32,10 +33,14 @@ pub fn logging_despite_errors(inputs: &Inputs<'_>) -> LoggingConfig {
     let variables = inputs.environment.iter();
     let format = file
         .into_iter()
-        .map(|it| (it.key, it.value))
-        .chain(variables.filter_map(|it| Some((env::config_name(&it.0)?, it.1.clone()))))
+        .map(|property| (property.key, property.value))
+        .chain(
+            variables
+                .filter_map(|(variable, value)| Some((env::config_name(variable)?, value.clone()))),
+        )
         .chain(inputs.flags.set.clone())
         .rfind(|(name, _)| name == FORMAT);
+
     let statics = Statics::of(format.iter().map(|(_, value)| (FORMAT, value.as_str())));
     resolve(&View::of(&statics)).unwrap_or_default()
 }
@@ -47,14 +52,19 @@ pub(super) fn apply_rust_log(
     statics: &mut Statics,
     environment: &[(String, String)],
 ) -> Option<String> {
-    let find = |name| environment.iter().find(|it| it.0 == name && !it.1.is_empty());
+    let find =
+        |name| environment.iter().find(|(variable, value)| variable == name && !value.is_empty());
     let (variable, filter) = find("RUST_LOG").or_else(|| find("KAFKA_LOG4J_ROOT_LOGLEVEL"))?;
     if statics.get(LEVEL).is_some() {
         return None;
     }
+
     let (valid, invalid): (Vec<_>, Vec<_>) =
         filter.split(',').partition(|directive| LogLevels::parse(directive).is_some());
     statics.set(LEVEL, &valid.join(","), Origin::Environment { variable: variable.clone() });
-    (!invalid.is_empty())
-        .then(|| format!("{variable}: skipping '{}': unknown logger or level", invalid.join(",")))
+
+    if invalid.is_empty() {
+        return None;
+    }
+    Some(format!("{variable}: skipping '{}': unknown logger or level", invalid.join(",")))
 }

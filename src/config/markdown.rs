@@ -91,6 +91,7 @@ fn section(
     let head = "| Name | Type | Default | Valid values | Update mode | Status | Description |\n\
                 | --- | --- | --- | --- | --- | --- | --- |\n";
     push(out, format_args!("\n## {title} configurations ({})\n\n{head}", table.len()));
+
     for key in table {
         let default = match (synonym(key.name), key.default) {
             (Some(broker), _) => format!("`{broker}`"),
@@ -180,6 +181,7 @@ mod tests {
         if std::env::var_os("BLESS").is_some() {
             std::fs::write(path, config_md()).unwrap();
         }
+
         let file = std::fs::read_to_string(path).unwrap();
         for (ours, theirs) in config_md().lines().zip(file.lines()) {
             assert_eq!(ours, theirs);

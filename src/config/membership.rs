@@ -11,6 +11,12 @@ use super::listeners::Listeners;
 use super::peers::PeerConfig;
 use super::view::View;
 
+pub use millrace_text::host_and_port;
+
+const VOTERS: &str = "controller.quorum.voters";
+const JOIN: &str = "millrace.join";
+const SERVERS: &str = "controller.quorum.bootstrap.servers";
+
 /// The id, host and port of each voter.
 pub type StaticVoters = Vec<(BrokerId, (String, u16))>;
 
@@ -119,15 +125,15 @@ impl Membership {
         let voters = voters(view)?;
         let is_controller = has_role(view, "controller") && !is_joining;
         if is_controller && !voters.is_empty() && voters.iter().all(|(id, _)| *id != node) {
-            let right =
+            let expected =
                 format!("a list of voters that includes this controller, whose node.id is {node}");
-            return Err(view.statics.refuse(VOTERS, &right));
+            return Err(view.statics.refuse(VOTERS, &expected));
         }
 
         let is_named = naming_setting(view).is_some();
         let has_broker = has_role(view, "broker");
         if !has_broker && (is_joining || !is_named) {
-            return Err(ConfigError::Together(format!(
+            return Err(ConfigError::Invalid(format!(
                 "a controller-only node finds its quorum through {SERVERS} or {VOTERS}: set one of them, and do \
                  not set {JOIN}"
             )));
@@ -145,25 +151,28 @@ impl Membership {
         let is_joining = !view.list(JOIN).is_empty();
         let is_controller = has_role(view, "controller") && !is_joining;
         let name = naming_setting(view).unwrap_or(SERVERS);
-        let controllers: Option<Vec<_>> = view.list(name).iter().map(|it| address(it)).collect();
+        let controllers: Option<Vec<_>> =
+            view.list(name).iter().map(|entry| address(entry)).collect();
         let controllers = controllers
             .ok_or_else(|| view.statics.refuse(name, "comma-separated host:port pairs"))?;
 
         let to_controllers = listeners.to_controllers(view)?;
-        if !listeners.of_shards.is_empty() {
-            return Err(ConfigError::Together(
+        if !listeners.per_shard.is_empty() {
+            return Err(ConfigError::Invalid(
                 "millrace.shard.listeners requires a standalone broker: other nodes would not know the shards' \
                  addresses"
                     .to_owned(),
             ));
         }
-        let listeners: Vec<_> = listeners.controller.iter().map(|it| it.name.clone()).collect();
+
+        let listeners: Vec<_> =
+            listeners.controller.iter().map(|listener| listener.name.clone()).collect();
         if is_controller && !listeners.contains(&to_controllers.listener) {
-            let right = format!(
+            let expected = format!(
                 "a list that includes {}, because this node is a controller",
                 to_controllers.listener
             );
-            return Err(view.statics.refuse("listeners", &right));
+            return Err(view.statics.refuse("listeners", &expected));
         }
 
         Ok(Self {
@@ -197,32 +206,31 @@ pub(crate) fn bootstrap_server(view: &View<'_>) -> Option<(String, u16)> {
 
 /// Whether `process.roles` includes a role.
 pub(super) fn has_role(view: &View<'_>, role: &str) -> bool {
-    view.list("process.roles").iter().any(|it| it == role)
+    view.list("process.roles").iter().any(|configured| configured == role)
 }
 
 fn voters(view: &View<'_>) -> Result<StaticVoters, ConfigError> {
     let mut voters: StaticVoters = Vec::new();
     for entry in view.list(VOTERS) {
         let id = entry.split_once('@').and_then(|(id, _)| id.trim().parse().ok()).map(BrokerId);
-        let id = id.filter(|id| voters.iter().all(|(other, _)| other != id));
-        let refusal =
-            || view.statics.refuse(VOTERS, "comma-separated id@host:port entries with unique IDs");
-        voters.push(id.zip(address(&entry)).ok_or_else(refusal)?);
+        match (id, address(&entry)) {
+            (Some(id), Some(address)) if voters.iter().all(|(other, _)| *other != id) => {
+                voters.push((id, address));
+            }
+            _ => {
+                let expected = "comma-separated id@host:port entries with unique IDs";
+                return Err(view.statics.refuse(VOTERS, expected));
+            }
+        }
     }
     Ok(voters)
 }
 
-pub use millrace_text::host_and_port;
-
 /// Parses the host and port of `[id@][NAME://]host:port`.
 fn address(entry: &str) -> Option<(String, u16)> {
     let (host, port) = entry.rsplit(['@', '/']).next()?.trim().rsplit_once(':')?;
-    let host = host.strip_prefix('[').and_then(|it| it.strip_suffix(']')).unwrap_or(host);
+    let host = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(host);
     // Java treats an empty host as localhost.
     let host = if host.is_empty() { "localhost" } else { host };
     Some((host.to_owned(), port.parse().ok()?))
 }
-
-const VOTERS: &str = "controller.quorum.voters";
-const JOIN: &str = "millrace.join";
-const SERVERS: &str = "controller.quorum.bootstrap.servers";

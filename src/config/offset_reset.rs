@@ -29,26 +29,41 @@ fn duration_ms(text: &str) -> Option<i64> {
     if text.is_empty() || text.ends_with('T') {
         return None;
     }
-    let mut parts = <[&str; 2]>::from(text.split_once('T').unwrap_or((text, "")));
-    let mut total = 0_i64;
-    for (part, unit, ms) in
-        [(0, 'D', 86_400_000), (1, 'H', 3_600_000), (1, 'M', 60_000), (1, 'S', 1000)]
-    {
-        let Some((number, rest)) = parts[part].split_once(unit) else { continue };
-        let (whole, fraction) =
-            number.split_once(['.', ',']).filter(|_| unit == 'S').unwrap_or((number, ""));
-        if fraction.len() > 9 || !fraction.bytes().all(|it| it.is_ascii_digit()) {
-            return None;
-        }
-        let sign = if whole.starts_with('-') { -1 } else { 1 };
-        let fraction_ms = sign * format!("{fraction:0<3.3}").parse::<i64>().ok()?;
-        total = whole
-            .parse::<i64>()
-            .ok()?
-            .checked_mul(ms)?
-            .checked_add(total)?
-            .checked_add(fraction_ms)?;
-        parts[part] = rest;
+
+    let (days, mut time) = text.split_once('T').unwrap_or((text, ""));
+    let mut total_ms = 0;
+    if !days.is_empty() {
+        total_ms = whole_units_ms(days.strip_suffix('D')?, 86_400_000)?;
     }
-    (parts == ["", ""] && total >= 0).then_some(total)
+
+    for (unit, unit_ms) in [('H', 3_600_000), ('M', 60_000)] {
+        if let Some((count, rest)) = time.split_once(unit) {
+            total_ms = total_ms.checked_add(whole_units_ms(count, unit_ms)?)?;
+            time = rest;
+        }
+    }
+
+    if !time.is_empty() {
+        let seconds = time.strip_suffix('S')?;
+        let (whole, fraction) = seconds.split_once(['.', ',']).unwrap_or((seconds, ""));
+        let sign = if whole.starts_with('-') { -1 } else { 1 };
+        total_ms = total_ms.checked_add(whole_units_ms(whole, 1000)?)?;
+        total_ms = total_ms.checked_add(sign * fraction_ms(fraction)?)?;
+    }
+
+    (total_ms >= 0).then_some(total_ms)
+}
+
+fn whole_units_ms(count: &str, unit_ms: i64) -> Option<i64> {
+    count.parse::<i64>().ok()?.checked_mul(unit_ms)
+}
+
+/// Converts up to nine decimal places of a second to whole milliseconds.
+fn fraction_ms(digits: &str) -> Option<i64> {
+    if digits.len() > 9 || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+
+    // The format truncates or pads to three digits.
+    format!("{digits:0<3.3}").parse().ok()
 }

@@ -48,20 +48,28 @@ impl PeerConfig {
     /// SASL mechanism.
     pub(super) fn resolve(
         view: &View<'_>,
-        (listener, protocol): (&str, SecurityProtocol),
+        listener: &str,
+        protocol: SecurityProtocol,
         mechanism_setting: &'static str,
     ) -> Result<Self, ConfigError> {
-        let tls = protocol.has_tls().then(|| TlsConfig::resolve(view, listener, protocol));
-        let tls = tls.transpose()?;
+        let tls = if protocol.has_tls() {
+            Some(TlsConfig::resolve(view, listener, protocol)?)
+        } else {
+            None
+        };
         if tls.as_ref().is_some_and(|tls| tls.truststore.is_none()) {
-            return Err(ConfigError::Together(format!(
+            return Err(ConfigError::Invalid(format!(
                 "listener {listener}: ssl.truststore.location must be set to verify the certificates of \
                  other nodes"
             )));
         }
-        let login =
-            protocol.has_sasl().then(|| PeerLogin::resolve(view, listener, mechanism_setting));
-        Ok(Self { listener: listener.to_owned(), protocol, tls, login: login.transpose()? })
+
+        let login = if protocol.has_sasl() {
+            Some(PeerLogin::resolve(view, listener, mechanism_setting)?)
+        } else {
+            None
+        };
+        Ok(Self { listener: listener.to_owned(), protocol, tls, login })
     }
 }
 
@@ -73,16 +81,17 @@ impl PeerLogin {
     ) -> Result<Self, ConfigError> {
         let name = view.text(setting).unwrap_or_default();
         let mechanism = Mechanism::from_name(&name.trim().to_ascii_uppercase());
-        let Some(mechanism) = mechanism.filter(|it| *it != Mechanism::Bearer) else {
+        let Some(mechanism) = mechanism.filter(|mechanism| *mechanism != Mechanism::Bearer) else {
             return Err(view.statics.refuse(setting, "PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512"));
         };
+
         let entries = entries(view, listener, mechanism)?;
         let option = |name: &str| entries.iter().find_map(|entry| entry.option(name)).cloned();
         match (option("username"), option("password")) {
             (Some(user), Some(password)) => {
                 Ok(Self { mechanism, user: user.reveal().to_owned(), password })
             }
-            _ => Err(ConfigError::Together(format!(
+            _ => Err(ConfigError::Invalid(format!(
                 "this broker must authenticate to listener {listener} of other nodes: set its credentials, as in \
                  listener.name.{}.{}.sasl.jaas.config=... required username=\"NAME\" password=\"PASSWORD\";",
                 listener.to_ascii_lowercase(),
@@ -105,7 +114,7 @@ mod tests {
         settings: &[(&str, &str)],
     ) -> Result<PeerConfig, String> {
         let statics = Statics::of(settings.iter().copied());
-        let config = PeerConfig::resolve(&View::of(&statics), ("CTL", protocol), MECHANISM);
+        let config = PeerConfig::resolve(&View::of(&statics), "CTL", protocol, MECHANISM);
         config.map_err(|error| error.to_string())
     }
 
@@ -119,6 +128,7 @@ mod tests {
                 ("listener.name.ctl.scram-sha-512.sasl.jaas.config", &jaas),
             ],
         );
+
         let config = config.unwrap();
         let login = config.login.as_ref().unwrap();
         assert_eq!((login.mechanism.name(), &*login.user), ("SCRAM-SHA-512", "b"));
@@ -126,10 +136,11 @@ mod tests {
     }
 
     #[test]
-    fn what_would_not_be_let_in_or_trust_nobody_stops_the_start() {
+    fn missing_credentials_or_truststore_are_rejected() {
         let module = format!("{SCRAM} required;");
         let pem = ("ssl.keystore.type", "PEM");
         let keystore = ("ssl.keystore.location", "/a.pem");
+
         for (protocol, settings, part) in [
             (SecurityProtocol::SaslPlaintext, &[][..], "PLAIN, SCRAM-SHA-256"),
             (SecurityProtocol::SaslPlaintext, &[(MECHANISM, "OAUTHBEARER")], "PLAIN, SCRAM"),

@@ -28,6 +28,37 @@ enum Provider {
     Directory { allowed: Vec<PathBuf> },
 }
 
+/// An entry of `config.providers`.
+struct NamedProvider {
+    name: String,
+    provider: Provider,
+    /// Whether values are quoted for `sasl.jaas.config`.
+    quotes: bool,
+}
+
+/// The reason why a provider has no value for a reference.
+#[derive(Debug, thiserror::Error)]
+enum LookupError {
+    #[error("a reference to an environment variable takes no path, but has '{0}'")]
+    UnexpectedPath(String),
+    #[error("allowlist.pattern does not allow the variable {0}")]
+    VariableNotAllowed(String),
+    #[error("there is no environment variable {0}")]
+    NoVariable(String),
+    #[error("allowed.paths does not allow {0}")]
+    PathNotAllowed(PathBuf),
+    #[error("{0}: reading files is not available")]
+    NoFileAccess(PathBuf),
+    #[error("{path}: {error}")]
+    Unreadable { path: PathBuf, error: std::io::Error },
+    #[error("{path} is {reason}")]
+    Encoding { path: PathBuf, reason: &'static str },
+    #[error("{path}: line {line} is not a valid property")]
+    Syntax { path: String, line: usize },
+    #[error("{path} has no property '{key}'")]
+    NoProperty { path: String, key: String },
+}
+
 /// Resolves the references in all values.
 ///
 /// Returns a warning for each reference to a provider that is not configured. As in Kafka, such a
@@ -39,38 +70,43 @@ pub(super) fn resolve(
     let providers = providers(statics)?;
     let mut warnings = Vec::new();
     let mut resolved = Vec::new();
+
     for (name, setting) in statics.iter().filter(|(name, _)| !name.starts_with(NAMES)) {
         let value = replace(&setting.value, |provider, path, key| {
-            let Some((_, provider, quotes)) = providers.iter().find(|it| it.0 == provider) else {
+            let Some(entry) = providers.iter().find(|entry| entry.name == provider) else {
                 warnings.push(format!(
                     "{name} ({}): ${{{provider}:…}} is not resolved, because {NAMES} does not list '{provider}'",
                     setting.origin
                 ));
                 return Ok(None);
             };
-            provider
-                .look_up(path, key, inputs)
-                .map(|value| Some(if *quotes { jaas_string(&value) } else { value }))
-                .map_err(|why| ConfigError::Together(format!("{name} ({}): {why}", setting.origin)))
+
+            match entry.provider.look_up(path, key, inputs) {
+                Ok(value) if entry.quotes => Ok(Some(jaas_string(&value))),
+                Ok(value) => Ok(Some(value)),
+                Err(error) => {
+                    Err(ConfigError::Invalid(format!("{name} ({}): {error}", setting.origin)))
+                }
+            }
         })?;
         if value != setting.value {
             resolved.push((name.to_owned(), value, setting.origin.clone()));
         }
     }
+
     for (name, value, origin) in resolved {
         statics.set(&name, &value, origin);
     }
     Ok(warnings)
 }
 
-/// Returns each provider with its name and whether it quotes its values.
-fn providers(statics: &Statics) -> Result<Vec<(String, Provider, bool)>, ConfigError> {
+fn providers(statics: &Statics) -> Result<Vec<NamedProvider>, ConfigError> {
     let names = split_list(statics.get(NAMES).unwrap_or_default());
     let read = |name: &str| {
         let param = format!("{NAMES}.{name}.param.millrace.quote");
         let quotes = statics.get(&param).unwrap_or("false").trim().to_ascii_lowercase().parse();
         let quotes = quotes.map_err(|_| statics.refuse(&param, "true or false"))?;
-        Ok((name.to_owned(), provider(statics, name)?, quotes))
+        Ok(NamedProvider { name: name.to_owned(), provider: provider(statics, name)?, quotes })
     };
     names.into_iter().map(read).collect()
 }
@@ -87,11 +123,12 @@ fn provider(statics: &Statics, name: &str) -> Result<Provider, ConfigError> {
         let param = format!("{NAMES}.{name}.param.allowed.paths");
         let paths = split_list(statics.get(&param).unwrap_or_default());
         let absolute = paths.into_iter().map(|path| match Path::new(path) {
-            path if path.is_absolute() => Ok(normal(path)),
+            path if path.is_absolute() => Ok(normalize(path)),
             _ => Err(statics.refuse(&param, "comma-separated absolute paths")),
         });
         absolute.collect::<Result<Vec<_>, _>>()
     };
+
     let class = statics.get(&class_name).unwrap_or_default().trim();
     match class.strip_prefix(PACKAGE) {
         Some("EnvVarConfigProvider") => {
@@ -115,48 +152,56 @@ fn provider(statics: &Statics, name: &str) -> Result<Provider, ConfigError> {
 }
 
 impl Provider {
-    /// Returns the value of a key. The error names what is missing.
-    fn look_up(&self, path: &str, key: &str, inputs: &Inputs<'_>) -> Result<String, String> {
+    /// Returns the value of a key.
+    fn look_up(&self, path: &str, key: &str, inputs: &Inputs<'_>) -> Result<String, LookupError> {
         match self {
             Self::Environment { allowed } => {
                 if !path.is_empty() {
-                    return Err(format!(
-                        "a reference to an environment variable takes no path, but has '{path}'"
-                    ));
+                    return Err(LookupError::UnexpectedPath(path.to_owned()));
                 }
                 if allowed.as_ref().is_some_and(|allowed| !allowed.is_match(key)) {
-                    return Err(format!("allowlist.pattern does not allow the variable {key}"));
+                    return Err(LookupError::VariableNotAllowed(key.to_owned()));
                 }
-                let found = inputs.environment.iter().find(|(name, _)| name == key);
-                let value = found.map(|(_, value)| value.clone());
-                value.ok_or_else(|| format!("there is no environment variable {key}"))
+
+                match inputs.environment.iter().find(|(name, _)| name == key) {
+                    Some((_, value)) => Ok(value.clone()),
+                    None => Err(LookupError::NoVariable(key.to_owned())),
+                }
             }
             Self::File { allowed } => {
                 let text = read(inputs, allowed, Path::new(path))?;
-                let properties = properties::parse(&text)
-                    .map_err(|bad| format!("{path}: line {} is not a valid property", bad.line))?;
-                let found = properties.into_iter().rfind(|property| property.key == key);
-                let value = found.map(|property| property.value);
-                value.ok_or_else(|| format!("{path} has no property '{key}'"))
+                let properties = properties::parse(&text).map_err(|error| LookupError::Syntax {
+                    path: path.to_owned(),
+                    line: error.line,
+                })?;
+
+                match properties.into_iter().rfind(|property| property.key == key) {
+                    Some(property) => Ok(property.value),
+                    None => {
+                        Err(LookupError::NoProperty { path: path.to_owned(), key: key.to_owned() })
+                    }
+                }
             }
             Self::Directory { allowed } => read(inputs, allowed, &Path::new(path).join(key)),
         }
     }
 }
 
-fn read(inputs: &Inputs<'_>, allowed: &[PathBuf], path: &Path) -> Result<String, String> {
-    let path = normal(path);
-    let shown = path.display();
+fn read(inputs: &Inputs<'_>, allowed: &[PathBuf], path: &Path) -> Result<String, LookupError> {
+    let path = normalize(path);
     if !allowed.is_empty() && allowed.iter().all(|directory| !path.starts_with(directory)) {
-        return Err(format!("allowed.paths does not allow {shown}"));
+        return Err(LookupError::PathNotAllowed(path));
     }
-    let read = inputs.read.ok_or_else(|| format!("{shown}: reading files is not available"))?;
-    let bytes = read(&path).map_err(|why| format!("{shown}: {why}"))?;
-    decode(&bytes).map_err(|why| format!("{shown} is {why}"))
+
+    let Some(read) = inputs.read else { return Err(LookupError::NoFileAccess(path)) };
+    match read(&path) {
+        Ok(bytes) => decode(&bytes).map_err(|reason| LookupError::Encoding { path, reason }),
+        Err(error) => Err(LookupError::Unreadable { path, error }),
+    }
 }
 
 /// Removes `.` and `..` from a path without accessing the file system.
-fn normal(path: &Path) -> PathBuf {
+fn normalize(path: &Path) -> PathBuf {
     let mut normal = PathBuf::new();
     for part in path.components() {
         match part {
@@ -184,6 +229,7 @@ fn replace<E>(
             rest = reference;
             break;
         };
+
         let parts: Vec<&str> = inner.splitn(3, ':').collect();
         let value = match parts[..] {
             [provider, key] => look_up(provider, "", key)?,
@@ -192,10 +238,11 @@ fn replace<E>(
         };
         match value {
             Some(value) => out.push_str(&value),
-            None => out.push_str(&reference[..inner.len() + 3]),
+            None => out.extend(["${", inner, "}"]),
         }
         rest = after;
     }
+
     out.push_str(rest);
     Ok(out)
 }

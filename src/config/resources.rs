@@ -88,10 +88,11 @@ pub fn check_group_value(view: &View<'_>, name: &str, value: &str) -> Result<(),
     }
     if name == "streams.rack.aware.assignment.tags" {
         let tags: Vec<&str> = value.split(',').map(str::trim).collect();
-        if tags.iter().enumerate().any(|(at, tag)| tags[..at].contains(tag)) {
+        if tags.iter().enumerate().any(|(index, tag)| tags[..index].contains(tag)) {
             return Err(format!("{name} must not contain duplicate tag keys."));
         }
     }
+
     let bounds = GROUP_BOUNDS.iter().find(|(bounded, ..)| *bounded == name);
     let (Some((_, min, max)), Ok(number)) = (bounds, value.trim().parse::<i64>()) else {
         return Ok(());
@@ -112,13 +113,14 @@ pub fn check_group_value(view: &View<'_>, name: &str, value: &str) -> Result<(),
 /// Checks that a group's own settings leave its members time for a heartbeat in each session.
 pub fn check_group_times(view: &View<'_>, own: &Overrides) -> Result<(), String> {
     for kind in ["consumer", "share", "streams"] {
-        let names =
-            ["session.timeout.ms", "heartbeat.interval.ms"].map(|it| format!("{kind}.{it}"));
+        let names = ["session.timeout.ms", "heartbeat.interval.ms"]
+            .map(|suffix| format!("{kind}.{suffix}"));
         let [session, heartbeat] = names.each_ref().map(|name| {
-            let own = own.get(name).and_then(|it| it.trim().parse().ok());
+            let own = own.get(name).and_then(|value| value.trim().parse().ok());
             own.unwrap_or_else(|| view.number(&format!("group.{name}")))
         });
-        if session <= heartbeat && names.iter().any(|it| own.contains_key(it)) {
+
+        if session <= heartbeat && names.iter().any(|name| own.contains_key(name)) {
             return Err(names.join(" must be greater than "));
         }
     }
@@ -140,22 +142,24 @@ const DEDUPE_BYTES_MIN: i64 = 1 << 20;
 /// Returns a warning for each item that Apache Kafka stored in the metadata and this broker cannot
 /// honor: ACLs without an authorizer, and settings of unsupported features.
 pub fn stored_promises(image: &Image, has_authorizer: bool) -> Vec<String> {
-    let mut lines = Vec::new();
+    let mut warnings = Vec::new();
     let entries = image.acls().count();
     if entries > 0 && !has_authorizer {
-        lines.push(format!(
+        warnings.push(format!(
             "the cluster metadata has {entries} access control entries, but they are not enforced \
              because authorizer.class.name is not set: every client may read, write and manage topics"
         ));
     }
+
     for (resource, overrides) in image.configs() {
         if tier::is_set(overrides, tier::ENABLE) && tier::tier_id(image, &resource.name).is_none() {
-            lines.push(format!(
+            warnings.push(format!(
                 "remote.storage.enable was set for {} by Apache Kafka: Millrace cannot read that \
                  tier, serves only the local segments and uploads nothing",
                 resource.name
             ));
         }
+
         for (name, value) in overrides {
             let key = match resource.kind {
                 ResourceType::Topic => topic_key(name),
@@ -165,18 +169,18 @@ pub fn stored_promises(image: &Image, has_authorizer: bool) -> Vec<String> {
                 }
             };
             if let Some(promise) = key.and_then(|key| key.promise(value)) {
-                let of = match resource.name.as_str() {
+                let scope = match resource.name.as_str() {
                     "" => "all brokers",
                     name => name,
                 };
-                lines.push(format!(
-                    "{name} is set in the cluster metadata for {of}: it would {promise}, \
+                warnings.push(format!(
+                    "{name} is set in the cluster metadata for {scope}: it would {promise}, \
                      which Millrace does not support"
                 ));
             }
         }
     }
-    lines
+    warnings
 }
 
 /// One warning for each static setting that a different value in the cluster's metadata overrides. A new
@@ -184,8 +188,8 @@ pub fn stored_promises(image: &Image, has_authorizer: bool) -> Vec<String> {
 pub fn overridden_settings(view: &View<'_>) -> Vec<String> {
     let overridden = view.statics.iter().filter_map(|(name, _)| {
         let values = view.all(name);
-        let own = values.iter().find(|it| it.source == Source::StaticBroker)?;
-        let effective = values.first().filter(|it| it.value != own.value)?;
+        let own = values.iter().find(|layer| layer.source == Source::StaticBroker)?;
+        let effective = values.first().filter(|layer| layer.value != own.value)?;
         let scope =
             if effective.source == Source::DynamicBroker { "this node" } else { "all brokers" };
         Some(format!(
@@ -203,29 +207,35 @@ pub fn check_broker_value(view: &View<'_>, name: &str, value: &str) -> Result<()
         if let Some(promise) = key.promise(value) {
             return Err(format!("{name} would {promise}, which Millrace does not support"));
         }
+
         // Token settings must not change at run time: a request could otherwise make the broker
         // read any file or contact any reachable server. The controller rejects the unprefixed
         // names.
         if key.name != name && key.name.starts_with("sasl.oauthbearer.") {
             return Err(format!("Cannot update these configs dynamically: [{name}]"));
         }
+
         if key.name == "sasl.jaas.config" && !value.trim().is_empty() {
-            check_jaas(value).map_err(|why| format!("{name}: {why}"))?;
+            check_jaas(value).map_err(|error| format!("{name}: {error}"))?;
         }
+
         // The controller does not validate listener-prefixed settings.
         if key.name != name {
-            key.check(value).map_err(|right| format!("{name} must be {right}"))?;
+            key.check(value).map_err(|expected| format!("{name} must be {expected}"))?;
         }
     }
+
     let Ok(number) = value.trim().parse::<i64>() else { return Ok(()) };
     if let Some(name) = THREADS.iter().copied().find(|threads| *threads == name) {
-        let now = view.number(name);
-        let (least, most) = ((now / 2).max(1), now.saturating_mul(2));
-        if !(least..=most).contains(&number) {
-            return Err(format!("{name} is {now}: {number} must be from {least} to {most}"));
+        let current = view.number(name);
+        let min = (current / 2).max(1);
+        let max = current.saturating_mul(2);
+        if !(min..=max).contains(&number) {
+            return Err(format!("{name} is {current}: {number} must be from {min} to {max}"));
         }
     }
-    let least = match name {
+
+    let min = match name {
         "log.cleaner.dedupe.buffer.size" => {
             DEDUPE_BYTES_MIN.saturating_mul(view.number("log.cleaner.threads"))
         }
@@ -235,8 +245,9 @@ pub fn check_broker_value(view: &View<'_>, name: &str, value: &str) -> Result<()
         "log.roll.jitter.ms" => 0,
         _ => return Ok(()),
     };
-    if number < least {
-        return Err(format!("{name} is {number}, must be at least {least}"));
+
+    if number < min {
+        return Err(format!("{name} is {number}, must be at least {min}"));
     }
     Ok(())
 }
@@ -245,8 +256,8 @@ fn check_offset_reset(value: &str) -> Result<(), String> {
     if super::offset_reset::OffsetReset::parse(value).is_some() {
         return Ok(());
     }
-    let right = "latest, earliest or by_duration:PERIOD";
-    Err(format!("share.auto.offset.reset is '{value}', must be {right}"))
+    let expected = "latest, earliest or by_duration:PERIOD";
+    Err(format!("share.auto.offset.reset is '{value}', must be {expected}"))
 }
 
 /// The client attributes that a client metrics subscription can match.
@@ -267,6 +278,7 @@ pub fn check_client_match(value: &str) -> Result<(), String> {
         let Some((field, pattern)) = pair.filter(|(_, pattern)| !pattern.is_empty()) else {
             return Err(format!("'{part}' is not FIELD=PATTERN"));
         };
+
         if !CLIENT_FIELDS.contains(&field) {
             return Err(format!("'{field}' is not one of {}", CLIENT_FIELDS.join(", ")));
         }
@@ -281,26 +293,40 @@ pub fn check_client_match(value: &str) -> Result<(), String> {
 /// operand, and a trailing backslash. It is not compiled, because the Kafka brokers of a cluster
 /// support constructs that Millrace does not.
 fn is_pattern(pattern: &str) -> bool {
-    let mut groups = 0_u32;
+    let mut open_groups = 0_u32;
     let mut in_class = false;
     let mut can_repeat = false;
-    let mut messages = pattern.chars();
-    while let Some(message) = messages.next() {
-        match message {
-            '\\' if messages.next().is_none() => return false,
-            '\\' => can_repeat = true,
-            ']' if in_class => (in_class, can_repeat) = (false, true),
+
+    let mut characters = pattern.chars();
+    while let Some(character) = characters.next() {
+        match character {
+            '\\' => {
+                let Some(_escaped) = characters.next() else { return false };
+                can_repeat = true;
+            }
+            ']' if in_class => {
+                in_class = false;
+                can_repeat = true;
+            }
             _ if in_class => {}
             '[' => in_class = true,
-            '(' => (groups, can_repeat) = (groups + 1, false),
-            ')' if groups == 0 => return false,
-            ')' => (groups, can_repeat) = (groups - 1, true),
-            '*' | '+' | '?' if !can_repeat && message != '?' => return false,
+            '(' => {
+                open_groups += 1;
+                can_repeat = false;
+            }
+            ')' if open_groups == 0 => return false,
+            ')' => {
+                open_groups -= 1;
+                can_repeat = true;
+            }
+            // `?` needs no operand, because it also starts constructs such as `(?i)`.
+            '*' | '+' if !can_repeat => return false,
             '|' => can_repeat = false,
             _ => can_repeat = true,
         }
     }
-    groups == 0 && !in_class
+
+    open_groups == 0 && !in_class
 }
 
 #[cfg(test)]
@@ -330,18 +356,20 @@ mod tests {
         let check = |value| check_group_value(&view, "consumer.session.timeout.ms", value);
         assert!(check("45000").is_ok() && check("60000").is_ok());
         assert!(check("44999").is_err() && check("60001").is_err());
-        assert!(check("x").is_ok(), "another's business");
+        assert!(check("x").is_ok(), "the type is validated elsewhere");
+
         let own = |ms: &str| [("share.heartbeat.interval.ms".to_owned(), ms.to_owned())].into();
         assert!(check_group_times(&view, &own("44999")).is_ok());
         assert!(check_group_times(&view, &own("45000")).is_err());
     }
 
     #[test]
-    fn what_is_set_while_the_broker_runs_is_checked_as_kafka_does() {
+    fn dynamic_settings_are_validated_as_in_kafka() {
         let statics = Statics::default();
         let view = View::of(&statics);
-        let is_right = |name: &str, value: &str| check_broker_value(&view, name, value).is_ok();
-        for (name, right, wrong) in [
+        let is_valid = |name: &str, value: &str| check_broker_value(&view, name, value).is_ok();
+
+        for (name, valid, invalid) in [
             ("num.io.threads", ["4", "16"], ["3", "17"]),
             ("num.network.threads", ["1", "6"], ["0", "7"]),
             ("log.cleaner.threads", ["1", "2"], ["0", "3"]),
@@ -354,14 +382,14 @@ mod tests {
             ("listener.name.a.ssl.engine.factory.class", ["", " "], ["/k", "x"]),
             ("listener.name.a.max.connections", ["1", "9"], ["0", "many"]),
         ] {
-            assert!(right.iter().all(|value| is_right(name, value)), "{name}");
-            let is_wrong = |value: &&str| value.is_empty() || !is_right(name, value);
-            assert!(wrong.iter().all(is_wrong), "{name}");
+            assert!(valid.iter().all(|value| is_valid(name, value)), "{name}");
+            let is_rejected = |value: &&str| value.is_empty() || !is_valid(name, value);
+            assert!(invalid.iter().all(is_rejected), "{name}");
         }
     }
 
     #[test]
-    fn what_kafka_left_in_the_metadata_and_nobody_keeps_is_told() {
+    fn unenforced_acls_and_settings_in_the_metadata_cause_warnings() {
         let mut draft = ImageDraft::new(&Image::empty());
         for (kind, resource, name, value) in [
             (ResourceType::Broker, "1", "listener.name.a.ssl.engine.factory.class", "/k"),
@@ -375,6 +403,7 @@ mod tests {
             };
             draft.replay(0, &Record::Config(record)).unwrap();
         }
+
         let entry = AccessControlEntryRecord {
             id: Uuid(1),
             resource_type: 2,
@@ -387,12 +416,14 @@ mod tests {
         };
         draft.replay(0, &Record::AccessControlEntry(entry)).unwrap();
         let image = draft.finish().0;
+
         assert_eq!(stored_promises(&image, true).len(), 1);
-        let lines = stored_promises(&image, false);
-        assert_eq!(lines.len(), 2, "{lines:?}");
-        assert!(lines[0].contains("1 access control entries"), "{lines:?}");
+        let warnings = stored_promises(&image, false);
+        assert_eq!(warnings.len(), 2, "{warnings:?}");
+        assert!(warnings[0].contains("1 access control entries"), "{warnings:?}");
         assert!(
-            lines[1].contains("ssl.engine.factory.class is set") && lines[1].contains("for 1:")
+            warnings[1].contains("ssl.engine.factory.class is set")
+                && warnings[1].contains("for 1:")
         );
     }
 
@@ -402,21 +433,21 @@ mod tests {
         let statics = Statics::of([(NAME, "2"), ("log.retention.ms", "5")]);
         for (stored, count) in [("1", 1), ("2", 0)] {
             let cluster = [(NAME.to_owned(), stored.to_owned())].into();
-            let lines =
+            let warnings =
                 overridden_settings(&View { cluster: Some(&cluster), ..View::of(&statics) });
-            assert_eq!(lines.len(), count, "{lines:?}");
+            assert_eq!(warnings.len(), count, "{warnings:?}");
         }
     }
 
     #[test]
     fn a_filter_names_a_field_and_a_pattern() {
-        for right in ["", "client_id=a.*", "client_id=a, client_source_port=(80|81)[0-9]{2}"] {
-            assert_eq!(check_client_match(right), Ok(()), "{right}");
+        for valid in ["", "client_id=a.*", "client_id=a, client_source_port=(80|81)[0-9]{2}"] {
+            assert_eq!(check_client_match(valid), Ok(()), "{valid}");
         }
-        for wrong in
+        for invalid in
             ["client_id", "client_id=", "nobody=x", "client_id=[", "client_id=*a", "client_id=a)"]
         {
-            assert!(check_client_match(wrong).is_err(), "{wrong}");
+            assert!(check_client_match(invalid).is_err(), "{invalid}");
         }
     }
 }

@@ -12,6 +12,7 @@ use millrace_sasl::jaas::{self, Entry};
 use millrace_sasl::{Mechanism, Secret};
 
 use super::bearer::{BearerConfig, check_handler};
+use super::jaas_file::JaasConfigError;
 use super::layers::ConfigError;
 use super::view::View;
 
@@ -19,7 +20,7 @@ const PLAIN_MODULE: &str = "org.apache.kafka.common.security.plain.PlainLoginMod
 const SCRAM_MODULE: &str = "org.apache.kafka.common.security.scram.ScramLoginModule";
 const BEARER_MODULE: &str = "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule";
 /// The login modules that a JAAS configuration may name.
-const MODULES: [&str; 3] = [PLAIN_MODULE, SCRAM_MODULE, BEARER_MODULE];
+pub(super) const MODULES: [&str; 3] = [PLAIN_MODULE, SCRAM_MODULE, BEARER_MODULE];
 /// The prefix of the PLAIN module's options that define users.
 const USER: &str = "user_";
 
@@ -48,6 +49,7 @@ impl SaslConfig {
         let mut users = BTreeMap::new();
         let mut bearer = None;
         let mut lifetimes_ms = BTreeMap::new();
+
         for mechanism in &mechanisms {
             check_handler(view, listener, *mechanism)?;
             let entries = entries(view, listener, *mechanism)?;
@@ -60,17 +62,20 @@ impl SaslConfig {
                     return Err(no_users(listener));
                 }
             }
+
             let lifetime = at_mechanism(view, listener, *mechanism, "connections.max.reauth.ms");
             let lifetime = lifetime.and_then(|text| text.trim().parse().ok()).unwrap_or(0);
             if lifetime > 0 {
                 lifetimes_ms.insert(*mechanism, lifetime);
             }
         }
+
         let number = |name| {
             let text = view.at_listener(listener, name).unwrap_or_default();
             text.trim().parse::<u64>().unwrap_or(0)
         };
         let frame_bytes_max = number("sasl.server.max.receive.size");
+
         Ok(Self {
             mechanisms,
             users,
@@ -100,15 +105,16 @@ fn mechanisms(view: &View<'_>, listener: &str) -> Result<Vec<Mechanism>, ConfigE
     let mechanisms: Result<Vec<_>, _> = names
         .map(|name| Mechanism::from_name(&name.to_ascii_uppercase()).ok_or(name.to_owned()))
         .collect();
-    let other = match mechanisms {
+    let rejected = match mechanisms {
         Ok(mechanisms) if !mechanisms.is_empty() => return Ok(mechanisms),
         Ok(_) => "nothing".to_owned(),
-        Err(other) => other,
+        Err(rejected) => rejected,
     };
-    Err(ConfigError::Together(format!(
-        "{NAME} of listener {listener} must be one or more of {}, not {other}{}",
+
+    Err(ConfigError::Invalid(format!(
+        "{NAME} of listener {listener} must be one or more of {}, not {rejected}{}",
         Mechanism::ALL.map(Mechanism::name).join(", "),
-        if other == "GSSAPI" { ", which is the default: Kerberos is not supported" } else { "" }
+        if rejected == "GSSAPI" { ", which is the default: Kerberos is not supported" } else { "" }
     )))
 }
 
@@ -121,48 +127,54 @@ pub(super) fn entries(
     const NAME: &str = "sasl.jaas.config";
     let is_set = |text: &String| !text.trim().is_empty();
     let text = at_mechanism(view, listener, mechanism, NAME).filter(is_set);
-    let is_listeners = [&format!("{}.{NAME}", mechanism.name().to_ascii_lowercase()), NAME]
+    let is_set_for_listener = [&format!("{}.{NAME}", mechanism.name().to_ascii_lowercase()), NAME]
         .iter()
         .any(|name| view.of_listener(listener, name).as_ref().is_some_and(is_set));
+
     let mut entries = Vec::new();
-    if let Some(file) = view.statics.jaas_file().filter(|_| !is_listeners) {
+    if !is_set_for_listener && let Some(file) = view.statics.jaas_file() {
         match file.entries(listener).and_then(check_modules) {
-            Ok(found) => entries = found,
+            Ok(from_file) => entries = from_file,
             // The setting for all listeners is sufficient without the file.
             Err(_) if text.is_some() => {}
-            Err(why) => return Err(ConfigError::Together(format!("{}: {why}", file.describe()))),
+            Err(error) => {
+                return Err(ConfigError::Invalid(format!("{}: {error}", file.describe())));
+            }
         }
     }
-    if let Some(text) = text.filter(|_| entries.is_empty()) {
-        entries = check_jaas(&text).map_err(|why| {
+
+    if entries.is_empty()
+        && let Some(text) = text
+    {
+        entries = check_jaas(&text).map_err(|error| {
             let mechanism = mechanism.name();
-            ConfigError::Together(format!("{NAME} of {mechanism} at listener {listener}: {why}"))
+            ConfigError::Invalid(format!("{NAME} of {mechanism} at listener {listener}: {error}"))
         })?;
     }
-    let own = match mechanism {
+
+    let own_module = match mechanism {
         Mechanism::Plain => PLAIN_MODULE,
         Mechanism::Scram(_) => SCRAM_MODULE,
         Mechanism::Bearer => BEARER_MODULE,
     };
-    entries.sort_by_key(|entry| entry.module != own);
+    entries.sort_by_key(|entry| entry.module != own_module);
     Ok(entries)
 }
 
 /// Parses a JAAS configuration. The error quotes nothing from it except the name of an unsupported
 /// class. Unknown classes are rejected because they can have unexpected effects (CVE-2023-25194).
-pub(super) fn check_jaas(text: &str) -> Result<Vec<Entry>, String> {
-    check_modules(jaas::parse(text).map_err(|error| error.to_string())?)
+pub(super) fn check_jaas(text: &str) -> Result<Vec<Entry>, JaasConfigError> {
+    check_modules(jaas::parse(text).map_err(JaasConfigError::Syntax)?)
 }
 
-fn check_modules(entries: Vec<Entry>) -> Result<Vec<Entry>, String> {
+fn check_modules(entries: Vec<Entry>) -> Result<Vec<Entry>, JaasConfigError> {
     match entries.iter().find(|entry| !MODULES.contains(&&*entry.module)) {
         None => Ok(entries),
-        Some(other) if other.module.ends_with("LoginModule") => Err(format!(
-            "{} is not supported; the supported modules are: {}",
-            other.module,
-            MODULES.join(", ")
-        )),
-        Some(_) => Err(format!("it must begin with one of {}", MODULES.join(", "))),
+        Some(entry) if entry.module.ends_with("LoginModule") => {
+            Err(JaasConfigError::UnsupportedModule(entry.module.clone()))
+        }
+        // The word may be a misplaced password, so it is not quoted.
+        Some(_) => Err(JaasConfigError::NoModule),
     }
 }
 
@@ -176,7 +188,7 @@ fn plain_users(entries: &[Entry]) -> BTreeMap<String, Secret> {
 
 fn no_users(listener: &str) -> ConfigError {
     let name = listener.to_ascii_lowercase();
-    ConfigError::Together(format!(
+    ConfigError::Invalid(format!(
         "listener {listener} enables PLAIN but has no users, so no client could authenticate: define them, as in \
          listener.name.{name}.plain.sasl.jaas.config={PLAIN_MODULE} required \
          user_alice=\"her password\"; or in the KafkaServer section of a JAAS file that KAFKA_OPTS names"
@@ -197,11 +209,12 @@ mod tests {
     }
 
     #[test]
-    fn users_come_from_the_module_as_people_write_it() {
+    fn plain_users_come_from_the_login_module() {
         let text =
             format!("{PLAIN_MODULE} required\n username=\"b\" user_app=\"a;b\\\"c\" user_ops='o';");
         let config =
             resolve(&[("sasl.enabled.mechanisms", "PLAIN,SCRAM-SHA-512"), (JAAS, &text)]).unwrap();
+
         assert_eq!(config.mechanisms[0], Mechanism::Plain);
         assert_eq!(config.users["app"].reveal(), "a;b\"c");
         assert_eq!(config.users.keys().collect::<Vec<_>>(), ["app", "ops"]);
@@ -217,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lifetime_may_be_one_mechanisms() {
+    fn session_lifetime_can_be_set_per_mechanism() {
         let config = resolve(&[
             ("sasl.enabled.mechanisms", "SCRAM-SHA-256,SCRAM-SHA-512"),
             ("listener.name.app.scram-sha-512.connections.max.reauth.ms", "3000"),
@@ -230,7 +243,7 @@ mod tests {
     /// loaded by name and ran code from a remote server. A known module must not make the others in
     /// the same string acceptable.
     #[test]
-    fn no_login_module_is_taken_but_those_that_are_known() {
+    fn unknown_login_modules_are_rejected() {
         let plain = ("sasl.enabled.mechanisms", "PLAIN");
         for module in ["JndiLoginModule", "LdapLoginModule", "KeyStoreLoginModule"] {
             let other = format!("com.sun.security.auth.module.{module}");
@@ -238,6 +251,7 @@ mod tests {
                 "{PLAIN_MODULE} required user_a=b; {other} required user.provider.url=\"ldap://a\";"
             );
             assert!(resolve(&[plain, (JAAS, &text)]).unwrap_err().contains(module), "{module}");
+
             let statics = Statics::default();
             let requested = check_broker_value(&View::of(&statics), JAAS, &text);
             assert!(requested.unwrap_err().contains(module), "{module} by a request");
@@ -245,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn what_would_let_in_nobody_or_cannot_be_served_is_refused_without_a_secret() {
+    fn unusable_settings_are_rejected_without_revealing_secrets() {
         let plain = ("sasl.enabled.mechanisms", "PLAIN");
         for (settings, part) in [
             (&[][..], "GSSAPI, which is the default"),

@@ -35,9 +35,14 @@ impl ListenerSecurity {
         listener: &str,
         protocol: SecurityProtocol,
     ) -> Result<Self, ConfigError> {
-        let tls = protocol.has_tls().then(|| TlsConfig::resolve(view, listener, protocol));
-        let sasl = protocol.has_sasl().then(|| SaslConfig::resolve(view, listener)).transpose()?;
-        Ok(Self { protocol, tls: tls.transpose()?, sasl: sasl.map(Arc::new) })
+        let mut security = Self { protocol, sasl: None, tls: None };
+        if protocol.has_sasl() {
+            security.sasl = Some(Arc::new(SaslConfig::resolve(view, listener)?));
+        }
+        if protocol.has_tls() {
+            security.tls = Some(TlsConfig::resolve(view, listener, protocol)?);
+        }
+        Ok(security)
     }
 }
 
@@ -47,19 +52,19 @@ mod tests {
     use crate::config::Statics;
 
     #[test]
-    fn a_listeners_own_setting_holds_before_the_one_for_all() {
+    fn listener_setting_overrides_the_unprefixed_one() {
         let statics = Statics::of([
             ("sasl.server.max.receive.size", "1000"),
             ("listener.name.inside.sasl.server.max.receive.size", "2000"),
         ]);
         let view = View::of(&statics);
-        let at = |listener| view.at_listener(listener, "sasl.server.max.receive.size");
-        assert_eq!(at("INSIDE").as_deref(), Some("2000"));
-        assert_eq!(at("OUTSIDE").as_deref(), Some("1000"));
+        let value_at = |listener| view.at_listener(listener, "sasl.server.max.receive.size");
+        assert_eq!(value_at("INSIDE").as_deref(), Some("2000"));
+        assert_eq!(value_at("OUTSIDE").as_deref(), Some("1000"));
     }
 
     #[test]
-    fn what_a_protocol_lacks_is_told_with_the_listeners_name() {
+    fn error_for_a_missing_setting_names_the_listener() {
         let statics = Statics::default();
         let view = View::of(&statics);
         for protocol in [SecurityProtocol::Ssl, SecurityProtocol::SaslPlaintext] {

@@ -55,6 +55,7 @@ impl Unit {
             Self::Minutes => 60_000,
             Self::Hours => 3_600_000,
         };
+
         match value.trim().parse::<i64>() {
             // "Unlimited" is -1 in every unit.
             Ok(number) if number < 0 => "-1".to_owned(),
@@ -139,21 +140,11 @@ const TOPIC_SYNONYMS: [(&str, &str); 33] = [
 /// Returns the names under which a broker setting is looked up, in order. Most settings have only
 /// their own name.
 pub fn broker_synonyms(name: &str) -> Vec<(&str, Unit)> {
-    BROKER_SYNONYMS
-        .iter()
-        .find(|(_, synonyms)| synonyms.iter().any(|(synonym, _)| *synonym == name))
-        .map_or_else(
-            || vec![(name, Unit::Same)],
-            |(_, synonyms)| {
-                // A synonym of lower precedence is looked up only under its own name and keeps its
-                // unit.
-                let from = synonyms.iter().position(|(synonym, _)| *synonym == name).unwrap_or(0);
-                match from {
-                    0 => synonyms.to_vec(),
-                    _ => vec![(name, Unit::Same)],
-                }
-            },
-        )
+    match BROKER_SYNONYMS.iter().find(|(primary, _)| *primary == name) {
+        Some((_, synonyms)) => synonyms.to_vec(),
+        // A synonym of lower precedence is also looked up only under its own name, and keeps its unit.
+        None => vec![(name, Unit::Same)],
+    }
 }
 
 /// Returns the broker setting that supplies the default of a topic setting, if there is one.
@@ -166,6 +157,7 @@ pub fn group_synonym(name: &str) -> Option<&'static str> {
     if name == "streams.assignor.name" {
         return Some("group.streams.assignors");
     }
+
     BROKER
         .iter()
         .map(|key| key.name)
@@ -210,11 +202,12 @@ mod tests {
         if skipped.iter().any(|name| path.ends_with(name)) {
             return;
         }
+
         if path.is_dir() {
             for entry in std::fs::read_dir(path).unwrap() {
                 read_code(&entry.unwrap().path(), code);
             }
-        } else if path.extension().is_some_and(|it| it == "rs") {
+        } else if path.extension().is_some_and(|extension| extension == "rs") {
             let text = std::fs::read_to_string(path).unwrap();
             code.push_str(text.split("#[cfg(test)]\nmod tests").next().unwrap());
         }
@@ -234,9 +227,11 @@ mod tests {
         ] {
             read_code(&std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join(directory), &mut code);
         }
+
         let is_named = |name: &str| code.contains(&format!("\"{name}\""));
         let defaults = TOPIC_SYNONYMS.iter().filter(|(topic, _)| is_named(topic));
         let synonyms: Vec<_> = defaults.flat_map(|(_, broker)| broker_synonyms(broker)).collect();
+
         let keys = [AUTHORIZER, BROKER, TOPIC, GROUP].into_iter().flatten();
         let wrong = keys.filter(|key| {
             let is_read = is_named(key.name) || synonyms.iter().any(|(name, _)| *name == key.name);
@@ -251,6 +246,7 @@ mod tests {
             assert!(topic_key(topic).is_some(), "{topic}");
             assert!(broker_key(broker).is_some(), "{broker}");
         }
+
         for (_, synonyms) in BROKER_SYNONYMS {
             for (name, _) in synonyms {
                 assert!(broker_key(name).is_some(), "{name}");

@@ -6,23 +6,25 @@ use millrace_store::{Location, URL};
 use millrace_tier::defaults::{DELETING, Defaults};
 use millrace_tier::{Quota, Settings};
 
-use super::layers::any_key;
+use super::layers::{ConfigError, any_key};
 use super::tables::TOPIC;
 use super::view::{Source, View};
 use crate::memory::Memory;
 use crate::setup::Setup;
 
 /// Checks the settings that enable tiered storage.
-pub(super) fn check(view: &View<'_>) -> Result<(), String> {
+pub(super) fn check(view: &View<'_>) -> Result<(), ConfigError> {
     const SWITCH: &str = "remote.log.storage.system.enable";
     match view.text_not_empty(URL) {
         Some(_) if view.statics.get(SWITCH).is_some() && !view.flag(SWITCH) => {
-            Err(format!("{URL} is set, but {SWITCH} is false; remove one of them"))
+            Err(ConfigError::Invalid(format!(
+                "{URL} is set, but {SWITCH} is false; remove one of them"
+            )))
         }
-        Some(url) => Location::parse(&url).map(drop),
-        None if view.flag(SWITCH) => Err(format!(
+        Some(url) => Location::parse(&url).map(drop).map_err(ConfigError::Invalid),
+        None if view.flag(SWITCH) => Err(ConfigError::Invalid(format!(
             "{SWITCH} needs {URL}; Millrace cannot read what a Kafka plug-in has tiered"
-        )),
+        ))),
         None => Ok(()),
     }
 }
@@ -30,6 +32,7 @@ pub(super) fn check(view: &View<'_>) -> Result<(), String> {
 /// Returns the settings of each of `shards` shards, if a store is configured.
 pub fn settings(view: &View<'_>, shards: u16, memory: &Memory) -> Option<Settings> {
     view.text_not_empty(URL)?;
+
     let uploads =
         view.unsigned("remote.log.manager.copier.thread.pool.size").div_ceil(2 * u64::from(shards));
     Some(Settings {
@@ -62,19 +65,25 @@ pub fn settings(view: &View<'_>, shards: u16, memory: &Memory) -> Option<Setting
 /// Returns whether a dynamic broker setting must stay out of the store. As in DescribeConfigs, an
 /// unknown one counts as secret.
 pub(crate) fn is_secret(name: &str) -> bool {
-    any_key(name).map_or(
-        !name.starts_with(MANAGED)
-            && !name.starts_with(millrace_replication::loss::SETTING)
-            && !millrace_mirror::is_definition(name),
-        millrace_replication::config_key::ConfigKey::is_sensitive,
-    )
+    if let Some(key) = any_key(name) {
+        return key.is_sensitive();
+    }
+
+    let is_internal = name.starts_with(MANAGED)
+        || name.starts_with(millrace_replication::loss::SETTING)
+        || millrace_mirror::is_definition(name);
+    !is_internal
 }
 
 /// Returns the broker's defaults against which the controller validates tiered topics.
 pub(crate) fn topic_defaults(setup: &Setup, image: &Image) -> Vec<(&'static str, String)> {
+    if setup.tier.is_none() {
+        return Vec::new();
+    }
+
     let view = super::topic_config::view(setup, image);
-    let names = VALIDATED.into_iter().filter(|_| setup.tier.is_some());
-    names
+    VALIDATED
+        .into_iter()
         .filter_map(|name| Some((name, view.all_of_topic(None, name).into_iter().next()?.value)))
         .collect()
 }

@@ -2,7 +2,7 @@
 //! versions.
 //!
 //! Names and rules are Kafka's. This module reads no files. The caller reads them and passes their
-//! contents to [`TlsConfig::ends`], which builds the listener's [`Acceptor`].
+//! contents to [`TlsConfig::context`], which builds the listener's [`Acceptor`].
 
 use std::path::{Path, PathBuf};
 
@@ -58,24 +58,43 @@ pub struct TlsConfig {
 
 /// The server side and the client side of a listener's TLS.
 #[derive(Debug)]
-pub struct Ends {
+pub struct TlsContext {
     /// Accepts incoming connections.
     pub acceptor: Acceptor,
     /// Opens connections to other nodes.
     pub connector: Connector,
     /// The certificate that both sides present.
-    pub shown: Certificate,
+    pub certificate: Certificate,
     /// The earliest expiry of that certificate, its chain, and its CA in the truststore.
     pub expiry: WallMs,
 }
 
+/// The reason why a listener's TLS cannot be set up from its stores.
+#[derive(Debug, thiserror::Error)]
+pub enum TlsError {
+    /// A keystore or a truststore is invalid.
+    #[error("{setting}: {error}")]
+    Store {
+        /// The setting that the store comes from, with the path of a file.
+        setting: String,
+        /// The problem with the store.
+        error: KeystoreError,
+    },
+    /// The listener's own certificate cannot be parsed.
+    #[error("its certificate cannot be read")]
+    Certificate,
+    /// The key, the certificates and the protocol settings do not work together.
+    #[error(transparent)]
+    Acceptor(#[from] AcceptorError),
+}
+
 /// Looks up the TLS settings of one listener.
-struct At<'a> {
+struct ListenerSettings<'a> {
     view: &'a View<'a>,
     listener: &'a str,
 }
 
-impl At<'_> {
+impl ListenerSettings<'_> {
     fn text(&self, name: &'static str) -> Option<String> {
         let value = self.view.at_listener(self.listener, name)?;
         Some(value.trim().to_owned()).filter(|value| !value.is_empty())
@@ -97,18 +116,22 @@ impl At<'_> {
         self.text(name).is_some_and(|kind| kind.eq_ignore_ascii_case("PEM"))
     }
 
-    fn refuse(&self, what: impl std::fmt::Display) -> ConfigError {
-        ConfigError::Together(format!("listener {}: {what}", self.listener))
+    fn refuse(&self, problem: impl std::fmt::Display) -> ConfigError {
+        ConfigError::Invalid(format!("listener {}: {problem}", self.listener))
     }
 
     fn check_types(&self) -> Result<(), ConfigError> {
         for name in ["ssl.keystore.type", "ssl.truststore.type"] {
             let kind = self.text(name).unwrap_or_default();
-            if !["JKS", "PKCS12", "PEM"].iter().any(|known| kind.eq_ignore_ascii_case(known)) {
-                let right = format!("{name} must be JKS, PKCS12 or PEM, not '{kind}'");
-                return Err(self.refuse(right));
+            if !["JKS", "PKCS12", "PEM"]
+                .iter()
+                .any(|supported| kind.eq_ignore_ascii_case(supported))
+            {
+                let problem = format!("{name} must be JKS, PKCS12 or PEM, not '{kind}'");
+                return Err(self.refuse(problem));
             }
         }
+
         if self.is_pem("ssl.keystore.type") && self.secret("ssl.keystore.password").is_some() {
             return Err(self.refuse(
                 "ssl.keystore.password does not apply to ssl.keystore.type=PEM; the password of its key \
@@ -121,7 +144,8 @@ impl At<'_> {
     fn keystore(&self, protocol: SecurityProtocol) -> Result<Store, ConfigError> {
         let key = self.secret("ssl.keystore.key");
         let chain = self.secret("ssl.keystore.certificate.chain");
-        Err(self.refuse(match (self.text("ssl.keystore.location"), key, chain) {
+
+        let problem = match (self.text("ssl.keystore.location"), key, chain) {
             (Some(path), None, None) => return Ok(Store::File(path.into())),
             (None, Some(key), Some(chain)) => {
                 let text = format!("{}\n{}", chain.reveal(), key.reveal());
@@ -138,7 +162,8 @@ impl At<'_> {
             (None, _, _) => {
                 "ssl.keystore.key and ssl.keystore.certificate.chain must be set together".to_owned()
             }
-        }))
+        };
+        Err(self.refuse(problem))
     }
 
     fn truststore(&self) -> Result<Option<Store>, ConfigError> {
@@ -171,36 +196,40 @@ impl TlsConfig {
         listener: &str,
         protocol: SecurityProtocol,
     ) -> Result<Self, ConfigError> {
-        let at = At { view, listener };
-        at.check_types()?;
+        let source = ListenerSettings { view, listener };
+        source.check_types()?;
+
         let config = Self {
-            keystore: at.keystore(protocol)?,
-            key_file: at.text("millrace.tls.key.location").map(PathBuf::from),
-            keystore_password: at.secret("ssl.keystore.password"),
-            key_password: at.secret("ssl.key.password"),
-            truststore: at.truststore()?,
-            truststore_password: at.secret("ssl.truststore.password"),
-            client_auth: at.client_auth(protocol),
-            host_check: match at.text("ssl.endpoint.identification.algorithm") {
+            keystore: source.keystore(protocol)?,
+            key_file: source.text("millrace.tls.key.location").map(PathBuf::from),
+            keystore_password: source.secret("ssl.keystore.password"),
+            key_password: source.secret("ssl.key.password"),
+            truststore: source.truststore()?,
+            truststore_password: source.secret("ssl.truststore.password"),
+            client_auth: source.client_auth(protocol),
+            host_check: match source.text("ssl.endpoint.identification.algorithm") {
                 Some(_) => HostCheck::Https,
                 None => HostCheck::Off,
             },
-            protocols: at.list("ssl.enabled.protocols"),
-            suites: at.list("ssl.cipher.suites"),
-            rules: at.text("ssl.principal.mapping.rules").unwrap_or_default(),
+            protocols: source.list("ssl.enabled.protocols"),
+            suites: source.list("ssl.cipher.suites"),
+            rules: source.text("ssl.principal.mapping.rules").unwrap_or_default(),
         };
+
         if config.client_auth != ClientAuth::None && config.truststore.is_none() {
-            let why = AcceptorError::NobodyTrusted;
-            return Err(at.refuse(format_args!("ssl.client.auth: {why}")));
+            let error = AcceptorError::NobodyTrusted;
+            return Err(source.refuse(format_args!("ssl.client.auth: {error}")));
         }
+
         if let Err(error) = config.settings() {
             let is_suites = error == AcceptorError::Suites;
             let name = if is_suites { "ssl.cipher.suites" } else { "ssl.enabled.protocols" };
-            return Err(at.refuse(format_args!("{name}: {error}")));
+            return Err(source.refuse(format_args!("{name}: {error}")));
         }
+
         match Rules::parse(&config.rules) {
             Ok(_) => Ok(config),
-            Err(error) => Err(at.refuse(format_args!("ssl.principal.mapping.rules: {error}"))),
+            Err(error) => Err(source.refuse(format_args!("ssl.principal.mapping.rules: {error}"))),
         }
     }
 
@@ -218,7 +247,11 @@ impl TlsConfig {
 
     /// The versions in `ssl.enabled.protocols` that are too old to be enabled.
     pub fn obsolete_protocols(&self) -> Vec<&str> {
-        self.protocols.iter().map(String::as_str).filter(|it| Settings::is_obsolete(it)).collect()
+        self.protocols
+            .iter()
+            .map(String::as_str)
+            .filter(|protocol| Settings::is_obsolete(protocol))
+            .collect()
     }
 
     /// Returns the rules that map certificates to principals.
@@ -230,47 +263,56 @@ impl TlsConfig {
 
     /// Builds the acceptor of the listener and the connector to the same listener on other nodes.
     ///
-    /// `keystore` and `truststore` are the contents of the stores that are files. The error names
-    /// the setting and the problem.
-    pub fn ends(
+    /// `keystore` and `truststore` are the contents of the stores that are files.
+    pub fn context(
         &self,
         keystore: Option<&[u8]>,
         truststore: Option<&[u8]>,
         clock: &Clock,
-    ) -> Result<Ends, String> {
+    ) -> Result<TlsContext, TlsError> {
         let passwords = Passwords {
             store: self.keystore_password.as_ref().map(Secret::reveal),
             key: self.key_password.as_ref().map(Secret::reveal),
         };
         let material = read_key(bytes_of(&self.keystore, keystore), passwords)
-            .map_err(|error| reported("ssl.keystore", &self.keystore, &error))?;
+            .map_err(|error| store_error("ssl.keystore", &self.keystore, error))?;
+
         let trusted = match &self.truststore {
             None => Vec::new(),
             Some(store) => {
                 let store_password = self.truststore_password.as_ref().map(Secret::reveal);
                 let passwords = Passwords { store: store_password, key: None };
                 read_trusted(bytes_of(store, truststore), passwords)
-                    .map_err(|error| reported("ssl.truststore", store, &error))?
+                    .map_err(|error| store_error("ssl.truststore", store, error))?
             }
         };
-        let settings = self.settings().map_err(|error| error.to_string())?;
-        let shown = Certificate::read(&material.chain[0])
-            .map_err(|_| "its certificate cannot be read".to_owned())?;
-        let acceptor = Acceptor::new(&material, &trusted, self.client_auth, &settings, clock)
-            .map_err(|error| error.to_string())?;
+
+        let settings = self.settings()?;
+        let certificate =
+            Certificate::read(&material.chain[0]).map_err(|_| TlsError::Certificate)?;
+        let acceptor = Acceptor::new(&material, &trusted, self.client_auth, &settings, clock)?;
         let connector =
-            Connector::new(&trusted, Some(&material), self.host_check, &settings, clock)
-                .map_err(|error| error.to_string())?;
-        let chain: Vec<_> = material.chain.iter().flat_map(|it| Certificate::read(it)).collect();
-        let issuer = &chain.last().unwrap_or(&shown).issuer;
-        // While a CA is renewed, the truststore has both of its certificates.
-        let roots =
-            trusted.iter().flat_map(|it| Certificate::read(it)).filter(|it| it.subject == *issuer);
-        let root = roots.map(|it| it.not_after).max();
-        let expiry =
-            chain.iter().map(|it| it.not_after).chain(root).fold(shown.not_after, Ord::min);
-        Ok(Ends { acceptor, connector, shown, expiry })
+            Connector::new(&trusted, Some(&material), self.host_check, &settings, clock)?;
+
+        let chain: Vec<_> = material.chain.iter().flat_map(|der| Certificate::read(der)).collect();
+        let roots = trusted.iter().flat_map(|der| Certificate::read(der));
+        let expiry = earliest_expiry(&certificate, &chain, roots);
+        Ok(TlsContext { acceptor, connector, certificate, expiry })
     }
+}
+
+/// Returns when a certificate, a member of its chain, or its CA among `roots` expires.
+fn earliest_expiry(
+    leaf: &Certificate,
+    chain: &[Certificate],
+    roots: impl Iterator<Item = Certificate>,
+) -> WallMs {
+    let issuer = &chain.last().unwrap_or(leaf).issuer;
+    // While a CA is renewed, the truststore has both of its certificates.
+    let root_expiry = roots.filter(|root| root.subject == *issuer).map(|root| root.not_after).max();
+
+    let chain_expiries = chain.iter().map(|certificate| certificate.not_after);
+    chain_expiries.chain(root_expiry).fold(leaf.not_after, Ord::min)
 }
 
 fn bytes_of<'a>(store: &'a Store, file: Option<&'a [u8]>) -> &'a [u8] {
@@ -280,15 +322,16 @@ fn bytes_of<'a>(store: &'a Store, file: Option<&'a [u8]>) -> &'a [u8] {
     }
 }
 
-/// Formats a keystore error with the setting that the store comes from.
-fn reported(settings: &str, store: &Store, error: &KeystoreError) -> String {
-    match store {
-        Store::File(path) => format!("{settings}.location = {}: {error}", path.display()),
-        Store::Text(_) if settings == "ssl.keystore" => {
-            format!("ssl.keystore.key and ssl.keystore.certificate.chain: {error}")
+/// Attributes an error to the setting that the store comes from, whose name starts with `prefix`.
+fn store_error(prefix: &str, store: &Store, error: KeystoreError) -> TlsError {
+    let setting = match store {
+        Store::File(path) => format!("{prefix}.location = {}", path.display()),
+        Store::Text(_) if prefix == "ssl.keystore" => {
+            "ssl.keystore.key and ssl.keystore.certificate.chain".to_owned()
         }
-        Store::Text(_) => format!("{settings}.certificates: {error}"),
-    }
+        Store::Text(_) => format!("{prefix}.certificates"),
+    };
+    TlsError::Store { setting, error }
 }
 
 #[cfg(test)]
@@ -329,12 +372,14 @@ mod tests {
     }
 
     #[test]
-    fn beside_a_login_a_certificate_is_asked_for_only_by_the_listeners_own_setting() {
+    fn sasl_listener_ignores_the_unprefixed_client_auth() {
         let settings = |name| {
             [("ssl.keystore.location", "/k"), ("ssl.truststore.location", "/t"), (name, "required")]
         };
-        let auth = |name, protocol| resolve(&settings(name), protocol).map(|it| it.client_auth);
+        let auth =
+            |name, protocol| resolve(&settings(name), protocol).map(|config| config.client_auth);
         let own = "listener.name.app.ssl.client.auth";
+
         for (name, protocol, expected) in [
             ("ssl.client.auth", SecurityProtocol::Ssl, ClientAuth::Required),
             (own, SecurityProtocol::Ssl, ClientAuth::Required),
@@ -346,17 +391,18 @@ mod tests {
     }
 
     #[test]
-    fn no_key_and_no_password_is_shown_by_what_is_printed() {
+    fn debug_output_hides_keys_and_passwords() {
         let settings = [
             ("ssl.keystore.type", "PEM"),
             ("ssl.keystore.key", KEYSTORE),
             ("ssl.keystore.certificate.chain", KEYSTORE),
             ("ssl.key.password", "hunter2"),
         ];
+
         let config = resolve(&settings, SecurityProtocol::Ssl).unwrap();
-        let ends = config.ends(None, None, &Clock::default()).unwrap();
-        assert_eq!(ends.shown.subject, "CN=localhost");
-        let printed = format!("{config:?} {ends:?}");
+        let context = config.context(None, None, &Clock::default()).unwrap();
+        assert_eq!(context.certificate.subject, "CN=localhost");
+        let printed = format!("{config:?} {context:?}");
         assert!(!printed.contains("hunter2") && !printed.contains("PRIVATE"), "{printed}");
     }
 }

@@ -54,10 +54,14 @@ pub struct TopicConfig {
     pub retention_ms: i64,
     /// `retention.bytes`, per partition; -1 is unlimited.
     pub retention_bytes: i64,
-    /// `local.retention.ms` and `local.retention.bytes`; -2 is the total retention.
-    pub local_retention: (i64, i64),
-    /// `remote.copy.lag.ms` and `remote.copy.lag.bytes`; -1 is the local retention.
-    pub copy_lag: (i64, i64),
+    /// `local.retention.ms`; -2 is the total retention.
+    pub local_retention_ms: i64,
+    /// `local.retention.bytes`; -2 is the total retention.
+    pub local_retention_bytes: i64,
+    /// `remote.copy.lag.ms`; -1 is the local retention.
+    pub copy_lag_ms: i64,
+    /// `remote.copy.lag.bytes`; -1 is the local retention.
+    pub copy_lag_bytes: i64,
     /// `remote.log.copy.disable`.
     pub is_copy_disabled: bool,
     /// `segment.bytes`.
@@ -121,18 +125,15 @@ impl TopicConfig {
             cleanup_policy: topic.cleanup_policy(),
             retention_ms: topic.number("retention.ms"),
             retention_bytes: topic.number("retention.bytes"),
-            local_retention: (
-                topic.number("local.retention.ms"),
-                topic.number("local.retention.bytes"),
-            ),
-            copy_lag: (topic.number("remote.copy.lag.ms"), topic.number("remote.copy.lag.bytes")),
+            local_retention_ms: topic.number("local.retention.ms"),
+            local_retention_bytes: topic.number("local.retention.bytes"),
+            copy_lag_ms: topic.number("remote.copy.lag.ms"),
+            copy_lag_bytes: topic.number("remote.copy.lag.bytes"),
             is_copy_disabled: topic.flag("remote.log.copy.disable"),
-            segment_bytes: topic
-                .text("internal.segment.bytes")
-                .parse()
-                .ok()
-                .filter(|bytes| *bytes > 0)
-                .unwrap_or_else(|| topic.int("segment.bytes")),
+            segment_bytes: match topic.text("internal.segment.bytes").parse() {
+                Ok(bytes @ 1..) => bytes,
+                _ => topic.int("segment.bytes"),
+            },
             segment_ms: topic.number("segment.ms"),
             segment_jitter_ms: topic.number("segment.jitter.ms"),
             segment_index_bytes: topic.int("segment.index.bytes"),
@@ -174,8 +175,8 @@ struct Topic<'a> {
 
 impl Topic<'_> {
     fn text(&self, name: &'static str) -> String {
-        let found = self.view.all_of_topic(self.overrides, name);
-        found.into_iter().next().map(|found| found.value).unwrap_or_default()
+        let layers = self.view.all_of_topic(self.overrides, name);
+        layers.into_iter().next().map(|layer| layer.value).unwrap_or_default()
     }
 
     fn number(&self, name: &'static str) -> i64 {
@@ -187,6 +188,7 @@ impl Topic<'_> {
     }
 
     fn millionths(&self, name: &'static str) -> u32 {
+        // A fraction is at most 1, so the product fits.
         u32::try_from(scaled(&self.text(name), 1_000_000)).unwrap_or(u32::MAX)
     }
 
@@ -207,10 +209,11 @@ impl Topic<'_> {
     /// means `group-commit`. As in Kafka, larger counts and times acknowledge from the page cache
     /// and only bound how long data stays unsynced.
     fn durability(&self) -> Durability {
-        let found = self.view.all_of_topic(self.overrides, "millrace.durability");
-        let first = found.first();
-        let is_set = first.is_some_and(|found| found.source != Source::Default);
-        match first.map(|found| found.value.trim()) {
+        let layers = self.view.all_of_topic(self.overrides, "millrace.durability");
+        let effective = layers.first();
+        let is_set = effective.is_some_and(|layer| layer.source != Source::Default);
+
+        match effective.map(|layer| layer.value.trim()) {
             Some("group-commit") => Durability::GroupCommit,
             Some("every-batch") => Durability::EveryBatch,
             Some(_) | None if !is_set && self.number("flush.messages") == 1 => {

@@ -38,16 +38,23 @@ pub(crate) fn resolve(setup: &Setup, image: &Image, topic: &str) -> Resolved {
     let view = view(setup, image);
     let config = TopicConfig::resolve(&view, image.topic_config(topic));
     let mut log = log_config(&view, &config);
+
     log.tier = tier::tier_id(image, topic).map(|id| tier_config(id, &config));
     // The broker's default policy may have changed since tiering was enabled.
     log.cleanup_compact &= log.tier.is_none();
-    if let Some(tier) = setup.tier.as_ref().filter(|_| millrace_tier::has_group_state(topic)) {
+    if let Some(tier) = &setup.tier
+        && millrace_tier::has_group_state(topic)
+    {
         log.min_compaction_lag_ms = log.min_compaction_lag_ms.max(tier.group_history_ms());
     }
+
     if mirror::mirror_of(image, topic).is_some() {
         // The log starts where the source's does, and loses nothing while the source is down.
-        (log.is_mirrored, log.retention_ms, log.retention_bytes) = (true, None, None);
+        log.is_mirrored = true;
+        log.retention_ms = None;
+        log.retention_bytes = None;
     }
+
     Resolved {
         log,
         rules: rules(&config),
@@ -63,6 +70,7 @@ pub(crate) fn sets_contract(image: &Image, topic: &str) -> bool {
 }
 
 fn log_config(view: &View<'_>, config: &TopicConfig) -> LogConfig {
+    // The tables' rules exclude negative sizes and counts, so these conversions do not fail.
     LogConfig {
         segment_bytes: u32::try_from(config.segment_bytes).unwrap_or(u32::MAX),
         segment_ms: segment_ms(config),
@@ -93,15 +101,17 @@ fn log_config(view: &View<'_>, config: &TopicConfig) -> LogConfig {
 }
 
 fn tier_config(id: u64, config: &TopicConfig) -> TierConfig {
-    let local = |own, total| limit(if own == -2 { total } else { own });
-    let local_retention_ms = local(config.local_retention.0, config.retention_ms);
-    let local_retention_bytes = local(config.local_retention.1, config.retention_bytes);
+    const SAME_AS_TOTAL: i64 = -2;
+    let local = |own, total| limit(if own == SAME_AS_TOTAL { total } else { own });
+    let local_retention_ms = local(config.local_retention_ms, config.retention_ms);
+    let local_retention_bytes = local(config.local_retention_bytes, config.retention_bytes);
+
     TierConfig {
         id,
         local_retention_ms,
         local_retention_bytes,
-        copy_lag_ms: limit(config.copy_lag.0).or(local_retention_ms),
-        copy_lag_bytes: limit(config.copy_lag.1).or(local_retention_bytes),
+        copy_lag_ms: limit(config.copy_lag_ms).or(local_retention_ms),
+        copy_lag_bytes: limit(config.copy_lag_bytes).or(local_retention_bytes),
     }
 }
 

@@ -38,7 +38,7 @@ impl Source {
 
 /// A value in one of the layers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Found<'a> {
+pub struct LayerValue<'a> {
     /// The name it was found under.
     pub name: &'a str,
     /// The value as written there.
@@ -70,9 +70,10 @@ impl<'a> View<'a> {
     ///
     /// A higher layer takes precedence whatever its unit. Within a layer, the finer unit does. An
     /// invalid stored value is skipped.
-    pub fn all(&self, name: &'a str) -> Vec<Found<'a>> {
+    pub fn all(&self, name: &'a str) -> Vec<LayerValue<'a>> {
         let synonyms = broker_synonyms(name);
-        let mut found = Vec::new();
+        let mut layers = Vec::new();
+
         for source in [
             Source::DynamicBroker,
             Source::DynamicDefaultBroker,
@@ -83,11 +84,11 @@ impl<'a> View<'a> {
                 if let Some(written) = self.in_layer(source, synonym) {
                     let value = any_key(synonym).map_or(written.into(), |key| key.plain(written));
                     let value = unit.convert(&value);
-                    found.push(Found { name: synonym, written, value, source });
+                    layers.push(LayerValue { name: synonym, written, value, source });
                 }
             }
         }
-        found
+        layers
     }
 
     fn in_layer(&self, source: Source, name: &str) -> Option<&'a str> {
@@ -116,21 +117,26 @@ impl<'a> View<'a> {
 
     /// Returns every value of a topic setting, starting with the effective one. `overrides` are the
     /// topic's own settings.
-    pub fn all_of_topic(&self, overrides: Option<&'a Overrides>, name: &'a str) -> Vec<Found<'a>> {
+    pub fn all_of_topic(
+        &self,
+        overrides: Option<&'a Overrides>,
+        name: &'a str,
+    ) -> Vec<LayerValue<'a>> {
         let key = topic_key(name);
         let own = overrides
             .and_then(|overrides| overrides.get(name))
             .filter(|value| key.is_none_or(|key| key.check(value).is_ok()))
-            .map(|value| Found {
+            .map(|value| LayerValue {
                 name,
                 written: value,
                 value: key.map_or(value.trim().to_owned(), |key| key.plain(value)),
                 source: Source::Topic,
             });
-        let mut found: Vec<_> = own.into_iter().collect();
+
+        let mut layers: Vec<_> = own.into_iter().collect();
         match (topic_synonym(name), key.and_then(|key| key.default)) {
-            (Some(broker), _) => found.extend(self.all(broker)),
-            (None, Some(default)) => found.push(Found {
+            (Some(broker), _) => layers.extend(self.all(broker)),
+            (None, Some(default)) => layers.push(LayerValue {
                 name,
                 written: default,
                 value: default.to_owned(),
@@ -138,12 +144,12 @@ impl<'a> View<'a> {
             }),
             (None, None) => {}
         }
-        found
+        layers
     }
 
     /// Returns the effective value of a broker setting, or `None` where Kafka has null.
     pub fn text(&self, name: &'a str) -> Option<String> {
-        self.all(name).into_iter().next().map(|found| found.value)
+        self.all(name).into_iter().next().map(|layer| layer.value)
     }
 
     /// Like [`View::text`], but also returns `None` for an empty value.
@@ -174,17 +180,16 @@ impl<'a> View<'a> {
         clamp(self.number(name))
     }
 
-    /// Returns the effective value of a fraction multiplied by `by` and rounded down. The setting
+    /// Returns the effective value of a fraction times `factor`, rounded down. The setting
     /// must be numeric and have a default.
-    pub fn scaled(&self, name: &'a str, by: u32) -> u64 {
-        scaled(&self.text(name).unwrap_or_default(), by)
+    pub fn scaled(&self, name: &'a str, factor: u32) -> u64 {
+        scaled(&self.text(name).unwrap_or_default(), factor)
     }
 
     /// Returns the effective value as a boolean. The setting must be boolean and have a default.
     pub fn flag(&self, name: &'a str) -> bool {
         let value = self.text(name).and_then(|text| parse_bool(&text));
-        assert!(value.is_some(), "{name} is not a boolean with a default");
-        value.unwrap_or_default()
+        value.unwrap_or_else(|| panic!("{name} is not a boolean with a default"))
     }
 
     /// Returns the effective value as a list without duplicates. It is empty where Kafka has null.
@@ -212,20 +217,17 @@ impl<'a> View<'a> {
 /// Parses a validated numeric value. A failure indicates a mistake in the tables.
 pub(super) fn number(text: Option<String>, key: Option<&ConfigKey>, name: &str) -> i64 {
     let number = text.and_then(|text| text.trim().parse().ok());
-    assert!(
-        number.is_some(),
-        "{name} ({:?}) is not a number with a default",
-        key.map(|key| key.kind)
-    );
-    number.unwrap_or_default()
+    number.unwrap_or_else(|| {
+        panic!("{name} ({:?}) is not a number with a default", key.map(|key| key.kind))
+    })
 }
 
-/// Multiplies a fraction by `by` and rounds down. The result saturates at 0 and at `u64::MAX`.
+/// Multiplies a fraction by `factor` and rounds down. The result saturates at 0 and `u64::MAX`.
 #[allow(clippy::cast_possible_truncation, reason = "casting a float to an integer saturates")]
-pub(super) fn scaled(text: &str, by: u32) -> u64 {
+pub(super) fn scaled(text: &str, factor: u32) -> u64 {
     let value: f64 = text.trim().parse().unwrap_or(0.0);
     // Rounding can leave a product slightly below the exact integer.
-    (value * f64::from(by) + 1e-9) as u64
+    (value * f64::from(factor) + 1e-9) as u64
 }
 
 /// Converts a number that was validated to fit in 32 bits.

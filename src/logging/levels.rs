@@ -23,12 +23,13 @@ const LEVELS: [(&str, LevelFilter); 7] = [
 ];
 
 impl LogLevel {
+    const OFF: Self = Self(0);
     const INFO: Self = Self(4);
     const TRACE: Self = Self(6);
 
     /// Looks a level up by its upper-case name.
     pub fn from_name(name: &str) -> Option<Self> {
-        (0..).zip(LEVELS).find(|(_, level)| level.0 == name).map(|(index, _)| Self(index))
+        (0..).take(LEVELS.len()).map(Self).find(|level| level.name() == name)
     }
 
     /// The upper-case name of the level.
@@ -38,8 +39,12 @@ impl LogLevel {
 
     /// Parses a level of a filter: a name in any case, or a number as in `RUST_LOG`.
     fn parse(text: &str) -> Option<Self> {
-        let number = text.parse().ok().filter(|it| *it <= 5).map(|it: u8| Self(it + it.min(1)));
-        number.or_else(|| Self::from_name(&text.to_ascii_uppercase()))
+        match text.parse::<u8>() {
+            Ok(0) => Some(Self::OFF),
+            // `RUST_LOG` has no number for `FATAL`.
+            Ok(number @ 1..=5) => Some(Self(number + 1)),
+            _ => Self::from_name(&text.to_ascii_uppercase()),
+        }
     }
 }
 
@@ -69,22 +74,31 @@ impl LogLevels {
     ///
     /// Returns `None` if the syntax is wrong or a directive matches no logger.
     pub fn parse(filter: &str) -> Option<Self> {
-        let directives = filter.split(',').map(str::trim).filter(|it| !it.is_empty());
-        let directives = directives.map(|it| match it.split_once('=') {
-            Some((logger, level)) => Some((logger.trim(), LogLevel::parse(level.trim())?)),
-            None => Some(LogLevel::parse(it).map_or((it, LogLevel::TRACE), |it| (Self::ROOT, it))),
-        });
-        let mut directives = directives.collect::<Option<Vec<_>>>()?;
+        let directives = filter.split(',').map(str::trim).filter(|text| !text.is_empty());
+        let mut directives = directives.map(Self::parse_directive).collect::<Option<Vec<_>>>()?;
         directives.sort_by_key(|(prefix, _)| prefix.len());
+
         let levels = Self::default();
         for (prefix, level) in directives {
-            let mut matching = levels.all().filter(|it| it.0.starts_with(prefix)).peekable();
+            let mut matching = levels.all().filter(|(name, _)| name.starts_with(prefix)).peekable();
             matching.peek()?;
             for slot in matching.filter_map(|(name, _)| levels.slot(name)) {
                 slot.store(level.0, Ordering::Relaxed);
             }
         }
         Some(levels)
+    }
+
+    /// Parses `LOGGER=LEVEL`, `LEVEL` or `LOGGER` into a prefix of logger names and a level.
+    fn parse_directive(directive: &str) -> Option<(&str, LogLevel)> {
+        if let Some((logger, level)) = directive.split_once('=') {
+            return Some((logger.trim(), LogLevel::parse(level.trim())?));
+        }
+
+        match LogLevel::parse(directive) {
+            Some(level) => Some((Self::ROOT, level)),
+            None => Some((directive, LogLevel::TRACE)),
+        }
     }
 
     /// Every logger with its effective level.
@@ -107,7 +121,8 @@ impl LogLevels {
     }
 
     pub(super) fn enables(&self, metadata: &Metadata<'_>) -> bool {
-        let filter = LEVELS[usize::from(self.effective(metadata.target()).0)].1;
+        let LogLevel(index) = self.effective(metadata.target());
+        let (_, filter) = LEVELS[usize::from(index)];
         metadata.target() == target::FATAL || *metadata.level() <= filter
     }
 
@@ -130,7 +145,8 @@ mod tests {
     use super::*;
 
     fn names(levels: &LogLevels) -> [&'static str; 3] {
-        [LogLevels::ROOT, target::QUORUM, target::STORAGE].map(|it| levels.effective(it).name())
+        [LogLevels::ROOT, target::QUORUM, target::STORAGE]
+            .map(|logger| levels.effective(logger).name())
     }
 
     #[test]
@@ -158,6 +174,7 @@ mod tests {
         levels.set(target::QUORUM, LogLevel::from_name("DEBUG"));
         levels.set(LogLevels::ROOT, LogLevel::from_name("FATAL"));
         assert_eq!(names(&levels), ["FATAL", "DEBUG", "FATAL"]);
+
         levels.set(target::QUORUM, None);
         assert_eq!(names(&levels), ["FATAL"; 3]);
     }
@@ -165,7 +182,11 @@ mod tests {
     #[test]
     fn no_target_is_a_prefix_of_another() {
         for name in target::ALL {
-            assert_eq!(target::ALL.iter().filter(|it| it.starts_with(name)).count(), 1, "{name}");
+            assert_eq!(
+                target::ALL.iter().filter(|other| other.starts_with(name)).count(),
+                1,
+                "{name}"
+            );
         }
     }
 }

@@ -67,7 +67,10 @@ impl Record {
             ("message", &self.message),
         ];
         let partition = self.partition.as_deref().map(|name| ("partition", name));
-        object.extend(head.into_iter().chain(partition).map(|(k, v)| (k.to_owned(), v.into())));
+
+        object.extend(
+            head.into_iter().chain(partition).map(|(name, value)| (name.to_owned(), value.into())),
+        );
         object.extend(self.fields.iter().map(|(name, value)| ((*name).to_owned(), value.clone())));
         printable_json(Value::Object(object).to_string()) + "\n"
     }
@@ -76,6 +79,7 @@ impl Record {
         if text.len() > VALUE_BYTES_MAX {
             text = format!("{}...", &text[..text.floor_char_boundary(VALUE_BYTES_MAX)]);
         }
+
         match field.name() {
             "message" => self.message = text,
             "partition" => self.partition = Some(text),
@@ -113,7 +117,8 @@ impl fmt::Display for Record {
             write!(f, "{}: ", printable(partition))?;
         }
         write!(f, "{}", printable(&self.message))?;
-        let needs_quotes = |it: char| it.is_whitespace() || it.is_control() || "\"=\\".contains(it);
+
+        let needs_quotes = |c: char| c.is_whitespace() || c.is_control() || "\"=\\".contains(c);
         for (name, value) in &self.fields {
             match value.as_str() {
                 Some(text) if text.is_empty() || text.contains(needs_quotes) => {

@@ -14,7 +14,16 @@ const MESSAGES_MAX: usize = 1024;
 pub(super) struct Repeats {
     /// The number of equal lines that pass in one window; 0 means no limit.
     limit: u64,
-    counts: BTreeMap<(Level, &'static str, Option<String>, String), u64>,
+    counts: BTreeMap<LineKey, u64>,
+}
+
+/// The parts of a record that are equal in its repeats.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct LineKey {
+    level: Level,
+    target: &'static str,
+    partition: Option<String>,
+    message: String,
 }
 
 impl Repeats {
@@ -28,10 +37,17 @@ impl Repeats {
         if self.limit == 0 || record.level > Level::INFO {
             return true;
         }
-        let key = (record.level, record.target, record.partition.clone(), record.message.clone());
+
+        let key = LineKey {
+            level: record.level,
+            target: record.target,
+            partition: record.partition.clone(),
+            message: record.message.clone(),
+        };
         if self.counts.len() >= MESSAGES_MAX && !self.counts.contains_key(&key) {
             return true;
         }
+
         let count = self.counts.entry(key).or_default();
         *count += 1;
         *count <= self.limit
@@ -45,10 +61,10 @@ impl Repeats {
     pub(super) fn end_window(&mut self) -> Vec<Record> {
         let counts = std::mem::take(&mut self.counts).into_iter();
         let exceeded = counts.filter(|(_, count)| *count > self.limit);
-        let summaries = exceeded.map(|((level, target, partition, message), count)| Record {
-            partition,
+        let summaries = exceeded.map(|(key, count)| Record {
+            partition: key.partition,
             fields: vec![("suppressed", (count - self.limit).into())],
-            ..Record::new(level, target, message)
+            ..Record::new(key.level, key.target, key.message)
         });
         summaries.collect()
     }
@@ -72,6 +88,7 @@ mod tests {
         let admitted = [1, 2, 3, 4, 5].map(|peer| repeats.admit(&record(Level::WARN, 0, peer)));
         assert_eq!(admitted, [true, true, false, false, false]);
         assert!(repeats.admit(&record(Level::WARN, 1, 1)), "another partition is no repeat");
+
         let summaries: Vec<_> = repeats.end_window().iter().map(Record::to_string).collect();
         assert_eq!(summaries, ["WARN  x: t-0: failed suppressed=3"]);
         assert!(repeats.admit(&record(Level::WARN, 0, 1)), "a new window has begun");
@@ -88,7 +105,11 @@ mod tests {
     #[test]
     fn distinct_messages_pass_and_use_bounded_memory() {
         let mut repeats = Repeats::new(1);
-        assert!((0..2 * MESSAGES_MAX).all(|it| repeats.admit(&record(Level::WARN, it, 0))));
+        assert!((0..2 * MESSAGES_MAX).all(|partition| repeats.admit(&record(
+            Level::WARN,
+            partition,
+            0
+        ))));
         assert_eq!(repeats.counts.len(), MESSAGES_MAX);
     }
 }

@@ -74,11 +74,13 @@ impl Writer {
     /// Queues a record, or drops it if the queue is full.
     pub(super) fn submit(&self, record: Record) {
         let Some(queue) = self.queue.get() else { return self.write(&record, &timestamp()) };
+
         let is_full = self.queued_bytes.load(Ordering::Relaxed) >= QUEUE_BYTES_MAX;
         if is_full && record.target != target::FATAL {
             self.dropped.fetch_add(1, Ordering::Relaxed);
             return;
         }
+
         if record.target == target::FATAL {
             // Pending summaries go first, so that the reason for the exit is the last line.
             let _ = queue.send(Message::Flush(mpsc::channel().0));
@@ -104,16 +106,15 @@ impl Writer {
 
     fn run(&self, messages: &Receiver<Message>) {
         let mut repeats = Repeats::new(self.repeats_max);
-        let mut window_end = None;
+        let mut window_end: Option<Instant> = None;
         let mut reported_drops = 0;
         loop {
             // The thread of an idle broker sleeps without a timeout.
             let received = match window_end {
                 None => messages.recv().map_err(RecvTimeoutError::from),
-                Some(end) => {
-                    messages.recv_timeout(Instant::saturating_duration_since(&end, Instant::now()))
-                }
+                Some(end) => messages.recv_timeout(end.saturating_duration_since(Instant::now())),
             };
+
             let mut flushed = None;
             match received {
                 Ok(Message::Line(record, timestamp)) => {
@@ -128,6 +129,7 @@ impl Writer {
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return,
             }
+
             let now = Instant::now();
             if flushed.is_some() || window_end.is_some_and(|end| now >= end) {
                 window_end = None;
@@ -138,6 +140,7 @@ impl Writer {
             } else if !repeats.is_empty() || self.dropped() > reported_drops {
                 window_end.get_or_insert(now + WINDOW);
             }
+
             if let Some(reply) = flushed {
                 let _ = reply.send(());
             }
@@ -162,6 +165,7 @@ impl Writer {
         if self.is_torn.load(Ordering::Relaxed) {
             line.insert(0, '\n');
         }
+
         let mut rest = line.as_bytes();
         while !rest.is_empty() {
             match output.write(rest).map_err(|error| error.kind()) {
@@ -225,14 +229,17 @@ mod tests {
     fn a_blocked_output_drops_and_counts_lines_but_keeps_the_fatal_one() {
         let (writer, output) = started(0);
         let blocked = output.0.lock().unwrap();
+
         for _ in 0..1000 {
             writer.submit(Record::new(Level::INFO, target::SERVER, "x".repeat(8000)));
         }
         writer.submit(Record::new(Level::ERROR, target::FATAL, "stopped".to_owned()));
         let dropped = writer.dropped();
         assert!((400..600).contains(&dropped), "{dropped}");
+
         drop(blocked);
         writer.flush();
+
         let lines = output.lines();
         let [written @ .., report, last] = &lines[..] else { panic!("{lines:?}") };
         assert_eq!(written.len() as u64 + dropped, 1000);
@@ -250,6 +257,7 @@ mod tests {
             *writer.output.lock().unwrap() = next;
             writer.write(&Record::new(Level::WARN, "t", "text".to_owned()), "now");
         }
+
         assert_eq!(*output.0.lock().unwrap(), b"\nnow WARN  t: text\n");
         assert_eq!(writer.dropped(), 1);
     }
@@ -260,6 +268,7 @@ mod tests {
         for _ in 0..3 {
             writer.submit(Record::new(Level::WARN, "t", "again".to_owned()));
         }
+
         writer.flush();
         assert_eq!(output.lines(), ["WARN  t: again", "WARN  t: again suppressed=2"]);
         assert_eq!(writer.suppressed(), 2);

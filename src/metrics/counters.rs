@@ -24,10 +24,10 @@ pub struct Counter(AtomicU64);
 
 impl Counter {
     /// Adds to the counter. Only the owning shard may call this.
-    pub fn add(&self, more: u64) {
+    pub fn add(&self, amount: u64) {
         // With a single writer, a load and a store lose no update and cost less than an atomic
         // addition.
-        self.0.store(self.0.load(Ordering::Relaxed).wrapping_add(more), Ordering::Relaxed);
+        self.0.store(self.0.load(Ordering::Relaxed).wrapping_add(amount), Ordering::Relaxed);
     }
 
     /// Sets a gauge. Only the owning shard may call this.
@@ -482,6 +482,8 @@ impl Counters {
     /// Returns the latency histogram of an API, measured from the start of processing until the
     /// response is ready. A Fetch includes its wait for records.
     pub fn api(&self, key: ApiKey) -> &Latency {
+        // All keys of the protocol are within the bounds.
+        debug_assert!((key.code() as usize) < API_KEYS);
         &self.apis[usize::try_from(key.code()).unwrap_or(0).min(API_KEYS - 1)]
     }
 }

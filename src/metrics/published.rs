@@ -11,9 +11,9 @@ pub struct Published<T>(Mutex<Arc<T>>);
 
 impl<T> Published<T> {
     /// Publishes a value. Returns false, and changes nothing, if a reader holds the lock.
-    pub fn publish(&self, news: Arc<T>) -> bool {
-        let Ok(mut place) = self.0.try_lock() else { return false };
-        *place = news;
+    pub fn publish(&self, value: Arc<T>) -> bool {
+        let Ok(mut current) = self.0.try_lock() else { return false };
+        *current = value;
         true
     }
 

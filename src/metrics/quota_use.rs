@@ -55,7 +55,7 @@ pub struct QuotaUse {
 }
 
 #[derive(Debug)]
-struct Kept {
+struct Entry {
     totals: Totals,
     last_ms: u64,
 }
@@ -63,31 +63,33 @@ struct Kept {
 /// The quota entities that one shard tracks.
 #[derive(Debug, Default)]
 pub struct QuotaTable {
-    holders: BTreeMap<Arc<Holder>, Kept>,
+    holders: BTreeMap<Arc<Holder>, Entry>,
     left_out: usize,
     has_news: bool,
 }
 
 impl QuotaTable {
     /// Adds recent usage and removes idle entities.
-    pub fn take_in(&mut self, now_ms: u64, all: Vec<(Holder, Spent)>) {
-        let left_out = std::mem::take(&mut self.left_out);
-        let count = self.holders.len();
-        self.holders.retain(|_, kept| now_ms.saturating_sub(kept.last_ms) < IDLE_MS);
-        self.has_news |= self.holders.len() < count || !all.is_empty();
-        for (holder, spent) in all {
-            let more = Totals::of(spent);
+    pub fn take_in(&mut self, now_ms: u64, usage: Vec<(Holder, Spent)>) {
+        let previously_left_out = std::mem::take(&mut self.left_out);
+        let previous_count = self.holders.len();
+        self.holders.retain(|_, entry| now_ms.saturating_sub(entry.last_ms) < IDLE_MS);
+        self.has_news |= self.holders.len() < previous_count || !usage.is_empty();
+
+        for (holder, spent) in usage {
+            let added = Totals::of(spent);
             let has_room = self.holders.len() < HOLDERS_MAX;
             match self.holders.get_mut(&holder) {
-                Some(kept) => *kept = Kept { totals: kept.totals.plus(more), last_ms: now_ms },
+                Some(entry) => *entry = Entry { totals: entry.totals.plus(added), last_ms: now_ms },
                 None if !has_room => self.left_out += 1,
                 None => {
-                    let kept = Kept { totals: more, last_ms: now_ms };
-                    self.holders.insert(Arc::new(holder), kept);
+                    let entry = Entry { totals: added, last_ms: now_ms };
+                    self.holders.insert(Arc::new(holder), entry);
                 }
             }
         }
-        self.has_news |= left_out != self.left_out;
+
+        self.has_news |= previously_left_out != self.left_out;
     }
 
     /// Whether anything changed since the last published report.
@@ -99,7 +101,7 @@ impl QuotaTable {
     pub fn report(&self) -> QuotaUse {
         let holders = self.holders.iter();
         QuotaUse {
-            holders: holders.map(|(holder, kept)| (Arc::clone(holder), kept.totals)).collect(),
+            holders: holders.map(|(holder, entry)| (Arc::clone(holder), entry.totals)).collect(),
             left_out: self.left_out,
         }
     }
@@ -127,34 +129,40 @@ mod tests {
     }
 
     #[test]
-    fn what_is_used_adds_up_until_nothing_was_used_for_an_hour() {
+    fn usage_accumulates_until_the_entity_is_idle_for_an_hour() {
         let mut table = QuotaTable::default();
         table.take_in(0, vec![spent("a", 5), spent("b", 1)]);
         table.take_in(1_000, vec![spent("a", 6)]);
+
         assert!(table.has_news());
         let sums: Vec<Totals> = table.report().holders.iter().map(|(_, sum)| *sum).collect();
         let totals = |used, waits| Totals { used, waits, wait_ms: waits * 7 };
         assert_eq!(sums, [totals(11, 2), totals(1, 1)]);
+
         table.reported();
         table.take_in(IDLE_MS - 1, Vec::new());
         assert!(!table.has_news());
+
         table.take_in(IDLE_MS, Vec::new());
         assert!(table.has_news());
-        assert_eq!(table.report().holders.len(), 1, "only the one that was at work later");
+        assert_eq!(table.report().holders.len(), 1, "only the recently active entity remains");
+
         table.take_in(IDLE_MS + 1_000, vec![]);
         assert!(table.is_empty());
     }
 
     #[test]
-    fn there_is_room_for_so_many_and_the_rest_are_counted_while_they_come() {
+    fn entities_beyond_the_limit_are_counted_while_active() {
         let mut table = QuotaTable::default();
         let all = (0..HOLDERS_MAX + 3).map(|index| spent(&format!("client-{index:05}"), 1));
         table.take_in(0, all.collect());
         let reported = table.report();
         assert_eq!((reported.holders.len(), reported.left_out), (HOLDERS_MAX, 3));
+
         table.reported();
         table.take_in(1_000, vec![spent("client-00000", 1)]);
         assert_eq!(table.report().left_out, 0, "the others use nothing now");
+
         table.take_in(IDLE_MS, Vec::new());
         table.take_in(IDLE_MS, vec![spent("client-09999", 1)]);
         assert_eq!(table.report().holders.len(), 2, "there is room again");

@@ -47,28 +47,30 @@ impl SlowRequest {
 
 /// One shard's slowest requests.
 #[derive(Debug, Default)]
-pub struct Slowest(Mutex<Kept>);
+pub struct Slowest(Mutex<Periods>);
 
 #[derive(Debug, Default)]
-struct Kept {
+struct Periods {
     period: u64,
     /// The requests of the current period, slowest first.
-    present: Vec<SlowRequest>,
-    past: Vec<SlowRequest>,
+    current: Vec<SlowRequest>,
+    previous: Vec<SlowRequest>,
 }
 
 impl Slowest {
     /// Keeps a request if it is among the slowest. Returns the duration below which further
     /// requests need not be recorded until the next period.
     pub fn note(&self, request: SlowRequest) -> u64 {
-        let mut kept = self.kept();
-        kept.turn_over(request.ended.0 / PERIOD_NS);
+        let mut periods = self.lock();
+        periods.advance_to(Self::period_of(request.ended));
+
         let total = request.total_ns();
-        let index = kept.present.partition_point(|other| other.total_ns() >= total);
-        kept.present.insert(index, request);
-        kept.present.truncate(SLOWEST_MAX);
-        let last = kept.present.last().map_or(0, SlowRequest::total_ns);
-        if kept.present.len() < SLOWEST_MAX { SLOW_NS_MIN } else { last.max(SLOW_NS_MIN) }
+        let index = periods.current.partition_point(|other| other.total_ns() >= total);
+        periods.current.insert(index, request);
+        periods.current.truncate(SLOWEST_MAX);
+
+        let last = periods.current.last().map_or(0, SlowRequest::total_ns);
+        if periods.current.len() < SLOWEST_MAX { SLOW_NS_MIN } else { last.max(SLOW_NS_MIN) }
     }
 
     /// Returns the number of the period that contains a time.
@@ -78,23 +80,24 @@ impl Slowest {
 
     /// Returns the requests of the current and the previous period, slowest first.
     pub fn all(&self, now: Mono) -> Vec<SlowRequest> {
-        let mut kept = self.kept();
-        kept.turn_over(Self::period_of(now));
-        let mut all: Vec<SlowRequest> = kept.present.iter().chain(&kept.past).cloned().collect();
-        all.sort_by_key(|request| std::cmp::Reverse(request.total_ns()));
-        all
+        let mut periods = self.lock();
+        periods.advance_to(Self::period_of(now));
+        let mut requests: Vec<SlowRequest> =
+            periods.current.iter().chain(&periods.previous).cloned().collect();
+        requests.sort_by_key(|request| std::cmp::Reverse(request.total_ns()));
+        requests
     }
 
-    fn kept(&self) -> MutexGuard<'_, Kept> {
+    fn lock(&self) -> MutexGuard<'_, Periods> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Kept {
-    fn turn_over(&mut self, period: u64) {
+impl Periods {
+    fn advance_to(&mut self, period: u64) {
         if period > self.period {
-            let present = std::mem::take(&mut self.present);
-            self.past = if period == self.period + 1 { present } else { Vec::new() };
+            let current = std::mem::take(&mut self.current);
+            self.previous = if period == self.period + 1 { current } else { Vec::new() };
             self.period = period;
         }
     }
@@ -122,18 +125,23 @@ mod tests {
         let works = |slowest: &Slowest| -> Vec<u64> {
             slowest.all(Mono(0)).iter().map(|request| request.work_ns).collect()
         };
+
         for work in 0..20 {
             let bound = slowest.note(request(1, SLOW_NS_MIN + work));
             let is_full = work + 1 >= SLOWEST_MAX as u64;
             let expected = if is_full { work + 1 - SLOWEST_MAX as u64 } else { 0 };
             assert_eq!(bound, SLOW_NS_MIN + expected);
         }
+
         assert_eq!(works(&slowest).first(), Some(&(SLOW_NS_MIN + 19)));
         assert_eq!(works(&slowest).len(), SLOWEST_MAX);
+
         assert_eq!(slowest.note(request(60_001, 5)), SLOW_NS_MIN, "a new minute begins");
         assert_eq!(works(&slowest).len(), SLOWEST_MAX + 1);
+
         slowest.note(request(120_001, 6));
         assert_eq!(works(&slowest), [6, 5], "the first minute is forgotten");
+
         slowest.note(request(600_001, 8));
         assert_eq!(works(&slowest), [8]);
         assert_eq!(slowest.all(Mono(12 * PERIOD_NS)), [], "an idle shard forgets too");

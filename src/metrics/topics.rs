@@ -48,11 +48,12 @@ pub struct TopicTotals {
 
 /// Returns the name and the totals of each topic that has a replica on this node.
 pub fn totals(shards: &[&Counters]) -> Vec<(Arc<str>, TopicTotals)> {
-    let Some(cluster) = shards.first().map(|it| it.cluster.read()) else { return Vec::new() };
-    let mut all: BTreeMap<Uuid, TopicTotals> = BTreeMap::new();
+    let Some(cluster) = shards.first().map(|shard| shard.cluster.read()) else { return Vec::new() };
+
+    let mut by_id: BTreeMap<Uuid, TopicTotals> = BTreeMap::new();
     for shard in shards {
         for (id, share) in &shard.topics.read().topics {
-            let sum = all.entry(*id).or_default();
+            let sum = by_id.entry(*id).or_default();
             sum.partitions += share.replicas.len();
             sum.bytes_in += share.bytes_in;
             sum.bytes_out += share.bytes_out;
@@ -63,12 +64,18 @@ pub fn totals(shards: &[&Counters]) -> Vec<(Arc<str>, TopicTotals)> {
             }
         }
     }
-    let named =
-        cluster.image.topics().filter_map(|it| Some((Arc::clone(&it.name), *all.get(&it.id)?)));
+
+    let named = cluster
+        .image
+        .topics()
+        .filter_map(|topic| Some((Arc::clone(&topic.name), *by_id.get(&topic.id)?)));
     named.filter(|(_, totals)| totals.partitions > 0).collect()
 }
 
 /// Finds a replica in a list that is sorted by index.
 pub fn find_replica(replicas: &[ReplicaReport], index: i32) -> Option<&ReplicaReport> {
-    replicas.binary_search_by_key(&index, |it| it.index).ok().map(|at| &replicas[at])
+    replicas
+        .binary_search_by_key(&index, |replica| replica.index)
+        .ok()
+        .map(|position| &replicas[position])
 }

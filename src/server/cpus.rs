@@ -43,6 +43,7 @@ impl PinnedCpus {
             socket.shutdown(Shutdown::Read).ok()?;
             Some((*cpu, socket))
         };
+
         let shards = usize::from(shards);
         let mut claims: Vec<_> = candidates.iter().rev().filter_map(claim).take(shards).collect();
         claims.reverse();
@@ -59,7 +60,10 @@ impl PinnedCpus {
 /// without a spare one, other work takes a shard's CPU for milliseconds and a pinned shard cannot move. There
 /// are none for a single shard, or under a CPU quota, which implies that the CPUs are shared.
 fn candidates(shards: u16, cpus: usize, allowed: &[usize]) -> &[usize] {
-    allowed.get(1..).filter(|_| shards > 1 && allowed.len() == cpus).unwrap_or_default()
+    if shards <= 1 || allowed.len() != cpus {
+        return &[];
+    }
+    allowed.get(1..).unwrap_or_default()
 }
 
 /// Whether the process is outside the host's PID namespace.
@@ -75,7 +79,8 @@ mod tests {
 
     #[test]
     fn helper_threads_grow_with_shards_up_to_a_total() {
-        let counts = [(1, 1), (8, 1), (8, 32), (200, 1)].map(|it| helper_threads(it.0, it.1));
+        let counts =
+            [(1, 1), (8, 1), (8, 32), (200, 1)].map(|(shards, dirs)| helper_threads(shards, dirs));
         assert_eq!(counts, [4, 18, 8, 256]);
     }
 
@@ -83,11 +88,14 @@ mod tests {
     fn two_brokers_never_claim_the_same_cpu() {
         let prefix = format!("millrace-test-brokers-{}", std::process::id());
         let claim = |shards| PinnedCpus::claim_among(&prefix, shards, &[1, 2, 3, 4, 5]);
+
         let first = claim(3);
         assert_eq!(first.cpus(), [3, 4, 5]);
         assert!(claim(3).cpus().is_empty(), "too few are left");
+
         let second = claim(2);
         assert_eq!(second.cpus(), [1, 2]);
+
         drop(first);
         assert_eq!(claim(2).cpus(), [4, 5]);
     }
@@ -98,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn shards_have_cpus_of_their_own_only_where_nobody_else_chooses_the_same() {
+    fn shards_are_pinned_only_with_a_spare_cpu_and_no_quota() {
         assert_eq!(shard_cpus(2, 4, &[0, 1, 2, 3]), [2, 3]);
         assert_eq!(shard_cpus(2, 3, &[3, 5, 7]), [5, 7]);
         assert!(shard_cpus(2, 2, &[5, 7]).is_empty(), "none is left for others");

@@ -29,6 +29,20 @@ use crate::shard::lifecycle::start::failure_text;
 /// How long startup waits for a killed process to release its locks on the log directories.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// The reason why a directory prevents startup. `name` is its path as `setting` has it.
+#[derive(Debug, thiserror::Error)]
+pub enum DirectoryError {
+    #[error("log.dirs: {name} and {other} are the same directory; list it once")]
+    Duplicate { name: String, other: String },
+    #[error(
+        "{setting}: {name}: another broker has it locked ({LOCK_FILE}); stop that \
+         one, or give this one its own directory with --data-dir"
+    )]
+    Locked { setting: &'static str, name: String },
+    #[error("{setting}: {name}: {}", failure_text(error))]
+    Unavailable { setting: &'static str, name: String, error: std::io::Error },
+}
+
 /// The log directories and the metadata log directory.
 #[derive(Clone, Debug)]
 pub(super) struct Directories {
@@ -40,58 +54,59 @@ pub(super) struct Directories {
 
 impl Directories {
     /// Creates missing directories and locks each one, as Kafka does.
-    ///
-    /// The error names the directory that is unavailable and the reason.
     pub(super) fn lock(
         loaded: &Loaded,
         machine: &Machine,
-    ) -> Result<(Self, Vec<Arc<DirectoryLock>>), String> {
+    ) -> Result<(Self, Vec<Arc<DirectoryLock>>), DirectoryError> {
         let config = &loaded.config;
         let mut directories =
             Self { log_dirs: Vec::new(), metadata_dir: None, metadata_dir_index: None };
         let mut locks = Vec::new();
+
         // Directories are compared by device and inode, because two paths may lead to the same one.
         let mut seen: Vec<((u64, u64), String)> = Vec::new();
-        let wanted = loaded.statics.get("metadata.log.dir").and(Some(&config.metadata_log_dir));
-        let dirs = config.log_dirs.iter().map(|name| ("log.dirs", name));
-        for (setting, name) in dirs.chain(wanted.map(|name| ("metadata.log.dir", name))) {
+
+        let mut configured: Vec<_> =
+            config.log_dirs.iter().map(|name| ("log.dirs", name)).collect();
+        if loaded.statics.get("metadata.log.dir").is_some() {
+            configured.push(("metadata.log.dir", &config.metadata_log_dir));
+        }
+
+        for (setting, name) in configured {
             let is_metadata = setting == "metadata.log.dir";
             let mut dir = log_dir(name);
             let identity = std::fs::create_dir_all(&dir.path).and_then(|()| identity(&dir.path));
-            let same = seen.iter().position(|(other, _)| identity.as_ref().ok() == Some(other));
-            if let Some(same) = same {
+
+            let duplicate =
+                seen.iter().position(|(other, _)| identity.as_ref().ok() == Some(other));
+            if let Some(duplicate) = duplicate {
                 if is_metadata {
-                    directories.metadata_dir_index = Some(same);
+                    directories.metadata_dir_index = Some(duplicate);
                     break;
                 }
-                let other = &seen[same].1;
-                return Err(format!(
-                    "log.dirs: {name} and {other} are the same directory; list it once"
-                ));
+                let (_, other) = seen.swap_remove(duplicate);
+                return Err(DirectoryError::Duplicate { name: name.clone(), other });
             }
+
             dir.identity = identity.as_ref().ok().copied();
             seen.push((dir.identity.unwrap_or_default(), name.clone()));
             let locked = identity.and_then(|_| lock_directory(&dir.path, LOCK_TIMEOUT));
             match locked {
                 Ok(Some(lock)) => {
                     dir.keeps_reservations = keeps_reservations(&dir.path);
-                    dir.cache_id = settle(&dir.path, &lock, machine);
+                    dir.cache_id = sync_if_copied(&dir.path, &lock, machine);
                     protect_credentials(&dir.path);
                     locks.push(Arc::new(lock));
                 }
-                Ok(None) => {
-                    return Err(format!(
-                        "{setting}: {name}: another broker has it locked ({LOCK_FILE}); stop that \
-                         one, or give this one its own directory with --data-dir"
-                    ));
-                }
+                Ok(None) => return Err(DirectoryError::Locked { setting, name: name.clone() }),
                 // These errors are transient, so the broker exits and the next start finds every
                 // directory.
-                Err(error) if is_passing(error.kind()) || config.log_dirs.len() == 1 => {
-                    return Err(format!("{setting}: {name}: {}", failure_text(&error)));
+                Err(error) if is_transient(error.kind()) || config.log_dirs.len() == 1 => {
+                    return Err(DirectoryError::Unavailable { setting, name: name.clone(), error });
                 }
                 Err(error) => dir.failure = Some(failure_text(&error)),
             }
+
             if is_metadata {
                 directories.metadata_dir_index = Some(directories.log_dirs.len());
                 directories.metadata_dir = Some(dir);
@@ -99,6 +114,7 @@ impl Directories {
                 directories.log_dirs.push(dir);
             }
         }
+
         Ok((directories, locks))
     }
 
@@ -116,13 +132,14 @@ impl Directories {
                 warn!(target: target::STORAGE, "{}: {PROBE_FILE} cannot be used: {error}", dir.name);
                 None
             });
-            if let Some(way) = probe.and_then(|probe| probe.append_way())
-                && set_append_way(&dir.path, way).is_ok()
+            if let Some(method) = probe.and_then(|probe| probe.append_way())
+                && set_append_way(&dir.path, method).is_ok()
             {
-                let way = way.name();
-                info!(target: target::STORAGE, "{}: using append method `{way}` from {PROBE_FILE}", dir.name);
+                let method = method.name();
+                info!(target: target::STORAGE, "{}: using append method `{method}` from {PROBE_FILE}", dir.name);
                 continue;
             }
+
             match probe_append(&dir.path) {
                 Ok(report) => info!(target: target::STORAGE, "{}: {report}", dir.name),
                 Err(error) => {
@@ -135,7 +152,7 @@ impl Directories {
 
 /// Whether a log directory's path leads to another inode than at startup, which means that its disk
 /// was unmounted.
-pub(super) fn has_gone(dir: &LogDir) -> bool {
+pub(super) fn is_unmounted(dir: &LogDir) -> bool {
     dir.identity.is_some() && identity(&dir.path).ok() != dir.identity
 }
 
@@ -165,13 +182,13 @@ fn identity(path: &Path) -> std::io::Result<(u64, u64)> {
     std::fs::metadata(path).map(|info| (info.dev(), info.ino()))
 }
 
-fn is_passing(kind: ErrorKind) -> bool {
+fn is_transient(kind: ErrorKind) -> bool {
     matches!(kind, ErrorKind::StorageFull | ErrorKind::QuotaExceeded | ErrorKind::OutOfMemory)
 }
 
 /// Returns the directory's cache id. A directory that was copied or restored is synced in full
 /// first.
-fn settle(path: &Path, lock: &DirectoryLock, machine: &Machine) -> u128 {
+fn sync_if_copied(path: &Path, lock: &DirectoryLock, machine: &Machine) -> u128 {
     let id = lock.cache_id(machine.boot_id).unwrap_or(machine.boot_id);
     if !path.join(META_PROPERTIES_FILE).exists() {
         // If the disk is full this fails, and the next start does an unnecessary sync.

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use millrace_io::WallMs;
+use millrace_tls::Certificate;
 
 use crate::config::BrokerConfig;
 use crate::config::tls::TlsConfig;
@@ -22,17 +23,30 @@ const STORE_BYTES_MAX: u64 = 16 << 20;
 /// controllers.
 pub(super) type Listeners = BTreeMap<String, Arc<ListenerTls>>;
 
-/// Sets up TLS for the listeners. The error names the listener, the setting and the problem.
-pub(super) fn secure(config: &BrokerConfig, now: WallMs) -> Result<Listeners, String> {
-    let mut secured = BTreeMap::new();
+/// The TLS of a listener cannot be set up.
+#[derive(Debug, thiserror::Error)]
+#[error("listener {listener}: {problem}")]
+pub struct ListenerTlsError {
+    listener: String,
+    problem: String,
+}
+
+/// Sets up TLS for the listeners.
+pub(super) fn open_all(config: &BrokerConfig, now: WallMs) -> Result<Listeners, ListenerTlsError> {
+    let mut tls_by_name = BTreeMap::new();
     let listeners = config.listeners.security.iter();
     let listeners = listeners.map(|(name, security)| (name, security.tls.as_ref()));
-    let controllers =
-        config.membership.as_ref().filter(|it| it.is_broker_only()).map(|it| &it.to_controllers);
-    let controllers = controllers.map(|it| (&it.listener, it.tls.as_ref()));
+    let controllers = config
+        .membership
+        .as_ref()
+        .filter(|member| member.is_broker_only())
+        .map(|member| &member.to_controllers);
+    let controllers = controllers.map(|peer| (&peer.listener, peer.tls.as_ref()));
+
     for (name, tls) in listeners.chain(controllers) {
         let Some(tls) = tls else { continue };
-        let made = open(name, tls)?;
+        let state = open(name, tls)?;
+
         let obsolete = tls.obsolete_protocols().join(", ");
         if !obsolete.is_empty() {
             tracing::warn!(
@@ -41,55 +55,59 @@ pub(super) fn secure(config: &BrokerConfig, now: WallMs) -> Result<Listeners, St
                  used; only TLSv1.2 and TLSv1.3 are supported"
             );
         }
-        let shown = made.shown();
-        if now > shown.not_after {
-            tracing::warn!(
-                target: target::SECURITY,
-                "listener {name}: the certificate of {} has expired; clients will refuse it",
-                shown.subject
-            );
-        } else if now.0 > shown.not_after.0 - EXPIRES_DAYS * DAY_MS {
-            let days = (shown.not_after.0 - now.0) / DAY_MS;
-            tracing::warn!(
-                target: target::SECURITY,
-                "listener {name}: the certificate of {} expires in {days} days",
-                shown.subject
-            );
-        } else if now < shown.not_before {
-            tracing::warn!(
-                target: target::SECURITY,
-                "listener {name}: the certificate of {} is not valid yet; is the clock right?",
-                shown.subject
-            );
-        }
-        secured.insert(name.clone(), Arc::new(made));
+        warn_about_validity(name, &state.shown(), now);
+
+        tls_by_name.insert(name.clone(), Arc::new(state));
     }
-    Ok(secured)
+    Ok(tls_by_name)
+}
+
+/// Warns if a listener's certificate is not valid, or expires soon.
+fn warn_about_validity(listener: &str, certificate: &Certificate, now: WallMs) {
+    let subject = &certificate.subject;
+    if now > certificate.not_after {
+        tracing::warn!(
+            target: target::SECURITY,
+            "listener {listener}: the certificate of {subject} has expired; clients will refuse it"
+        );
+    } else if now.0 > certificate.not_after.0 - EXPIRES_DAYS * DAY_MS {
+        let days = (certificate.not_after.0 - now.0) / DAY_MS;
+        tracing::warn!(
+            target: target::SECURITY,
+            "listener {listener}: the certificate of {subject} expires in {days} days"
+        );
+    } else if now < certificate.not_before {
+        tracing::warn!(
+            target: target::SECURITY,
+            "listener {listener}: the certificate of {subject} is not valid yet; is the clock right?"
+        );
+    }
 }
 
 /// Reads the keystore and the truststore of one listener.
-pub(crate) fn open(name: &str, tls: &TlsConfig) -> Result<ListenerTls, String> {
+pub(crate) fn open(name: &str, tls: &TlsConfig) -> Result<ListenerTls, ListenerTlsError> {
     Files::read(tls, read)
         .and_then(|files| ListenerTls::new(tls.clone(), files))
-        .map_err(|why| format!("listener {name}: {why}"))
+        .map_err(|problem| ListenerTlsError { listener: name.to_owned(), problem })
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, String> {
-    let reported = |error: std::io::Error| format!("{}: {error}", path.display());
-    let length = std::fs::metadata(path).map_err(reported)?.len();
+    let with_path = |error: std::io::Error| format!("{}: {error}", path.display());
+    let length = std::fs::metadata(path).map_err(with_path)?.len();
     if length > STORE_BYTES_MAX {
         return Err(format!("{}: {length} bytes is too large for a keystore", path.display()));
     }
-    std::fs::read(path).map_err(reported)
+    std::fs::read(path).map_err(with_path)
 }
 
 /// Determines [`crate::setup::Setup::kernel_tls_bytes`] and logs whether kernel TLS is used.
-pub(super) fn kernel_tls_bytes(config: &BrokerConfig, secured: &Listeners) -> Option<u32> {
+pub(super) fn kernel_tls_bytes(config: &BrokerConfig, tls_by_name: &Listeners) -> Option<u32> {
     /// A shorter response is cheaper to encrypt in user space as one TLS record.
     const BYTES: u32 = 64 << 10;
-    if secured.is_empty() || !config.wants_kernel_tls {
+    if tls_by_name.is_empty() || !config.wants_kernel_tls {
         return None;
     }
+
     let probed = millrace_uring::sys::probe_kernel_tls();
     let outcome = match probed {
         Ok(()) => "the kernel encrypts large fetches",
@@ -97,6 +115,7 @@ pub(super) fn kernel_tls_bytes(config: &BrokerConfig, secured: &Listeners) -> Op
             "the broker encrypts all fetches because kernel TLS (module `tls`) is unavailable"
         }
     };
+
     tracing::info!(target: target::SECURITY, "TLS: {outcome}");
     probed.ok().map(|()| BYTES)
 }

@@ -5,25 +5,27 @@
 //! fetch fails, the current keys are kept and the fetch is retried with exponential backoff.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use millrace_sasl::Secret;
 use millrace_sasl::jwt::Keys;
-use millrace_tls::keystore::{Passwords, read_trusted};
+use millrace_tls::keystore::{KeystoreError, Passwords, read_trusted};
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
 
-use crate::config::{BrokerConfig, KeyPlace, KeySource};
+use crate::config::{BrokerConfig, KeyLocation, KeySource};
 use crate::logging::target;
 use crate::token_keys::TokenKeys;
 use millrace_client::SYSTEM_STORES;
 
 /// The minimum time between fetches, so that forged tokens cannot flood the provider.
-const REQUESTED_PAUSE: Duration = Duration::from_secs(5);
+const FETCH_INTERVAL_MIN: Duration = Duration::from_secs(5);
+/// The shortest wait after a failed fetch, whatever the settings are.
+const BACKOFF_MS_MIN: u64 = 50;
 /// The timeout of one request to the provider.
-const FETCH_MAX: Duration = Duration::from_secs(10);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum size of a key set. A typical one has a few kilobytes.
 const SET_BYTES_MAX: u64 = 1 << 20;
 /// The maximum size of a truststore.
@@ -32,20 +34,49 @@ const STORE_BYTES_MAX: u64 = 16 << 20;
 /// The keys of each listener that accepts tokens, by listener name.
 pub(super) type Listeners = BTreeMap<String, Arc<TokenKeys>>;
 
-/// Refreshes one key set after [`Keeper::begin`] is called.
-pub(super) struct Keeper {
+/// The key set of a listener cannot be loaded at startup.
+#[derive(Debug, thiserror::Error)]
+#[error("listener {listener}: cannot load the JWKS from {location}: {error}")]
+pub struct JwksError {
+    listener: String,
+    location: KeyLocation,
+    error: Box<FetchError>,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum FetchError {
+    #[error("{path}: {error}")]
+    Unreadable { path: PathBuf, error: std::io::Error },
+    #[error("{path}: {length} bytes exceeds the limit of {bytes_max}")]
+    TooLarge { path: PathBuf, length: u64, bytes_max: u64 },
+    #[error("{path}: {error}")]
+    Truststore { path: PathBuf, error: KeystoreError },
+    #[error(
+        "no trusted CA certificate was found; set ssl.truststore.location in \
+         the options of the login module"
+    )]
+    NoTrustedCa,
+    #[error(transparent)]
+    Http(#[from] ureq::Error),
+    #[error("{0}")]
+    InvalidKeySet(&'static str),
+}
+
+/// Refreshes one key set after [`Refresher::start`] is called.
+pub(super) struct Refresher {
     fetcher: Fetcher,
     keys: Weak<TokenKeys>,
     requests: Receiver<()>,
-    is_there: bool,
+    has_keys: bool,
 }
 
 /// Fetches the keys of all listeners. A file without keys is an error. If a provider does not
 /// respond, its tokens are rejected until it does.
-pub(super) fn fetch_all(config: &BrokerConfig) -> Result<(Listeners, Vec<Keeper>), String> {
-    let mut keepers = Vec::new();
+pub(super) fn fetch_all(config: &BrokerConfig) -> Result<(Listeners, Vec<Refresher>), JwksError> {
+    let mut refreshers = Vec::new();
     let mut listeners = Listeners::new();
     let mut fetched: Vec<(&KeySource, Arc<TokenKeys>)> = Vec::new();
+
     for (name, security) in &config.listeners.security {
         let bearer = security.sasl.as_ref().and_then(|sasl| sasl.bearer.as_ref());
         let Some(bearer) = bearer else { continue };
@@ -56,37 +87,45 @@ pub(super) fn fetch_all(config: &BrokerConfig) -> Result<(Listeners, Vec<Keeper>
             );
             continue;
         };
+
         if let Some((_, keys)) = fetched.iter().find(|(other, _)| *other == source) {
             listeners.insert(name.clone(), Arc::clone(keys));
             continue;
         }
-        let reported =
-            |error| format!("listener {name}: cannot load the JWKS from {}: {error}", source.place);
-        let fetcher = Fetcher::new(source).map_err(reported)?;
-        let (first, is_there) = match fetcher.fetch() {
+
+        let with_context = |error| JwksError {
+            listener: name.clone(),
+            location: source.location.clone(),
+            error: Box::new(error),
+        };
+        let fetcher = Fetcher::new(source).map_err(with_context)?;
+        let (initial_keys, has_keys) = match fetcher.fetch() {
             Ok(keys) => (keys, true),
-            Err(error) if matches!(source.place, KeyPlace::File(_)) => return Err(reported(error)),
+            Err(error) if matches!(source.location, KeyLocation::File(_)) => {
+                return Err(with_context(error));
+            }
             Err(error) => {
-                tracing::warn!(target: target::SECURITY, "{}; OAUTHBEARER logins fail until the keys are fetched", reported(error));
+                tracing::warn!(target: target::SECURITY, "{}; OAUTHBEARER logins fail until the keys are fetched", with_context(error));
                 (Keys::default(), false)
             }
         };
-        let (keys, requests) = TokenKeys::new(first);
+
+        let (keys, requests) = TokenKeys::new(initial_keys);
         let keys = Arc::new(keys);
-        keepers.push(Keeper { fetcher, keys: Arc::downgrade(&keys), requests, is_there });
+        refreshers.push(Refresher { fetcher, keys: Arc::downgrade(&keys), requests, has_keys });
         fetched.push((source, Arc::clone(&keys)));
         listeners.insert(name.clone(), keys);
     }
-    Ok((listeners, keepers))
+    Ok((listeners, refreshers))
 }
 
-impl Keeper {
+impl Refresher {
     /// Starts the refresh thread. Call this after the driver has started: an earlier thread would
     /// not have the stop signals blocked, so a stop signal would kill the whole process.
     #[expect(clippy::disallowed_methods, reason = "the JWKS is refreshed off the shards")]
-    pub(super) fn begin(self) {
+    pub(super) fn start(self) {
         std::thread::spawn(move || {
-            self.fetcher.keep(&self.keys, &self.requests, self.is_there);
+            self.fetcher.refresh_until_dropped(&self.keys, &self.requests, self.has_keys);
         });
     }
 }
@@ -97,13 +136,15 @@ struct Fetcher {
 }
 
 impl Fetcher {
-    fn new(source: &KeySource) -> Result<Self, String> {
-        let is_https = matches!(&source.place, KeyPlace::Url(url) if url.starts_with("https:"));
+    fn new(source: &KeySource) -> Result<Self, FetchError> {
+        let is_https =
+            matches!(&source.location, KeyLocation::Url(url) if url.starts_with("https:"));
         let mut config = ureq::Agent::config_builder()
-            .timeout_global(Some(FETCH_MAX))
+            .timeout_global(Some(FETCH_TIMEOUT))
             .https_only(is_https)
             .proxy(None)
             .user_agent("millrace");
+
         if is_https {
             let trusted = match &source.truststore {
                 Some((path, password)) => trusted(path, password.as_ref())?,
@@ -113,63 +154,75 @@ impl Fetcher {
                 }
             };
             if trusted.is_empty() {
-                return Err("no trusted CA certificate was found; set ssl.truststore.location in \
-                            the options of the login module"
-                    .to_owned());
+                return Err(FetchError::NoTrustedCa);
             }
+
             let tls = TlsConfig::builder()
                 .root_certs(RootCerts::Specific(Arc::new(trusted)))
                 .unversioned_rustls_crypto_provider(millrace_tls::crypto_provider());
             config = config.tls_config(tls.build());
         }
+
         Ok(Self { source: source.clone(), agent: config.build().into() })
     }
 
-    fn fetch(&self) -> Result<Keys, String> {
-        let text = match &self.source.place {
-            KeyPlace::File(path) => read(path, SET_BYTES_MAX)?,
-            KeyPlace::Url(url) => {
-                let mut response = self.agent.get(url).call().map_err(|error| error.to_string())?;
+    fn fetch(&self) -> Result<Keys, FetchError> {
+        let text = match &self.source.location {
+            KeyLocation::File(path) => read(path, SET_BYTES_MAX)?,
+            KeyLocation::Url(url) => {
+                let mut response = self.agent.get(url).call()?;
                 let body = response.body_mut().with_config().limit(SET_BYTES_MAX);
-                body.read_to_vec().map_err(|error| error.to_string())?
+                body.read_to_vec()?
             }
         };
-        Keys::parse(&text).map_err(str::to_owned)
+        Keys::parse(&text).map_err(FetchError::InvalidKeySet)
     }
 
     /// Refreshes the keys until they are dropped.
-    fn keep(&self, keys: &Weak<TokenKeys>, requests: &Receiver<()>, is_there: bool) {
-        let refresh = Duration::from_millis(self.source.refresh_ms).max(REQUESTED_PAUSE);
-        let retry_ms = self.source.retry_ms;
-        let retry = |ms: u64| Duration::from_millis(ms.clamp(50, retry_ms.1.max(50)));
-        let mut failed_ms = if is_there { None } else { Some(retry_ms.0) };
+    fn refresh_until_dropped(
+        &self,
+        keys: &Weak<TokenKeys>,
+        requests: &Receiver<()>,
+        has_keys: bool,
+    ) {
+        let refresh = Duration::from_millis(self.source.refresh_ms).max(FETCH_INTERVAL_MIN);
+        let backoff_ms_max = self.source.backoff_ms_max.max(BACKOFF_MS_MIN);
+        // There is a backoff only while the last fetch has failed.
+        let mut backoff_ms = if has_keys { None } else { Some(self.source.backoff_ms) };
+
         loop {
-            let pause = failed_ms.map_or(refresh, retry);
+            let pause = match backoff_ms {
+                Some(ms) => Duration::from_millis(ms.clamp(BACKOFF_MS_MIN, backoff_ms_max)),
+                None => refresh,
+            };
             match requests.recv_timeout(pause) {
                 Ok(()) | Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return,
             }
+
             let fetched = self.fetch();
+            // The broker may have stopped during the fetch.
             let Some(keys) = keys.upgrade() else { return };
-            let place = &self.source.place;
+            let location = &self.source.location;
             match fetched {
-                Ok(new) => {
-                    if failed_ms.take().is_some() {
-                        tracing::info!(target: target::SECURITY, "the JWKS at {place} is available again");
+                Ok(new_keys) => {
+                    if backoff_ms.take().is_some() {
+                        tracing::info!(target: target::SECURITY, "the JWKS at {location} is available again");
                     }
-                    keys.replace(new);
+                    keys.replace(new_keys);
                 }
                 Err(error) => {
-                    if failed_ms.is_none() {
-                        tracing::warn!(target: target::SECURITY, "cannot refresh the JWKS from {place}; keeping the current keys: {error}");
+                    if backoff_ms.is_none() {
+                        tracing::warn!(target: target::SECURITY, "cannot refresh the JWKS from {location}; keeping the current keys: {error}");
                     }
-                    failed_ms =
-                        Some(failed_ms.map_or(retry_ms.0, |ms| ms.max(1).saturating_mul(2)));
+                    let doubled = backoff_ms.map(|ms| ms.max(1).saturating_mul(2));
+                    backoff_ms = Some(doubled.unwrap_or(self.source.backoff_ms));
                 }
             }
+
             drop(keys);
-            if failed_ms.is_none() {
-                pause_at_least(REQUESTED_PAUSE);
+            if backoff_ms.is_none() {
+                pause_at_least(FETCH_INTERVAL_MIN);
             }
         }
     }
@@ -180,18 +233,21 @@ fn pause_at_least(pause: Duration) {
     std::thread::sleep(pause);
 }
 
-fn trusted(path: &Path, password: Option<&Secret>) -> Result<Vec<Certificate<'static>>, String> {
+fn trusted(
+    path: &Path,
+    password: Option<&Secret>,
+) -> Result<Vec<Certificate<'static>>, FetchError> {
     let passwords = Passwords { store: password.map(Secret::reveal), key: None };
     let trusted = read_trusted(&read(path, STORE_BYTES_MAX)?, passwords)
-        .map_err(|error| format!("{}: {error}", path.display()))?;
+        .map_err(|error| FetchError::Truststore { path: path.to_owned(), error })?;
     Ok(trusted.iter().map(|der| Certificate::from_der(der).to_owned()).collect())
 }
 
-fn read(path: &Path, bytes_max: u64) -> Result<Vec<u8>, String> {
-    let reported = |error: std::io::Error| format!("{}: {error}", path.display());
-    let length = std::fs::metadata(path).map_err(reported)?.len();
+fn read(path: &Path, bytes_max: u64) -> Result<Vec<u8>, FetchError> {
+    let unreadable = |error| FetchError::Unreadable { path: path.to_owned(), error };
+    let length = std::fs::metadata(path).map_err(unreadable)?.len();
     if length > bytes_max {
-        return Err(format!("{}: {length} bytes exceeds the limit of {bytes_max}", path.display()));
+        return Err(FetchError::TooLarge { path: path.to_owned(), length, bytes_max });
     }
-    std::fs::read(path).map_err(reported)
+    std::fs::read(path).map_err(unreadable)
 }

@@ -6,6 +6,7 @@ use millrace_io::spare::Spare as _;
 use millrace_io::{Completion, Mono, Now, Op, ShardId};
 use millrace_uring::{Driver, InlineRunner, sys};
 
+use super::ServerError;
 use super::watchdog::Observations;
 use crate::shard::{MessageBatch, Shard};
 
@@ -32,46 +33,60 @@ impl ShardSlots {
 
     /// Runs a shard on this thread until it finishes. Returns the reason as an error if the shard
     /// failed.
-    pub(super) fn run(&self, shard: Shard, mut driver: Driver<MessageBatch>) -> Result<(), String> {
+    pub(super) fn run(
+        &self,
+        shard: Shard,
+        mut driver: Driver<MessageBatch>,
+    ) -> Result<(), ServerError> {
         let id = driver.shard();
         let observations = Arc::clone(&self.observations);
         *self.lock(id) = Some(ShardSlot { shard, observations, reported_version: 0 });
         if self.all.len() > 1 {
             driver.inline_turn_with(self.inline_turn());
         }
-        let (mut leisure_due, mut turns) = (Mono(0), 0_u64);
+
+        let mut period_end = Mono(0);
+        let mut turns_in_period = 0_u64;
         let counters = Arc::clone(driver.counters());
         let mut accept_pauses = 0;
         let mut completions = Vec::new();
         let mut ops = Vec::new();
         let mut deadline = Some(Mono(0));
-        let ended = loop {
+
+        let finished = loop {
             let now = driver.turn(&mut ops, deadline, &mut completions);
-            turns += 1;
-            if now.mono >= leisure_due {
-                if std::mem::take(&mut turns) <= QUIET_TURNS_MAX {
+            turns_in_period += 1;
+            if now.mono >= period_end {
+                if std::mem::take(&mut turns_in_period) <= QUIET_TURNS_MAX {
                     sys::give_back_memory();
                 }
-                leisure_due = now.mono.plus_ms(QUIET_MS);
+                period_end = now.mono.plus_ms(QUIET_MS);
             }
-            let mut place = self.lock(id);
-            let post = place.as_mut().expect("the slot is emptied only when the loop ends");
+
+            let mut guard = self.lock(id);
+            let slot = guard.as_mut().expect("the slot is emptied only when the loop ends");
             let pauses = counters.accept_pauses.value();
             if std::mem::replace(&mut accept_pauses, pauses) != pauses {
-                post.shard.on_accept_paused();
+                slot.shard.on_accept_paused();
             }
-            deadline = post.step(now, &mut completions, &mut ops);
-            if let Some(post) = place.take_if(|post| post.shard.is_finished()) {
-                break post.shard;
+
+            deadline = slot.step(now, &mut completions, &mut ops);
+            if let Some(slot) = guard.take_if(|slot| slot.shard.is_finished()) {
+                break slot.shard;
             }
         };
+
         // The operations and messages of the last turn must still reach the kernel and the other
         // shards.
         driver.turn(&mut ops, Some(Mono(0)), &mut completions);
         while driver.has_unsent_messages() {
             driver.turn(&mut ops, Some(Mono(0)), &mut completions);
         }
-        ended.failure().map_or(Ok(()), |reason| Err(reason.to_owned()))
+
+        match finished.failure() {
+            Some(reason) => Err(ServerError::Shard(reason.to_owned())),
+            None => Ok(()),
+        }
     }
 
     fn inline_turn(&self) -> InlineRunner<MessageBatch> {
@@ -79,9 +94,9 @@ impl ShardSlots {
         InlineRunner {
             is_light: |message_batch| message_batch.is_light,
             step: Box::new(move |id, now, completions, ops| {
-                let mut place = slots.lock(id);
-                let post = place.as_mut().expect("a shard that has ended does not sleep");
-                post.step(now, completions, ops)
+                let mut guard = slots.lock(id);
+                let slot = guard.as_mut().expect("a shard that has ended does not sleep");
+                slot.step(now, completions, ops)
             }),
         }
     }
@@ -104,6 +119,7 @@ impl ShardSlot {
             self.reported_version = version;
             self.observations.report_to(&mut self.shard);
         }
+
         let shard = &mut self.shard;
         if !shard.is_finished() {
             ops.release_spare();
@@ -127,9 +143,10 @@ fn timed_step(
         shard.step(now, completions, ops);
         return;
     }
-    let begun = std::time::Instant::now();
+
+    let started = std::time::Instant::now();
     shard.step(now, completions, ops);
-    shard.note_step_time(u64::try_from(begun.elapsed().as_nanos()).unwrap_or(u64::MAX));
+    shard.note_step_time(u64::try_from(started.elapsed().as_nanos()).unwrap_or(u64::MAX));
 }
 
 /// A thread that runs at most [`QUIET_TURNS_MAX`] turns in this period is idle enough to return

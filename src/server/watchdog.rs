@@ -14,7 +14,7 @@ use std::{io, thread};
 use millrace_uring::{DirectoryLock, FilePool, ShardMonitor, Shards, sys};
 use tracing::warn;
 
-use super::directories::{Directories, has_gone};
+use super::directories::{Directories, is_unmounted};
 use crate::health::{Sample, StallDetector, StallTimeout, Stalls};
 use crate::logging::target;
 use crate::setup::{LogDir, Setup};
@@ -40,18 +40,18 @@ struct Snapshot {
 #[derive(Clone, Copy, Debug)]
 struct Measurement {
     space: Option<DiskSpace>,
-    has_gone: bool,
+    is_unmounted: bool,
 }
 
 impl Measurement {
     fn take(dir: &LogDir) -> Self {
-        let info = dir.failure.is_none().then(|| sys::fs_info_at(&dir.path).ok()).flatten();
+        let info = if dir.failure.is_none() { sys::fs_info_at(&dir.path).ok() } else { None };
         let space = info.map(|info| DiskSpace {
             bytes_total: info.bytes_total,
             bytes_usable: info.bytes_free,
             is_read_only: info.is_read_only,
         });
-        Self { space, has_gone: has_gone(dir) }
+        Self { space, is_unmounted: is_unmounted(dir) }
     }
 }
 
@@ -75,7 +75,7 @@ impl Observations {
 
         shard.set_stalls(stalls);
         shard.set_disk_space(log_dirs.iter().map(|dir| dir.space).collect());
-        for (index, _) in dirs.iter().enumerate().filter(|(_, dir)| dir.has_gone) {
+        for (index, _) in dirs.iter().enumerate().filter(|(_, dir)| dir.is_unmounted) {
             shard.lose_dir(index);
         }
     }
@@ -119,14 +119,13 @@ pub(super) fn start<R>(
                 let measurement = Measurement::take(&dir);
                 observations.update(|latest| latest.dirs[index] = measurement);
 
-                if timeout.is_some() && !measurement.has_gone {
+                if timeout.is_some() && !measurement.is_unmounted {
                     // A disk that returns an error is not stalled. The logs handle their own errors.
                     let result = lock.probe_disk();
-                    if !std::mem::replace(&mut was_failing, result.is_err())
-                        && let Err(error) = result
-                    {
+                    if !was_failing && let Err(error) = &result {
                         warn!(target: target::STORAGE, "{}: cannot sync a test write: {error}", dir.path.display());
                     }
+                    was_failing = result.is_err();
                 }
             }
             probes.fetch_add(1, Ordering::Relaxed);
@@ -145,6 +144,7 @@ pub(super) fn start<R>(
     })
 }
 
+/// Runs `task` at an interval on a new thread, until `observations` is dropped.
 fn repeat(
     name: &str,
     interval_ms: u64,

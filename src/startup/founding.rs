@@ -19,7 +19,7 @@ use millrace_client::{Client, Error, Security};
 use millrace_net::messages::api_versions::{ApiVersionsRequest, Caller, Responder};
 
 use super::join::{WAIT_MAX, id_of_directory, id_of_joined};
-use super::{CLIENT_ID, restored, security};
+use super::{CLIENT_ID, StartupError, restored, security};
 use crate::config::membership::{NamedController, bootstrap_server, host_and_port};
 use crate::config::{BrokerConfig, Listener, Loaded, View};
 use crate::setup::METADATA_DIRECTORY;
@@ -30,6 +30,18 @@ const CLUSTER_FILE: &str = "join-cluster";
 /// The pause between two calls to the founder.
 const PAUSE: Duration = Duration::from_millis(100);
 
+/// How a node enters its cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StartPlan {
+    /// The node ignores `--join` and runs as the first node of its cluster.
+    CreateCluster {
+        /// The number of other nodes in `--join`.
+        peers: usize,
+    },
+    /// The node joins the cluster that its settings or its stored state name, if they name one.
+    Join,
+}
+
 /// The address that this node advertises to other nodes, unless the kernel chooses its port.
 pub fn own_address(config: &BrokerConfig, host_name: &str) -> Option<(String, u16)> {
     let advertised = config.listeners.advertised(&config.listeners.inter_broker)?;
@@ -37,81 +49,138 @@ pub fn own_address(config: &BrokerConfig, host_name: &str) -> Option<(String, u1
     Some((host.to_owned(), port))
 }
 
-/// Returns the number of other nodes in `--join` if this node is to run as the first node of its cluster, and
-/// `None` if it is to join. A node that is not the founder waits here until there is a cluster.
+/// Decides how this node starts. A node that is not the founder waits here until there is a cluster.
 pub fn plan(
     config: &BrokerConfig,
     host_name: &str,
     log: fn(&str),
-) -> Result<Option<usize>, String> {
-    let membership = config.membership.as_ref().filter(|it| it.is_joining);
+) -> Result<StartPlan, StartupError> {
+    let membership = config.membership.as_ref().filter(|member| member.is_joining);
     let (Some(membership), Some(own)) = (membership, own_address(config, host_name)) else {
-        return Ok(None);
+        return Ok(StartPlan::Join);
     };
     if has_joined(config) {
-        return Ok(None);
+        return Ok(StartPlan::Join);
     }
-    let mut list = membership.controllers.clone();
-    list.sort();
-    list.dedup();
-    let position = list.iter().position(|it| *it == own);
-    let position = position.or_else(|| list.iter().position(|it| is_bound_here(config, it)));
-    let Some(position) = position.filter(|_| list.len() > 1) else { return Ok(None) };
-    list.remove(position);
-    let others: Vec<_> = list.iter().map(|(host, port)| host_and_port(host, *port)).collect();
+    let Some(JoinList { is_founder, others }) =
+        JoinList::split(config, &membership.controllers, &own)
+    else {
+        return Ok(StartPlan::Join);
+    };
+
     let security = security(&membership.to_controllers)?;
     let listener = membership.to_controllers.listener.clone();
     // A caller without a cluster id counts as a node with an empty disk.
     let restored = restored::directory(config).and_then(restored::properties);
     let cluster_id = restored.map(|properties| properties.cluster_id).unwrap_or_default();
-    let caller = Caller { cluster_id, listener, host: own.0, port: own.1, ..Caller::default() };
-    let attempt = |address: &String| call(address, &security, &caller);
-    let call = |address: &String| attempt(address).ok();
+    let (host, port) = own;
+    let caller = Caller { cluster_id, listener, host, port, ..Caller::default() };
+    let probe = |address: &String| call(address, &security, &caller).ok();
+
     if has_metadata_log(config) {
         // The node is still the only controller, unless its disk is a copy from before there were voters.
-        let is_first = position == 0 || !caller.cluster_id.is_empty();
-        let is_alone = is_first && !others.iter().filter_map(call).any(|it| it.has_voters);
-        if is_alone && position > 0 {
+        let is_first = is_founder || !caller.cluster_id.is_empty();
+        if !is_first || others.iter().filter_map(probe).any(|node| node.has_voters) {
+            return Ok(StartPlan::Join);
+        }
+
+        if !is_founder {
             let founder = others[0].clone();
             std::thread::spawn(move || invite_founder(&founder, &security, &caller));
         }
-        return Ok(is_alone.then_some(others.len()));
+        return Ok(StartPlan::CreateCluster { peers: others.len() });
     }
-    if config.log_dirs.iter().any(|it| id_of_directory(it).is_some() && !is_formatted(it)) {
-        // Its first start as a member was interrupted.
-        return Ok(None);
+
+    if config.log_dirs.iter().any(|dir| id_of_directory(dir).is_some() && !is_formatted(dir)) {
+        // The node's first start as a member was interrupted.
+        return Ok(StartPlan::Join);
     }
-    if position == 0 {
-        // Nodes with empty disks do not listen before there is a cluster.
-        return Ok(others.iter().find_map(call).is_none().then_some(others.len()));
+
+    if !is_founder {
+        wait_for_cluster(&others, &security, &caller, log)?;
+        return Ok(StartPlan::Join);
     }
+
+    // Nodes with empty disks do not listen before there is a cluster.
+    match others.iter().find_map(probe) {
+        Some(_) => Ok(StartPlan::Join),
+        None => Ok(StartPlan::CreateCluster { peers: others.len() }),
+    }
+}
+
+/// A `--join` list that names this node and at least one other.
+struct JoinList {
+    /// Whether this node has the smallest entry.
+    is_founder: bool,
+    /// The addresses of the other nodes, smallest first.
+    others: Vec<String>,
+}
+
+impl JoinList {
+    /// Separates this node's entry from the others. Returns `None` unless there are both.
+    fn split(
+        config: &BrokerConfig,
+        entries: &[(String, u16)],
+        own_address: &(String, u16),
+    ) -> Option<Self> {
+        let mut entries = entries.to_vec();
+        entries.sort();
+        entries.dedup();
+
+        let position = entries.iter().position(|entry| entry == own_address).or_else(|| {
+            entries.iter().position(|(host, port)| is_bound_here(config, host, *port))
+        })?;
+        entries.remove(position);
+        if entries.is_empty() {
+            return None;
+        }
+
+        let others = entries.iter().map(|(host, port)| host_and_port(host, *port)).collect();
+        Some(Self { is_founder: position == 0, others })
+    }
+}
+
+/// Calls the other nodes, of which the first is the founder, until one of them is in a cluster.
+fn wait_for_cluster(
+    others: &[String],
+    security: &Security,
+    caller: &Caller,
+    log: fn(&str),
+) -> Result<(), StartupError> {
+    let (founder, members) = others.split_first().expect("the list has another node");
     let started = Instant::now();
-    let mut logged = None;
-    let mut is_cluster = |(index, address)| match attempt(address) {
-        Ok(responder) => index > 0 || !responder.is_starting,
-        Err(error) => {
-            // Only the founder listens before there is a cluster.
-            let line = format!("cannot reach the first node of --join: {error}");
-            if index == 0 && logged.as_ref() != Some(&line) {
-                log(logged.insert(line));
+    let mut logged_failure = String::new();
+    let mut has_logged_wait = false;
+
+    loop {
+        match call(founder, security, caller) {
+            Ok(responder) if responder.is_starting => {}
+            Ok(_) => return Ok(()),
+            Err(error) => {
+                let failure = format!("cannot reach the first node of --join: {error}");
+                if failure != logged_failure {
+                    log(&failure);
+                    logged_failure = failure;
+                }
             }
-            false
         }
-    };
-    let mut has_logged = false;
-    while !others.iter().enumerate().any(&mut is_cluster) {
+
+        // Only the founder listens before there is a cluster.
+        if members.iter().any(|address| call(address, security, caller).is_ok()) {
+            return Ok(());
+        }
+
         if started.elapsed() > WAIT_MAX {
-            return Err(format!("there is no cluster at {}", others.join(", ")));
+            return Err(StartupError::NoCluster(others.to_vec()));
         }
-        if !std::mem::replace(&mut has_logged, true) {
+        if !has_logged_wait {
+            has_logged_wait = true;
             log(&format!(
-                "waiting for the cluster; {} creates a new one when all nodes of --join have started",
-                others[0]
+                "waiting for the cluster; {founder} creates a new one when all nodes of --join have started"
             ));
         }
         std::thread::sleep(PAUSE);
     }
-    Ok(None)
 }
 
 /// Calls the founder until it has joined this restored node. It would otherwise wait for this node
@@ -143,9 +212,10 @@ fn call(address: &str, security: &Security, caller: &Caller) -> Result<Responder
 }
 
 /// Whether an entry of `--join` leads to this node's inter-broker listener under another name.
-fn is_bound_here(config: &BrokerConfig, (host, port): &(String, u16)) -> bool {
+fn is_bound_here(config: &BrokerConfig, host: &str, port: u16) -> bool {
     let mut listeners = config.listeners.bound.iter();
-    let own = listeners.find(|it| it.name == config.listeners.inter_broker && it.port == *port);
+    let own = listeners
+        .find(|listener| listener.name == config.listeners.inter_broker && listener.port == port);
     own.is_some_and(|own| resolve(host).iter().any(|address| listens_at(own, address)))
 }
 
@@ -181,6 +251,7 @@ fn resolve(host: &str) -> Vec<SocketAddr> {
 
 fn listens_at(listener: &Listener, address: &SocketAddr) -> bool {
     if listener.is_wildcard() {
+        // Only an address of this host can be bound.
         UdpSocket::bind(address).is_ok()
     } else {
         resolve(&listener.host).contains(address)
@@ -192,7 +263,7 @@ pub(super) fn directories(config: &BrokerConfig) -> impl Iterator<Item = &String
 }
 
 fn has_joined(config: &BrokerConfig) -> bool {
-    directories(config).any(|it| id_of_joined(it).is_some())
+    directories(config).any(|dir| id_of_joined(dir).is_some())
 }
 
 fn is_formatted(directory: &str) -> bool {
@@ -205,10 +276,13 @@ fn has_metadata_log(config: &BrokerConfig) -> bool {
 
 /// Returns the names of the metadata log's segments and snapshots that are not empty.
 pub(super) fn metadata_files(config: &BrokerConfig) -> impl Iterator<Item = String> {
-    let list = |it| std::fs::read_dir(Path::new(it).join(METADATA_DIRECTORY)).into_iter().flatten();
+    let list =
+        |dir| std::fs::read_dir(Path::new(dir).join(METADATA_DIRECTORY)).into_iter().flatten();
     let files = directories(config).flat_map(list).flatten().filter(|file| {
-        file.path().extension().is_some_and(|it| it == "log" || it == "checkpoint")
-            && file.metadata().is_ok_and(|it| it.len() > 0)
+        file.path()
+            .extension()
+            .is_some_and(|extension| extension == "log" || extension == "checkpoint")
+            && file.metadata().is_ok_and(|metadata| metadata.len() > 0)
     });
     files.map(|file| file.file_name().display().to_string())
 }
@@ -218,19 +292,17 @@ fn cluster_file(config: &BrokerConfig) -> PathBuf {
 }
 
 /// Records that this node belongs to the cluster at `address`, so that no later start creates a cluster.
-pub fn record_cluster(config: &BrokerConfig, address: &str) -> Result<(), String> {
+pub fn record_cluster(config: &BrokerConfig, address: &str) -> Result<(), StartupError> {
     let path = cluster_file(config);
     std::fs::write(&path, format!("{address}\n"))
         .and_then(|()| std::fs::File::open(&path)?.sync_all())
-        .map_err(|error| {
-            format!("{}: {error}; start this node with --join {address}", path.display())
-        })
+        .map_err(|error| StartupError::RecordCluster { path, address: address.to_owned(), error })
 }
 
 /// The address that [`record_cluster`] recorded, if the node has yet to join there.
 ///
 /// Fails if the node has metadata of its own, which it cannot take into that cluster.
-pub fn recorded_cluster(config: &BrokerConfig) -> Result<Option<String>, String> {
+pub fn recorded_cluster(config: &BrokerConfig) -> Result<Option<String>, StartupError> {
     let path = cluster_file(config);
     let Ok(text) = std::fs::read_to_string(&path) else { return Ok(None) };
     if has_joined(config) {
@@ -238,14 +310,10 @@ pub fn recorded_cluster(config: &BrokerConfig) -> Result<Option<String>, String>
         let _ = std::fs::remove_file(&path);
         return Ok(None);
     }
-    let address = text.trim();
+
+    let address = text.trim().to_owned();
     if has_metadata_log(config) {
-        return Err(format!(
-            "this node has run as a cluster of its own at the address of a member of the cluster at \
-             {address}. To rejoin that cluster, start the node on an empty data directory with --join \
-             {address}. To keep it separate, delete {} and start it at another address",
-            path.display()
-        ));
+        return Err(StartupError::SeparateCluster { path, address });
     }
-    Ok(Some(address.to_owned()))
+    Ok(Some(address))
 }

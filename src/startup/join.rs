@@ -14,7 +14,7 @@ use millrace_quorum::election::FILE_NAME;
 use millrace_replication::controller::supported_features;
 use millrace_wire::Uuid;
 
-use super::{CLIENT_ID, security};
+use super::{CLIENT_ID, StartupError, security};
 use crate::config::Membership;
 use crate::config::membership::host_and_port;
 use crate::setup::METADATA_DIRECTORY;
@@ -38,7 +38,7 @@ pub fn id_of_joined(directory: &str) -> Option<i32> {
     let election = Path::new(directory).join(METADATA_DIRECTORY).join(FILE_NAME);
     // With static voters or a single node, the file has no directory ids.
     let is_joined = std::fs::read_to_string(election).ok()?.contains("votedDirectoryId");
-    id_of_directory(directory).filter(|_| is_joined)
+    if is_joined { id_of_directory(directory) } else { None }
 }
 
 /// Claims a node id in the cluster, and calls `report` once if it has to wait.
@@ -49,27 +49,32 @@ pub fn id_of_joined(directory: &str) -> Option<i32> {
 #[expect(clippy::disallowed_methods, reason = "this runs before the shards start")]
 pub fn claim_id(
     cluster: &Membership,
-    (incarnation, own): (Uuid, Option<&(String, u16)>),
+    incarnation: Uuid,
+    own: Option<&(String, u16)>,
     report: fn(&str),
-) -> Result<i32, String> {
+) -> Result<i32, StartupError> {
     let address = |(host, port): &(String, u16)| host_and_port(host, *port);
     let seeds = cluster.controllers.iter().map(address).collect::<Vec<_>>();
     let security = security(&cluster.to_controllers)?;
-    let (begun, mut is_reported) = (Instant::now(), false);
+
+    let started = Instant::now();
+    let mut has_reported = false;
     loop {
         let error = match claim_at(&seeds, &security, incarnation, own) {
             Ok(id) => return Ok(id),
             Err(error) => error,
         };
+
         // A founder closes its connections when it restarts to join a restored node.
         let is_restarting =
-            matches!(error.kind, ErrorKind::Closed(_)) && begun.elapsed() < PAUSE * 4;
-        if !matches!(error.kind, ErrorKind::Connect(_)) && !is_restarting
-            || begun.elapsed() > WAIT_MAX
-        {
-            return Err(format!("cannot join {}: {error}", seeds.join(", ")));
+            matches!(error.kind, ErrorKind::Closed(_)) && started.elapsed() < PAUSE * 4;
+        let is_transient = matches!(error.kind, ErrorKind::Connect(_)) || is_restarting;
+        if !is_transient || started.elapsed() > WAIT_MAX {
+            return Err(StartupError::Join { seeds, error });
         }
-        if !std::mem::replace(&mut is_reported, true) {
+
+        if !has_reported {
+            has_reported = true;
             // Creating a cluster here would split one that is merely down.
             let hint = "to create a new one, give every node the same --join list of all nodes, or start \
                         the first node without --join";
@@ -79,6 +84,7 @@ pub fn claim_id(
     }
 }
 
+/// Makes one attempt of [`claim_id`].
 fn claim_at(
     seeds: &[String],
     security: &Security,
@@ -86,30 +92,36 @@ fn claim_at(
     own: Option<&(String, u16)>,
 ) -> Result<i32, Error> {
     let mut seed = Client::bootstrap(seeds, security, CLIENT_ID)?;
-    let known = seed.describe_cluster()?;
-    let at_own_address = known.brokers.iter().filter(|it| {
+    let cluster = seed.describe_cluster()?;
+
+    let at_own_address = cluster.brokers.iter().filter(|broker| {
         own.is_some_and(|(host, port)| {
-            it.host.eq_ignore_ascii_case(host) && it.port == i32::from(*port)
+            broker.host.eq_ignore_ascii_case(host) && broker.port == i32::from(*port)
         })
     });
-    if let Some(id) = at_own_address.map(|it| it.broker_id).max() {
+    if let Some(id) = at_own_address.map(|broker| broker.broker_id).max() {
         return Ok(id);
     }
-    let first = known.brokers.iter().map(|broker| broker.broker_id).max().unwrap_or(0) + 1;
+
+    let first_free_id =
+        cluster.brokers.iter().map(|broker| broker.broker_id).max().unwrap_or(0) + 1;
     let quorum = seed.describe_quorum()?;
-    let Some(controller) = quorum.map(|quorum| quorum.leader_id).filter(|id| *id >= 0) else {
-        return Ok(first);
+    let Some(controller_id) = quorum.map(|quorum| quorum.leader_id).filter(|id| *id >= 0) else {
+        return Ok(first_free_id);
     };
-    let place = known.brokers.iter().find(|broker| broker.broker_id == controller);
+
+    let controller = cluster.brokers.iter().find(|broker| broker.broker_id == controller_id);
     // Apache Kafka's controllers are usually not brokers. The id is then not reserved before
     // startup.
-    let Some(place) = place else { return Ok(first) };
-    let address = host_and_port(&place.host, place.port);
+    let Some(controller) = controller else { return Ok(first_free_id) };
+
+    let address = host_and_port(&controller.host, controller.port);
     let mut client = Client::connect(&address, security, CLIENT_ID)?;
     if !client.supports::<BrokerRegistrationRequest>() {
-        return Ok(first);
+        return Ok(first_free_id);
     }
-    for broker_id in first..first.saturating_add(IDS_MAX) {
+
+    for broker_id in first_free_id..first_free_id.saturating_add(IDS_MAX) {
         let features = supported_features().into_iter().map(|feature| Feature {
             name: feature.name,
             min_supported_version: feature.min_supported_version,
@@ -117,19 +129,21 @@ fn claim_at(
         });
         let request = BrokerRegistrationRequest {
             broker_id,
-            cluster_id: known.cluster_id.clone(),
+            cluster_id: cluster.cluster_id.clone(),
             incarnation_id: incarnation,
             features: features.collect(),
             // The log directories have no ids yet, so replicas assigned in the meantime have no
             // directory.
             ..BrokerRegistrationRequest::default()
         };
+
         let response = client.call(&request)?;
         if response.error_code != ErrorCode::DuplicateBrokerRegistration.code() {
             Error::check(client.address(), response.error_code, None)?;
             return Ok(broker_id);
         }
     }
+
     Err(Error::broker(
         client.address(),
         ErrorCode::DuplicateBrokerRegistration.code(),

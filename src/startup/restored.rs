@@ -44,7 +44,7 @@ pub(super) fn properties(root: &Path) -> Option<MetaProperties> {
 /// Adapts a restored directory to this node, unless a node has started on it before.
 pub fn claim(loaded: &Loaded, machine: &Machine) -> io::Result<()> {
     let Some(root) = directory(&loaded.config) else { return Ok(()) };
-    let unclaimed = || properties(root).filter(|it| it.directory_id.is_none());
+    let unclaimed = || properties(root).filter(|properties| properties.directory_id.is_none());
     if unclaimed().is_none() {
         return Ok(());
     }
@@ -53,6 +53,7 @@ pub fn claim(loaded: &Loaded, machine: &Machine) -> io::Result<()> {
     let (Some(_lock), Some(mut properties)) = (lock, unclaimed()) else {
         return Err(io::Error::other("another process is using it"));
     };
+
     let layout = Layout::decode(&fs::read(root.join(LAYOUT_FILE))?).map_err(io::Error::other)?;
     let config = &loaded.config;
     let is_id_set = ["node.id", "broker.id"].iter().any(|name| loaded.statics.get(name).is_some());
@@ -72,15 +73,16 @@ pub fn claim(loaded: &Loaded, machine: &Machine) -> io::Result<()> {
     let directory_id = Random::new(!machine.seed).uuid();
     if layout.contents != Contents::Partitions {
         let now = millrace_uring::sys::now().wall;
-        let (name, content) =
-            match config.membership.as_ref().and_then(|it| it.controller_role.as_ref()) {
-                None => (log_name(Offset(0)), layout.log(&brokers, now).into()),
-                Some(role) => {
-                    let voter =
-                        role.voters.is_empty().then(|| own_voter(config, machine, directory_id));
-                    layout.snapshot(&brokers, voter, now)
-                }
-            };
+        let role = config.membership.as_ref().and_then(|member| member.controller_role.as_ref());
+        let (name, content) = match role {
+            None => (log_name(Offset(0)), layout.log(&brokers, now).into()),
+            // Without static voters, the snapshot has to name the first one.
+            Some(role) if role.voters.is_empty() => {
+                layout.snapshot(&brokers, Some(own_voter(config, machine, directory_id)), now)
+            }
+            Some(_) => layout.snapshot(&brokers, None, now),
+        };
+
         let metadata = root.join(METADATA_DIRECTORY);
         for entry in fs::read_dir(&metadata)? {
             fs::remove_file(entry?.path())?;
@@ -111,7 +113,7 @@ fn mismatch(config: &BrokerConfig, layout: &Layout, first_broker: BrokerId) -> O
             );
         }
         Some(member) if member.is_broker_only() => Contents::Partitions,
-        Some(member) if member.controller_role.as_ref().is_some_and(|it| !it.has_broker) => {
+        Some(member) if member.controller_role.as_ref().is_some_and(|role| !role.has_broker) => {
             Contents::Metadata
         }
         _ => Contents::Everything,
@@ -127,11 +129,13 @@ fn mismatch(config: &BrokerConfig, layout: &Layout, first_broker: BrokerId) -> O
         };
         return Some(format!("it is meant for {purpose}"));
     }
-    (needed != Contents::Metadata && first_broker.0 != config.node_id).then(|| {
-        format!(
+
+    if needed != Contents::Metadata && first_broker.0 != config.node_id {
+        return Some(format!(
             "it is meant for node.id={first_broker}; set that, or restore again with --node-ids"
-        )
-    })
+        ));
+    }
+    None
 }
 
 /// The node corrects these addresses when it is elected.
@@ -161,13 +165,15 @@ fn write_durably(directory: &Path, name: &str, content: &[u8]) -> io::Result<()>
 /// If the store cannot be read, the node starts as usual. An empty cluster never writes to it.
 pub fn must_await_metadata(loaded: &Loaded) -> bool {
     let config = &loaded.config;
-    let is_voter = config.membership.as_ref().is_some_and(|it| it.controller_role.is_some());
+    let is_voter =
+        config.membership.as_ref().is_some_and(|member| member.controller_role.is_some());
     if !is_voter || has_metadata_records(config) {
         return false;
     }
 
     let formatted = directories(config).find_map(|root| properties(Path::new(root)));
-    let cluster_id = formatted.map(|it| it.cluster_id).or_else(|| loaded.cluster_id.clone());
+    let cluster_id =
+        formatted.map(|properties| properties.cluster_id).or_else(|| loaded.cluster_id.clone());
     let must_wait = store_owner(loaded).is_some_and(|owner| Some(owner.cluster_id) == cluster_id);
     if must_wait {
         warn!(

@@ -51,29 +51,39 @@ impl Push {
                 CompressionError::Unsupported { .. } => ErrorCode::UnsupportedCompressionType,
                 CompressionError::Corrupt { .. } => ErrorCode::InvalidRecord,
             })?;
-        let (mut series, mut points, mut taken) = (Series::new(), 0, 0);
+
+        let mut series = Series::new();
+        let mut points = 0;
+        let mut accepted = 0;
         let add = |point: Option<Point<'_>>| {
             points += 1;
-            let Some(point) = point.filter(|_| taken < SERIES_MAX) else { return };
+            if accepted >= SERIES_MAX {
+                return;
+            }
+            // A point is dropped if it has no value or no name, or is too large.
+            let Some(point) = point else { return };
             let Some(key) = key_of(&point) else { return };
+
             let Point { mut value, is_monotonic: is_counter, is_delta, .. } = point;
             if is_delta {
                 // A change that is not a number would invalidate all later sums.
+                let change = if value.is_finite() { value } else { 0.0 };
                 let before = series.get(&key).or_else(|| self.previous.get(&key));
-                value =
-                    before.map_or(0.0, |it| it.value) + if value.is_finite() { value } else { 0.0 };
+                value = before.map_or(0.0, |sample| sample.value) + change;
             }
             series.insert(key, Sample { value, is_counter, is_delta });
-            taken += 1;
+            accepted += 1;
         };
+
         otlp::read(&data, add).map_err(|_| ErrorCode::InvalidRecord)?;
+
         // A client may omit a sum that has not changed.
-        for (key, sample) in self.previous.iter().filter(|(_, it)| it.is_delta) {
+        for (key, sample) in self.previous.iter().filter(|(_, sample)| sample.is_delta) {
             if series.len() < SERIES_MAX && !series.contains_key(key) {
                 series.insert(key.clone(), *sample);
             }
         }
-        Ok((series, points - taken))
+        Ok((series, points - accepted))
     }
 }
 
@@ -83,13 +93,15 @@ fn key_of(point: &Point<'_>) -> Option<Key> {
     if point.name.is_empty() || point.name.len() + bytes > SERIES_BYTES_MAX {
         return None;
     }
+
     // For Prometheus, an empty value means that the label is absent.
     let labels = attributes.filter(|(_, value)| !value.is_empty()).map(|(key, value)| {
-        let is_valid = key.starts_with(|it: char| it.is_ascii_alphabetic());
+        let is_valid = key.starts_with(|c: char| c.is_ascii_alphabetic());
         (identifier(if is_valid { "" } else { "key_" }, key), value.to_string())
     });
     let mut labels: BTreeMap<_, _> =
         labels.filter(|(key, _)| !OWN_LABELS.contains(&&**key)).collect();
+
     let (suffix, label) = match point.part {
         Part::Whole => ("", None),
         Part::Count => ("_count", None),
@@ -113,6 +125,6 @@ pub(crate) fn format_number(value: f64) -> String {
 fn identifier(prefix: &str, name: &str) -> String {
     prefix
         .chars()
-        .chain(name.chars().map(|it| if it.is_ascii_alphanumeric() { it } else { '_' }))
+        .chain(name.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '_' }))
         .collect()
 }

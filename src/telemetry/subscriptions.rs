@@ -51,9 +51,10 @@ pub(super) struct Subscriptions(Vec<Resource>);
 
 impl Subscriptions {
     pub(super) fn of(image: &Image) -> Self {
-        let all = image.configs().filter(|(it, settings)| {
-            it.kind == ResourceType::ClientMetrics && !settings.is_empty()
+        let all = image.configs().filter(|(resource, settings)| {
+            resource.kind == ResourceType::ClientMetrics && !settings.is_empty()
         });
+
         let parsed = all.filter_map(|(resource, settings)| {
             let report = |selector: &&str| {
                 warn!(
@@ -73,37 +74,45 @@ impl Subscriptions {
     }
 
     pub(super) fn of_client(&self, client: &Identity) -> Subscription {
-        let matches =
-            |it: &&Resource| it.patterns.iter().all(|(at, it)| it.is_match(&client.fields[*at]));
-        let (mut metrics, mut seen, mut interval_ms) = (Vec::new(), BTreeSet::new(), INTERVAL_MS);
-        for resource in self.0.iter().filter(matches) {
-            metrics.extend(resource.metrics.iter().filter(|it| seen.insert(&***it)).cloned());
+        let mut metrics = Vec::new();
+        let mut seen = BTreeSet::new();
+        let mut interval_ms = INTERVAL_MS;
+        for resource in self.0.iter().filter(|resource| resource.matches(client)) {
+            metrics
+                .extend(resource.metrics.iter().filter(|metric| seen.insert(&***metric)).cloned());
             interval_ms = interval_ms.min(resource.interval_ms);
         }
         if seen.contains(ALL) {
             metrics = vec![ALL.into()];
         }
+
         // The id equals Kafka's, so that a client can push to any broker of a mixed cluster.
         sort_as_java_hash_set(&mut metrics);
         let checksum = crc32c(format!("[{}]{interval_ms}", metrics.join(", ")).as_bytes());
-        let words = client.instance.0.to_be_bytes();
-        let id =
-            words.as_chunks().0.iter().fold(checksum, |id, word| id ^ u32::from_be_bytes(*word));
+        let instance = client.instance.0.to_be_bytes();
+        let (words, _) = instance.as_chunks();
+        let id = words.iter().fold(checksum, |id, word| id ^ u32::from_be_bytes(*word));
         Subscription { id: id.cast_signed(), metrics, interval_ms }
     }
 }
 
 impl Resource {
+    fn matches(&self, client: &Identity) -> bool {
+        self.patterns.iter().all(|(field, pattern)| pattern.is_match(&client.fields[*field]))
+    }
+
     /// The error is the selector that cannot be compiled.
     fn parse(settings: &Overrides) -> Result<Self, &str> {
         let list =
             |name: &str| split_list(settings.get(name).map_or("", String::as_str)).into_iter();
-        let selectors = list("match").filter(|it| !it.is_empty());
-        let interval_ms = settings.get("interval.ms").and_then(|it| it.trim().parse().ok());
+        let selectors = list("match").filter(|selector| !selector.is_empty());
+        let interval_ms = settings.get("interval.ms").and_then(|text| text.trim().parse().ok());
         Ok(Self {
             metrics: list("metrics").map(Arc::from).collect(),
             interval_ms: interval_ms.unwrap_or(INTERVAL_MS).max(1),
-            patterns: selectors.map(|it| compile(it).ok_or(it)).collect::<Result<_, _>>()?,
+            patterns: selectors
+                .map(|selector| compile(selector).ok_or(selector))
+                .collect::<Result<_, _>>()?,
         })
     }
 }
@@ -113,7 +122,7 @@ fn compile(selector: &str) -> Option<(usize, Regex)> {
     let (field, pattern) = selector.split_once('=')?;
     let whole = format!(r"\A(?:{})\z", pattern.trim());
     let pattern = RegexBuilder::new(&whole).size_limit(PATTERN_BYTES_MAX).build().ok()?;
-    Some((CLIENT_FIELDS.iter().position(|it| *it == field.trim())?, pattern))
+    Some((CLIENT_FIELDS.iter().position(|name| *name == field.trim())?, pattern))
 }
 
 /// Sorts strings into the order in which a `java.util.HashSet` iterates over them.

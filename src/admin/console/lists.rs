@@ -6,31 +6,31 @@ use millrace_replication::controller::is_internal_topic;
 use millrace_replication::image::{Partition, Topic};
 use serde_json::{Value, json};
 
-use super::query::{Column, Query};
+use super::query::{Column, Query, QueryError};
 use super::snapshot::{Figures, Snapshot, plus};
 use crate::admin::peers::replica;
 
 /// Returns the columns that topics, partitions and the whole cluster have.
 pub(super) fn figure_columns<T>() -> [Column<(T, Figures)>; 10] {
     [
-        ("partitions", |(_, it)| Some(it.partitions)),
-        ("under_replicated", |(_, it)| Some(it.under_replicated)),
-        ("offline", |(_, it)| Some(it.offline)),
-        ("unreported", |(_, it)| Some(it.unreported)),
-        ("size_bytes", |(_, it)| it.size),
-        ("disk_bytes", |(_, it)| it.disk),
-        ("records_per_second", |(_, it)| it.records),
-        ("bytes_in_per_second", |(_, it)| it.bytes_in),
-        ("bytes_out_per_second", |(_, it)| it.bytes_out),
-        ("bytes_per_second", |(_, it)| plus(it.bytes_in, it.bytes_out)),
+        ("partitions", |(_, figures)| Some(figures.partitions)),
+        ("under_replicated", |(_, figures)| Some(figures.under_replicated)),
+        ("offline", |(_, figures)| Some(figures.offline)),
+        ("unreported", |(_, figures)| Some(figures.unreported)),
+        ("size_bytes", |(_, figures)| figures.size),
+        ("disk_bytes", |(_, figures)| figures.disk),
+        ("records_per_second", |(_, figures)| figures.records),
+        ("bytes_in_per_second", |(_, figures)| figures.bytes_in),
+        ("bytes_out_per_second", |(_, figures)| figures.bytes_out),
+        ("bytes_per_second", |(_, figures)| plus(figures.bytes_in, figures.bytes_out)),
     ]
 }
 
 fn selected_topics<'a>(
-    all: &'a Snapshot,
+    snapshot: &'a Snapshot,
     query: &Query,
 ) -> impl Iterator<Item = (&'a Topic, Figures)> {
-    let topics = all.topics.iter().map(|(topic, figures)| (&**topic, *figures));
+    let topics = snapshot.topics.iter().map(|(topic, figures)| (&**topic, *figures));
     topics.filter(|(topic, figures)| {
         (!query.unhealthy || figures.unhealthy() > 0)
             && query.matches(query.topic.as_deref(), &topic.name)
@@ -38,19 +38,19 @@ fn selected_topics<'a>(
 }
 
 fn selected_partitions<'a>(
-    all: &'a Snapshot,
+    snapshot: &'a Snapshot,
     query: &Query,
 ) -> impl Iterator<Item = (&'a Topic, &'a Partition)> {
-    let partitions = selected_topics(all, query)
-        .flat_map(|(topic, _)| topic.partitions().map(move |it| (topic, it)));
-    partitions.filter(|(_, it)| {
-        query.partition.is_none_or(|index| index == it.index)
-            && query.node.is_none_or(|node| it.replicas.contains(&node))
+    let partitions = selected_topics(snapshot, query)
+        .flat_map(|(topic, _)| topic.partitions().map(move |partition| (topic, partition)));
+    partitions.filter(|(_, partition)| {
+        query.partition.is_none_or(|index| index == partition.index)
+            && query.node.is_none_or(|node| partition.replicas.contains(&node))
     })
 }
 
-pub(super) fn topics(all: &Snapshot, query: &Query) -> Result<Value, String> {
-    query.page(selected_topics(all, query), &figure_columns(), |(topic, _)| {
+pub(super) fn topics(snapshot: &Snapshot, query: &Query) -> Result<Value, QueryError> {
+    query.page(selected_topics(snapshot, query), &figure_columns(), |(topic, _)| {
         json!({
             "topic": &*topic.name,
             "internal": is_internal_topic(&topic.name),
@@ -59,49 +59,60 @@ pub(super) fn topics(all: &Snapshot, query: &Query) -> Result<Value, String> {
     })
 }
 
-pub(super) fn partitions(all: &Snapshot, query: &Query) -> Result<Value, String> {
-    let rows = selected_partitions(all, query)
-        .map(|(topic, it)| ((topic, it), all.partition(topic, it, |_, _| ())));
+pub(super) fn partitions(snapshot: &Snapshot, query: &Query) -> Result<Value, QueryError> {
+    let rows = selected_partitions(snapshot, query).map(|(topic, partition)| {
+        ((topic, partition), snapshot.partition(topic, partition, |_, _| ()))
+    });
     let rows = rows.filter(|(_, figures)| !query.unhealthy || figures.unhealthy() > 0);
-    query.page(rows, &figure_columns(), |((topic, it), _)| {
+
+    query.page(rows, &figure_columns(), |((topic, partition), _)| {
+        let in_sync = partition.isr.iter().filter(|id| !snapshot.is_lost(**id));
+        let leader_report = replica(&snapshot.reports, partition.leader, topic.id, partition.index);
         json!({
             "topic": &*topic.name,
-            "partition": it.index,
-            "leader": (it.leader != BrokerId::NONE).then_some(it.leader.0),
-            "leader_epoch": it.leader_epoch,
-            "replicas": it.replicas.iter().map(|id| id.0).collect::<Value>(),
-            "isr": it.isr.iter().filter(|id| !all.is_lost(**id)).map(|id| id.0).collect::<Value>(),
-            "reassigning": it.is_reassigning(),
-            "high_watermark": replica(&all.reports, it.leader, topic.id, it.index).map(|it| it.high_watermark),
+            "partition": partition.index,
+            "leader": (partition.leader != BrokerId::NONE).then_some(partition.leader.0),
+            "leader_epoch": partition.leader_epoch,
+            "replicas": partition.replicas.iter().map(|id| id.0).collect::<Value>(),
+            "isr": in_sync.map(|id| id.0).collect::<Value>(),
+            "reassigning": partition.is_reassigning(),
+            "high_watermark": leader_report.map(|report| report.high_watermark),
         })
     })
 }
 
-pub(super) fn replicas(all: &Snapshot, query: &Query) -> Result<Value, String> {
-    let rows = selected_partitions(all, query).flat_map(|(topic, it)| {
-        let nodes = it.replicas.iter().filter(|node| query.node.is_none_or(|it| it == **node));
-        nodes.map(move |&node| ((topic, it, node), replica(&all.reports, node, topic.id, it.index)))
+pub(super) fn replicas(snapshot: &Snapshot, query: &Query) -> Result<Value, QueryError> {
+    let rows = selected_partitions(snapshot, query).flat_map(|(topic, partition)| {
+        let nodes = partition
+            .replicas
+            .iter()
+            .filter(|node| query.node.is_none_or(|selected| selected == **node));
+        nodes.map(move |&node| {
+            ((topic, partition, node), replica(&snapshot.reports, node, topic.id, partition.index))
+        })
     });
+
     let columns: [Column<(_, Option<&ReplicaReport>)>; 4] = [
-        ("size_bytes", |row| Some(row.1?.size)),
-        ("log_start_offset", |row| Some(row.1?.log_start)),
-        ("high_watermark", |row| Some(row.1?.high_watermark)),
-        ("log_end_offset", |row| Some(row.1?.log_end)),
+        ("size_bytes", |&(_, report)| Some(report?.size)),
+        ("log_start_offset", |&(_, report)| Some(report?.log_start)),
+        ("high_watermark", |&(_, report)| Some(report?.high_watermark)),
+        ("log_end_offset", |&(_, report)| Some(report?.log_end)),
     ];
-    query.page(rows, &columns, |((topic, it, node), _)| {
+
+    query.page(rows, &columns, |((topic, partition, node), _)| {
         json!({
             "topic": &*topic.name,
-            "partition": it.index,
+            "partition": partition.index,
             "node": node.0,
-            "leader": it.leader == *node,
-            "in_sync": it.isr.contains(node) && !all.is_lost(*node),
+            "leader": partition.leader == *node,
+            "in_sync": partition.isr.contains(node) && !snapshot.is_lost(*node),
         })
     })
 }
 
 fn is_selected(query: &Query, commit: &CommitReport) -> bool {
-    query.topic.as_ref().is_none_or(|it| *it == commit.topic)
-        && query.partition.is_none_or(|it| it == commit.index)
+    query.topic.as_ref().is_none_or(|topic| *topic == commit.topic)
+        && query.partition.is_none_or(|index| index == commit.index)
 }
 
 /// The totals of a group's selected offsets.
@@ -112,36 +123,50 @@ struct GroupTotals {
     lag: Option<i64>,
 }
 
-pub(super) fn groups(all: &Snapshot, query: &Query) -> Result<Value, String> {
-    let groups = all.groups().filter(|(_, it)| query.matches(query.group.as_deref(), &it.name));
+pub(super) fn groups(snapshot: &Snapshot, query: &Query) -> Result<Value, QueryError> {
+    let groups =
+        snapshot.groups().filter(|(_, group)| query.matches(query.group.as_deref(), &group.name));
     let rows = groups.filter_map(|(node, group)| {
         let mut sum = GroupTotals::default();
-        for lag in
-            group.commits.iter().filter(|it| is_selected(query, it)).map(|it| all.lag(node, it))
-        {
+        for commit in group.commits.iter().filter(|commit| is_selected(query, commit)) {
+            let lag = snapshot.lag(node, commit);
             sum.partitions += 1;
             sum.unreported += i64::from(lag.is_none());
             sum.lag = plus(sum.lag, lag);
         }
         (query.topic.is_none() || sum.partitions > 0).then_some(((node, group), sum))
     });
+
     let columns: [Column<(_, GroupTotals)>; 3] = [
-        ("partitions", |(_, it)| Some(it.partitions)),
-        ("unreported", |(_, it)| Some(it.unreported)),
-        ("lag", |(_, it)| it.lag),
+        ("partitions", |(_, totals)| Some(totals.partitions)),
+        ("unreported", |(_, totals)| Some(totals.unreported)),
+        ("lag", |(_, totals)| totals.lag),
     ];
-    query.page(rows, &columns, |((node, it), _)| {
-        json!({ "group": it.name, "state": it.state, "members": it.members, "coordinator": node.0 })
+
+    query.page(rows, &columns, |((node, group), _)| {
+        json!({
+            "group": group.name,
+            "state": group.state,
+            "members": group.members,
+            "coordinator": node.0,
+        })
     })
 }
 
-pub(super) fn offsets(all: &Snapshot, query: &Query) -> Result<Value, String> {
-    let groups = all.groups().filter(|(_, it)| query.matches(query.group.as_deref(), &it.name));
+pub(super) fn offsets(snapshot: &Snapshot, query: &Query) -> Result<Value, QueryError> {
+    let groups =
+        snapshot.groups().filter(|(_, group)| query.matches(query.group.as_deref(), &group.name));
     let rows = groups.flat_map(|(node, group)| {
-        let commits = group.commits.iter().filter(|it| is_selected(query, it));
-        commits.map(move |it| (group, it, all.lag(node, it)))
+        let commits = group.commits.iter().filter(|commit| is_selected(query, commit));
+        commits.map(move |commit| (group, commit, snapshot.lag(node, commit)))
     });
-    query.page(rows, &[("lag", |row| row.2)], |(group, it, _)| {
-        json!({ "group": group.name, "topic": it.topic, "partition": it.index, "committed_offset": it.offset })
+
+    query.page(rows, &[("lag", |&(_, _, lag)| lag)], |(group, commit, _)| {
+        json!({
+            "group": group.name,
+            "topic": commit.topic,
+            "partition": commit.index,
+            "committed_offset": commit.offset,
+        })
     })
 }

@@ -7,10 +7,24 @@ use millrace_replication::BrokerId;
 use serde_json::{Value, json};
 
 /// The default and the maximum number of rows in a response.
-const ROWS: (usize, usize) = (50, 1000);
+const ROWS_DEFAULT: usize = 50;
+const ROWS_MAX: usize = 1000;
 
 /// A numeric field of a row, by which a list can be sorted. `None` means that it is unknown.
 pub(super) type Column<T> = (&'static str, fn(&T) -> Option<i64>);
+
+/// The reason why a query string is rejected.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum QueryError {
+    #[error("{value:?} is not a valid value for {name}")]
+    InvalidValue { name: String, value: String },
+    #[error("unknown parameter {0:?}")]
+    UnknownParameter(String),
+    #[error("limit must be at most {ROWS_MAX}")]
+    LimitTooHigh,
+    #[error("sort must be one of {}", columns.join(", "))]
+    UnknownColumn { columns: Vec<&'static str> },
+}
 
 #[derive(Default)]
 pub(super) struct Query {
@@ -26,11 +40,15 @@ pub(super) struct Query {
 }
 
 impl Query {
-    pub(super) fn parse(text: &str) -> Result<Self, String> {
-        fn parsed<T: FromStr>(name: &str, value: &str) -> Result<T, String> {
-            value.parse().map_err(|_| format!("{value:?} is not a valid value for {name}"))
+    pub(super) fn parse(text: &str) -> Result<Self, QueryError> {
+        fn parsed<T: FromStr>(name: &str, value: &str) -> Result<T, QueryError> {
+            value.parse().map_err(|_| QueryError::InvalidValue {
+                name: name.to_owned(),
+                value: value.to_owned(),
+            })
         }
-        let mut query = Self { limit: ROWS.0, ..Self::default() };
+
+        let mut query = Self { limit: ROWS_DEFAULT, ..Self::default() };
         for (name, value) in url::form_urlencoded::parse(text.as_bytes()).into_owned() {
             match name.as_str() {
                 "topic" => query.topic = Some(value),
@@ -42,18 +60,19 @@ impl Query {
                 "sort" => query.sort = value,
                 "skip" => query.skip = parsed(&name, &value)?,
                 "limit" => query.limit = parsed(&name, &value)?,
-                _ => return Err(format!("unknown parameter {name:?}")),
+                _ => return Err(QueryError::UnknownParameter(name)),
             }
         }
-        if query.limit > ROWS.1 {
-            return Err(format!("limit must be at most {}", ROWS.1));
+
+        if query.limit > ROWS_MAX {
+            return Err(QueryError::LimitTooHigh);
         }
         Ok(query)
     }
 
     /// Whether a name equals `exact`, if that is given, and contains the search text.
     pub(super) fn matches(&self, exact: Option<&str>, name: &str) -> bool {
-        exact.is_none_or(|it| it == name)
+        exact.is_none_or(|exact| exact == name)
             && (self.search.is_empty() || name.to_lowercase().contains(&self.search))
     }
 
@@ -63,14 +82,15 @@ impl Query {
         rows: impl Iterator<Item = T>,
         columns: &[Column<T>],
         describe: impl Fn(&T) -> Value,
-    ) -> Result<Value, String> {
+    ) -> Result<Value, QueryError> {
         let mut rows: Vec<T> = rows.collect();
-        if let Some((_, key)) = columns.iter().find(|it| it.0 == self.sort) {
+        if let Some((_, key)) = columns.iter().find(|(name, _)| *name == self.sort) {
             rows.sort_by_key(|row| Reverse(key(row)));
         } else if !self.sort.is_empty() {
-            let names: Vec<_> = columns.iter().map(|it| it.0).collect();
-            return Err(format!("sort must be one of {}", names.join(", ")));
+            let columns = columns.iter().map(|(name, _)| *name).collect();
+            return Err(QueryError::UnknownColumn { columns });
         }
+
         let page = rows.iter().skip(self.skip).take(self.limit).map(|row| {
             let mut object = describe(row);
             for (name, value) in columns {

@@ -47,7 +47,10 @@ pub(super) struct Figures {
 
 /// Adds the values that are known.
 pub(super) fn plus(a: Option<i64>, b: Option<i64>) -> Option<i64> {
-    a.zip(b).map(|(a, b)| a.saturating_add(b)).or(a).or(b)
+    match (a, b) {
+        (Some(a), Some(b)) => Some(a.saturating_add(b)),
+        _ => a.or(b),
+    }
 }
 
 impl Figures {
@@ -72,40 +75,46 @@ impl Figures {
 
 impl Snapshot {
     pub(super) fn take(setup: &Arc<Setup>, view: Arc<ClusterView>, peers: &Arc<Peers>) -> Self {
-        let (me, image) = (BrokerId(setup.node_id), Arc::clone(&view.image));
-        let mut others: BTreeSet<_> = image.brokers().map(|it| it.id).collect();
-        others.extend(view.voters.iter().map(|it| it.id).chain(view.controller));
+        let own_id = BrokerId(setup.node_id);
+        let image = Arc::clone(&view.image);
+
+        let mut others: BTreeSet<_> = image.brokers().map(|broker| broker.id).collect();
+        others.extend(view.voters.iter().map(|voter| voter.id).chain(view.controller));
         // Registrations outlast their controllers, so they count only if the voters are unknown.
         if view.voters.is_empty() && !setup.manages_own_quorum() {
-            others.extend(image.controllers().map(|it| it.id));
+            others.extend(image.controllers().map(|controller| controller.id));
         }
-        others.remove(&me);
+        others.remove(&own_id);
+
         let mut reports = peers.reports(setup, &view, &others);
-        reports.insert(me, Ok(Arc::new(node_report(setup))));
+        reports.insert(own_id, Ok(Arc::new(node_report(setup))));
+
         let mut nodes: BTreeMap<_, Figures> = BTreeMap::new();
-        let mut it = Self {
+        let mut snapshot = Self {
             setup: Arc::clone(setup),
             view,
             reports,
             topics: Vec::new(),
             nodes: BTreeMap::new(),
         };
+
         for topic in image.topics() {
             let mut sum = Figures::default();
             for partition in topic.partitions() {
-                sum.add(&it.partition(topic, partition, |node, replica| {
+                sum.add(&snapshot.partition(topic, partition, |node, replica| {
                     nodes.entry(node).or_default().add(replica);
                 }));
             }
-            it.topics.push((Arc::clone(topic), sum));
+            snapshot.topics.push((Arc::clone(topic), sum));
         }
-        Self { nodes, ..it }
+
+        Self { nodes, ..snapshot }
     }
 
     /// Whether a node is out of service while there is no controller to record that in the metadata.
     pub(super) fn is_lost(&self, node: BrokerId) -> bool {
         self.view.controller.is_none()
-            && self.reports.get(&node).is_some_and(|it| match it {
+            && self.reports.get(&node).is_some_and(|outcome| match outcome {
                 Ok(report) => !report.is_serving,
                 Err(missing) => matches!(missing, Missing::Unreachable(_)),
             })
@@ -115,52 +124,55 @@ impl Snapshot {
     pub(super) fn partition(
         &self,
         topic: &Topic,
-        it: &Partition,
+        partition: &Partition,
         mut visit: impl FnMut(BrokerId, &Figures),
     ) -> Figures {
-        let is_offline = it.leader == BrokerId::NONE || self.is_lost(it.leader);
-        let in_sync = it.isr.iter().filter(|node| !self.is_lost(**node)).count();
+        let is_offline = partition.leader == BrokerId::NONE || self.is_lost(partition.leader);
+        let in_sync = partition.isr.iter().filter(|node| !self.is_lost(**node)).count();
+        // As in Kafka, the replicas that a reassignment adds are not missing.
+        let lacks_replicas = in_sync + partition.adding_replicas.len() < partition.replicas.len();
         let mut sum = Figures {
             partitions: 1,
             offline: is_offline.into(),
-            // As in Kafka, the replicas that a reassignment adds are not missing.
-            under_replicated: (!is_offline
-                && in_sync + it.adding_replicas.len() < it.replicas.len())
-            .into(),
+            under_replicated: (lacks_replicas && !is_offline).into(),
             ..Figures::default()
         };
-        for &node in &it.replicas {
-            let report = replica(&self.reports, node, topic.id, it.index);
-            let led = report.filter(|_| node == it.leader);
+
+        for &node in &partition.replicas {
+            let report = replica(&self.reports, node, topic.id, partition.index);
+            let is_leader = node == partition.leader;
+            let leader_report = if is_leader { report } else { None };
             let figures = Figures {
                 replicas: 1,
-                leaders: (node == it.leader).into(),
+                leaders: is_leader.into(),
                 unreported: report.is_none().into(),
-                size: led.map(|it| it.size),
-                disk: report.map(|it| it.size),
-                records: led.map(|it| it.records_rate),
-                bytes_in: report.map(|it| it.bytes_in_rate),
-                bytes_out: report.map(|it| it.bytes_out_rate),
+                size: leader_report.map(|report| report.size),
+                disk: report.map(|report| report.size),
+                records: leader_report.map(|report| report.records_rate),
+                bytes_in: report.map(|report| report.bytes_in_rate),
+                bytes_out: report.map(|report| report.bytes_out_rate),
                 ..Figures::default()
             };
             visit(node, &figures);
             sum.add(&figures);
         }
+
         sum
     }
 
     pub(super) fn is_fenced(&self, node: BrokerId) -> bool {
-        self.view.image.broker(node).is_some_and(|it| it.fenced)
+        self.view.image.broker(node).is_some_and(|broker| broker.fenced)
     }
 
     /// Returns the groups by name, each with its coordinator.
     pub(super) fn groups(&self) -> impl Iterator<Item = (BrokerId, &GroupLagReport)> {
-        let mut all = BTreeMap::new();
+        let mut by_name = BTreeMap::new();
         // A fenced node may not know yet that its groups have moved.
-        for (node, report) in self.reports.iter().filter(|(node, _)| !self.is_fenced(**node)) {
-            all.extend(report.iter().flat_map(|it| &it.groups).map(|it| (&it.name, (*node, it))));
+        for (node, outcome) in self.reports.iter().filter(|(node, _)| !self.is_fenced(**node)) {
+            let groups = outcome.iter().flat_map(|report| &report.groups);
+            by_name.extend(groups.map(|group| (&group.name, (*node, group))));
         }
-        all.into_values()
+        by_name.into_values()
     }
 
     pub(super) fn lag(&self, coordinator: BrokerId, commit: &CommitReport) -> Option<i64> {

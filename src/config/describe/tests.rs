@@ -58,11 +58,12 @@ fn line(resource: &str, described: &Described) -> (String, String) {
     let synonyms: Vec<_> = described
         .synonyms
         .iter()
-        .map(|one| {
-            let value = one.value.clone().unwrap_or_else(null);
-            format!("{}={value}@{}", one.name, source_name(one.source))
+        .map(|synonym| {
+            let value = synonym.value.clone().unwrap_or_else(null);
+            format!("{}={value}@{}", synonym.name, source_name(synonym.source))
         })
         .collect();
+
     let text = format!(
         "{}|{}|{}|{}|{}|{}",
         described.value.clone().unwrap_or_else(null),
@@ -96,6 +97,7 @@ fn ours() -> BTreeMap<String, String> {
     ]);
     let group = overrides(&[("consumer.session.timeout.ms", "50000")]);
     let metrics = overrides(&[("interval.ms", "1000"), ("metrics", "a,b")]);
+
     let view = View { statics: &statics, broker: Some(&broker), cluster: Some(&cluster) };
     let mut lines = BTreeMap::new();
     for (resource, all) in [
@@ -122,12 +124,13 @@ const DIFFERENT: [(&str, &str); 3] = [
 fn every_configuration_is_described_as_kafka_describes_it() {
     let ours = ours();
     let mut wrong = Vec::new();
-    let mut seen = 0;
+    let mut compared = 0;
+
     for expected in KAFKA.lines().filter(|line| !line.starts_with('#')) {
         let mut parts = expected.splitn(3, '|');
         let key = format!("{}|{}", parts.next().unwrap(), parts.next().unwrap());
         let expected = parts.next().unwrap();
-        seen += 1;
+        compared += 1;
         if DIFFERENT.iter().any(|(name, _)| *name == key) {
             continue;
         }
@@ -136,16 +139,18 @@ fn every_configuration_is_described_as_kafka_describes_it() {
             other => wrong.push(format!("{key}\n  kafka {expected}\n  ours  {other:?}")),
         }
     }
-    assert!(wrong.is_empty(), "{} of {seen} differ:\n{}", wrong.len(), wrong.join("\n"));
-    let beyond: Vec<_> = ours
+
+    assert!(wrong.is_empty(), "{} of {compared} differ:\n{}", wrong.len(), wrong.join("\n"));
+
+    let extra: Vec<_> = ours
         .keys()
         .filter(|key| !key.contains("|millrace.") && !KAFKA.contains(&format!("{key}|")))
         .collect();
-    assert_eq!(beyond, [""; 0]);
+    assert_eq!(extra, [""; 0]);
 }
 
 #[test]
-fn only_the_names_asked_for_are_described() {
+fn only_requested_names_are_described() {
     let statics = Statics::of([("ssl.keystore.password", "secret")]);
     let view = View::of(&statics);
     let described = describe_broker(&view, Some(&["ssl.keystore.password", "nope"]));
@@ -158,7 +163,7 @@ fn only_the_names_asked_for_are_described() {
 /// The expected values are the responses of Apache Kafka 4.3.1 for the same file and dynamic
 /// settings.
 #[test]
-fn values_are_told_by_type_and_synonyms_as_written() {
+fn values_are_normalized_and_synonyms_are_reported_as_written() {
     let statics = Statics::of([
         ("log.cleaner.min.cleanable.ratio", ".5"),
         ("log.cleanup.policy", "compact , delete"),
@@ -172,17 +177,21 @@ fn values_are_told_by_type_and_synonyms_as_written() {
         ("log.retention.ms", "-5"),
         ("unclean.leader.election.enable", "TRUE"),
     ]);
+
     let view = View { statics: &statics, broker: Some(&broker), cluster: Some(&cluster) };
     let topic = overrides(&[("cleanup.policy", " delete , compact ")]);
+
     let all = [
         ("broker", describe_broker(&view, None)),
         ("cluster", describe_cluster(Some(&cluster), None)),
         ("topic", describe_topic(&view, Some(&topic), None)),
     ];
+
     let reported = |resource: &str, name: &str| {
-        let of = &all.iter().find(|(kind, _)| *kind == resource).unwrap().1;
-        line(resource, of.iter().find(|config| config.name == name).unwrap()).1
+        let settings = &all.iter().find(|(kind, _)| *kind == resource).unwrap().1;
+        line(resource, settings.iter().find(|config| config.name == name).unwrap()).1
     };
+
     for (resource, name, expected) in [
         (
             "broker",

@@ -2,7 +2,7 @@
 
 use millrace_replication::config_key::split_list;
 
-use super::warnings::meant;
+use super::warnings::suggestion;
 use super::{ConfigError, Origin, Statics, is_known};
 
 /// The values of the command-line flags.
@@ -31,6 +31,7 @@ pub(super) fn apply_flags(statics: &mut Statics, flags: &Flags) -> Result<(), Co
     if let Some(listen) = &flags.listen {
         set_listeners(statics, listen);
     }
+
     for (name, value) in [
         ("log.dirs", &flags.data_dir),
         ("millrace.join", &flags.join),
@@ -42,9 +43,10 @@ pub(super) fn apply_flags(statics: &mut Statics, flags: &Flags) -> Result<(), Co
             statics.set(name, value, Origin::Flag);
         }
     }
+
     for (name, value) in &flags.set {
         if !is_known(name) {
-            return Err(ConfigError::UnknownFlag { name: name.clone(), nearest: meant(name) });
+            return Err(ConfigError::UnknownFlag { name: name.clone(), nearest: suggestion(name) });
         }
         statics.set(name, value, Origin::Flag);
     }
@@ -54,11 +56,13 @@ pub(super) fn apply_flags(statics: &mut Statics, flags: &Flags) -> Result<(), Co
 /// Applies `--listen`, which is `HOST:PORT` or a list in the syntax of `listeners`.
 fn set_listeners(statics: &mut Statics, listen: &str) {
     const PLAINTEXT: &str = "PLAINTEXT://";
-    let endpoints = split_list(listen).into_iter().map(|one| match one.split_once("://") {
-        Some(_) => one.to_owned(),
-        None => format!("{PLAINTEXT}{one}"),
-    });
+    let endpoints =
+        split_list(listen).into_iter().map(|endpoint| match endpoint.split_once("://") {
+            Some(_) => endpoint.to_owned(),
+            None => format!("{PLAINTEXT}{endpoint}"),
+        });
     let endpoints: Vec<String> = endpoints.collect();
+
     // These settings describe the file's listeners and would not match the new ones.
     for name in ["advertised.listeners", "inter.broker.listener.name"] {
         statics.settings.remove(name);
@@ -66,6 +70,7 @@ fn set_listeners(statics: &mut Statics, listen: &str) {
     if endpoints.iter().all(|endpoint| endpoint.starts_with(PLAINTEXT)) {
         statics.settings.remove("listener.security.protocol.map");
     }
+
     statics.set("listeners", &endpoints.join(","), Origin::Flag);
 }
 

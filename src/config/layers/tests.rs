@@ -92,6 +92,7 @@ log.segment.bytes=1073741824
 #[test]
 fn a_kraft_nodes_file_starts_without_a_warning() {
     let loaded = load(&Inputs { file: Some(KRAFT), ..Inputs::default() }).unwrap();
+
     assert_eq!(loaded.warnings, [""; 0]);
     assert_eq!(loaded.config.node_id, 0);
     assert_eq!(loaded.config.log_dirs, ["/var/lib/one", "/var/lib/two"]);
@@ -107,6 +108,7 @@ fn a_setting_is_reported_as_without_effect_only_where_it_has_none() {
                     leader.replication.throttled.rate=9\nmetadata.log.segment.bytes=9999999\n\
                     delete.topic.enable=false\nlog.retention.hours=1\n";
     let quorum = "controller.quorum.voters=1@a:9093\ncontroller.listener.names=C\n";
+
     for (node, of_other_role) in [
         ("listeners=PLAINTEXT://:9092".to_owned(), None),
         (
@@ -137,7 +139,7 @@ fn without_any_file_the_broker_is_local() {
 }
 
 #[test]
-fn an_environment_that_describes_a_node_binds_every_interface_and_another_none_but_loopback() {
+fn only_an_environment_that_describes_a_node_binds_all_interfaces() {
     let host = |variables: &[(&str, &str)]| {
         let variables = environment(variables);
         let loaded = load(&Inputs { environment: &variables, ..Inputs::default() }).unwrap();
@@ -157,7 +159,7 @@ fn advertise_names_the_first_listener_that_clients_may_use() {
 }
 
 #[test]
-fn flags_win_over_the_environment_and_it_over_the_file() {
+fn flags_override_the_environment_which_overrides_the_file() {
     let variables = environment(&[
         ("KAFKA_NUM_PARTITIONS", "5"),
         ("KAFKA_NODE_ID", "7"),
@@ -167,9 +169,11 @@ fn flags_win_over_the_environment_and_it_over_the_file() {
     ]);
     let flags =
         Flags { set: vec![("num.partitions".to_owned(), "6".to_owned())], ..Flags::default() };
+
     let loaded =
         load(&Inputs { file: Some(KRAFT), environment: &variables, flags, ..Inputs::default() })
             .unwrap();
+
     assert_eq!(crate::config::View::of(&loaded.statics).int("num.partitions"), 6);
     assert_eq!(loaded.config.node_id, 7);
     assert_eq!(loaded.cluster_id.as_deref(), Some("abc"));
@@ -177,14 +181,16 @@ fn flags_win_over_the_environment_and_it_over_the_file() {
 }
 
 #[test]
-fn listen_takes_the_place_of_the_files_listeners_and_their_names() {
+fn listen_flag_replaces_the_files_listeners() {
     let flags = Flags {
         listen: Some("127.0.0.1:0".to_owned()),
         advertise: Some("broker.example:1234".to_owned()),
         data_dir: Some("/tmp/x".to_owned()),
         ..Flags::default()
     };
+
     let loaded = load(&Inputs { file: Some(KRAFT), flags, ..Inputs::default() }).unwrap();
+
     let listeners = &loaded.config.listeners;
     assert_eq!(listeners.bound.len(), 1);
     let advertised = listeners.advertised("PLAINTEXT").unwrap();
@@ -194,14 +200,17 @@ fn listen_takes_the_place_of_the_files_listeners_and_their_names() {
 }
 
 #[test]
-fn listen_takes_listeners_as_the_file_has_them_and_their_protocols() {
+fn listen_flag_accepts_named_listeners() {
     let bound = |listen: &str, file: Option<&str>| {
         let flags = Flags { listen: Some(listen.to_owned()), ..Flags::default() };
         let loaded = load(&Inputs { file, flags, ..Inputs::default() })?;
         let bound = loaded.config.listeners.bound.into_iter();
-        Ok(bound.map(|it| format!("{}://{}:{}", it.name, it.host, it.port)).collect::<Vec<_>>())
+        Ok(bound
+            .map(|listener| format!("{}://{}:{}", listener.name, listener.host, listener.port))
+            .collect::<Vec<_>>())
     };
     let map = Some("log.dirs=d\nlistener.security.protocol.map=OUT:PLAINTEXT,PLAINTEXT:PLAINTEXT");
+
     for (listen, file, expected) in [
         ("127.0.0.1:1", map, &["PLAINTEXT://127.0.0.1:1"][..]),
         ("PLAINTEXT://0.0.0.0:9092", None, &["PLAINTEXT://0.0.0.0:9092"]),
@@ -210,28 +219,32 @@ fn listen_takes_listeners_as_the_file_has_them_and_their_protocols() {
     ] {
         assert_eq!(bound(listen, file).unwrap(), expected, "{listen}");
     }
+
     let refused: Result<_, ConfigError> = bound("SSL://127.0.0.1:1", None);
     assert!(refused.unwrap_err().to_string().contains("SSL needs a certificate"));
 }
 
 #[test]
-fn a_file_that_says_little_does_not_move_the_data_or_open_the_port_without_a_word() {
+fn minimal_file_keeps_the_local_defaults_or_warns() {
     let one_line = |has_local_data, text| {
         let inputs = Inputs { file: Some(text), has_local_data, ..Inputs::default() };
         let loaded = load(&inputs).unwrap();
         let host = loaded.config.listeners.bound[0].host.clone();
         (loaded.config.log_dirs.join(","), host, loaded.warnings)
     };
+
     // With a file, Kafka's defaults apply and cause warnings.
     let (dirs, host, warnings) = one_line(false, "num.partitions=3");
     assert_eq!((dirs.as_str(), host.as_str()), ("/tmp/kafka-logs", ""));
     assert!(warnings[0].contains("log.dirs is not set") && warnings[0].contains("/tmp/kafka-logs"));
     assert!(warnings[1].contains("listeners is not set") && warnings[1].contains("127.0.0.1"));
+
     // A broker that ran without a file keeps its data directory and address.
     let local = ("data".to_owned(), "127.0.0.1".to_owned(), Vec::new());
     assert_eq!(one_line(true, "num.partitions=3"), local);
     assert_eq!(one_line(true, "log.dirs=/d\nlisteners=PLAINTEXT://h:1").0, "/d");
     assert_eq!(one_line(true, "log.dir=/d\nnode.id=1").1, "", "a node's file");
+
     let both = Inputs {
         file: Some("num.partitions=3"),
         has_local_data: true,
@@ -244,7 +257,7 @@ fn a_file_that_says_little_does_not_move_the_data_or_open_the_port_without_a_wor
 }
 
 #[test]
-fn a_name_nobody_knows_is_a_warning_in_a_file_and_refused_as_a_flag() {
+fn unknown_name_is_a_warning_in_a_file_and_an_error_in_a_flag() {
     let loaded = file("log.retention.hour=1\nzookeeper.connect=z:2181\nfoo=1\n").unwrap();
     assert_eq!(loaded.warnings.len(), 3);
     assert!(loaded.warnings[0].contains("log.retention.hours"), "{:?}", loaded.warnings);
@@ -253,10 +266,10 @@ fn a_name_nobody_knows_is_a_warning_in_a_file_and_refused_as_a_flag() {
 
     // Topic setting names in a broker's file are a common mistake.
     let loaded = file("segment.bytes=250000000\nconsumer.session.timeout.ms=50000").unwrap();
-    for (warning, meant) in
+    for (warning, suggestion) in
         loaded.warnings.iter().zip(["log.segment.bytes", "group.consumer.session.timeout.ms"])
     {
-        assert!(warning.ends_with(&format!("did you mean {meant}?")), "{warning}");
+        assert!(warning.ends_with(&format!("did you mean {suggestion}?")), "{warning}");
     }
     assert_eq!(loaded.warnings.len(), 2);
 
@@ -270,19 +283,21 @@ fn a_name_nobody_knows_is_a_warning_in_a_file_and_refused_as_a_flag() {
 }
 
 #[test]
-fn a_bad_value_is_refused_with_key_value_place_and_what_would_be_right() {
+fn error_names_the_setting_its_origin_and_the_valid_values() {
     let error = file("\nnum.partitions=none\n").unwrap_err();
     assert_eq!(
         error.to_string(),
         "num.partitions = 'none' (line 2 of the file): must be an integer of at least 1"
     );
-    for (setting, right) in [
+
+    for (setting, expected) in [
         ("log.segment.bytes=3000000000", "an integer of at most 2147483647"),
         ("log.retention.ms=7d", "an integer"),
     ] {
         let error = file(setting).unwrap_err().to_string();
-        assert!(error.ends_with(&format!("must be {right}")), "{error}");
+        assert!(error.ends_with(&format!("must be {expected}")), "{error}");
     }
+
     let variables = environment(&[("KAFKA_LOG_CLEANUP_POLICY", "shred")]);
     let error = load(&Inputs { environment: &variables, ..Inputs::default() }).unwrap_err();
     assert_eq!(
@@ -290,15 +305,17 @@ fn a_bad_value_is_refused_with_key_value_place_and_what_would_be_right() {
         "log.cleanup.policy = 'shred' (environment variable KAFKA_LOG_CLEANUP_POLICY): must be a \
          list of compact, delete"
     );
+
     // A setting is validated even if it has no effect.
     assert!(file("ssl.client.auth=maybe").is_err());
     assert!(matches!(file("a=\\u12"), Err(ConfigError::Syntax { line: 1 })));
 }
 
 #[test]
-fn quotes_are_told_of() {
+fn quoted_values_are_reported() {
     let refused = file("num.partitions=\"3\"").unwrap_err().to_string();
     assert!(refused.ends_with("at least 1, without the quotes"), "{refused}");
+
     let loaded = file("broker.rack='a'").unwrap();
     assert!(loaded.warnings[0].contains("remove them"), "{:?}", loaded.warnings);
     assert_eq!(loaded.config.rack.as_deref(), Some("'a'"), "as in Kafka");
@@ -310,8 +327,9 @@ fn secrets_are_not_printed() {
         set: vec![("ssl.key.pasword".to_owned(), "hunter2".to_owned())],
         ..Flags::default()
     };
-    let known = load(&Inputs { flags, ..Inputs::default() }).unwrap_err().to_string();
-    assert!(!known.contains("hunter2"), "{known}");
+
+    let message = load(&Inputs { flags, ..Inputs::default() }).unwrap_err().to_string();
+    assert!(!message.contains("hunter2"), "{message}");
 }
 
 #[test]
@@ -325,7 +343,9 @@ fn a_listeners_own_settings_are_known() {
     .unwrap();
     assert_eq!(loaded.warnings, [""; 0]);
     assert_eq!(loaded.accepted.len(), 2, "{:?}", loaded.accepted);
+
     assert!(file("listener.name.plaintext.max.connections=many").is_err());
+
     let loaded = file("listener.name.external.max.connections=5").unwrap();
     assert!(loaded.warnings[0].contains("no listener 'external'; the listeners are plaintext"));
 }
@@ -337,7 +357,7 @@ fn another_value(key: &ConfigKey) -> &'static str {
 }
 
 #[test]
-fn what_promises_something_is_refused_and_what_only_tunes_is_not() {
+fn unsupported_features_are_rejected_and_tuning_settings_are_accepted() {
     for key in BROKER.iter().chain(AUTHORIZER) {
         let Status::Promise(promise) = key.status else { continue };
         let name = key.name;
@@ -352,36 +372,42 @@ fn what_promises_something_is_refused_and_what_only_tunes_is_not() {
             assert!(message.starts_with(&begin), "{message}");
             assert!(message.contains("remove it") && message.contains("keep Apache Kafka"));
         }
+
         let default = key.default.unwrap_or_default();
         assert_eq!(file(&format!("{name}= {default} ")).map(|_| ()), Ok(()), "{name}");
     }
+
     // An operator who sets one of these relies on it, so each new one must be supported or refused.
-    for key in BROKER.iter().filter(|key| {
-        let protects = ["ssl.", "sasl.", "security."].iter().any(|it| key.name.starts_with(it));
+    let is_security_relevant = |key: &&ConfigKey| {
+        let protects =
+            ["ssl.", "sasl.", "security."].iter().any(|prefix| key.name.starts_with(prefix));
         let is_class = key.kind == ConfigKind::Class || key.name.contains("policy");
         // These configure a Java broker's own logins elsewhere and do not affect which clients are
         // admitted.
         let is_own_login = ["sasl.client.", "sasl.login.", "sasl.oauthbearer."];
-        let is_own_login = is_own_login.iter().any(|it| key.name.starts_with(it));
+        let is_own_login = is_own_login.iter().any(|prefix| key.name.starts_with(prefix));
         let is_secret = matches!(key.kind, ConfigKind::Password | ConfigKind::List);
         !is_own_login && (protects && is_secret || is_class)
-    }) {
+    };
+    for key in BROKER.iter().filter(is_security_relevant) {
         let is_decided = matches!(key.status, Status::Promise(_) | Status::Used);
         assert!(is_decided, "{} is {:?}", key.name, key.status);
     }
-    for tunes in ["num.io.threads=9", "sasl.kerberos.ticket.renew.jitter=0.1", "SSL.x=y"] {
-        assert!(file(tunes).is_ok(), "{tunes}");
+
+    for setting in ["num.io.threads=9", "sasl.kerberos.ticket.renew.jitter=0.1", "SSL.x=y"] {
+        assert!(file(setting).is_ok(), "{setting}");
     }
 }
 
 #[test]
-fn all_broken_promises_are_named_at_once_and_no_secret_is() {
+fn one_error_lists_all_unsupported_settings_without_their_values() {
     let message = file(
         "security.providers=x.Y\nssl.engine.factory.class=a.B\n\
          sasl.kerberos.service.name=hunter2\ncreate.topic.policy.class.name=x.Z",
     )
     .unwrap_err()
     .to_string();
+
     assert_eq!(
         message,
         "create.topic.policy.class.name (line 4 of the file) would reject topics that violate the policy; \
@@ -392,10 +418,10 @@ fn all_broken_promises_are_named_at_once_and_no_secret_is() {
     );
 }
 
-/// Loads the file of a secured Apache Kafka node, and checks that the removal of each line is
-/// noticed.
+/// Loads the file of an Apache Kafka node with SASL and ACLs, and checks that the removal of each
+/// line is noticed.
 #[test]
-fn a_file_with_logins_and_rights_starts_as_it_is_and_each_line_counts() {
+fn each_line_of_a_file_with_sasl_and_acls_takes_effect() {
     const LINES: [&str; 9] = [
         "listeners=IN://:9091,APP://:9093",
         "listener.security.protocol.map=IN:SASL_PLAINTEXT,APP:SASL_PLAINTEXT",
@@ -409,17 +435,20 @@ fn a_file_with_logins_and_rights_starts_as_it_is_and_each_line_counts() {
         "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer",
         "super.users=User:b;User:ops",
     ];
+
     let loaded = |without: Option<usize>| {
         let lines = LINES.iter().enumerate().filter(|(index, _)| Some(*index) != without);
         let text = lines.map(|(_, line)| *line).collect::<Vec<_>>().join("\n");
         load(&Inputs { file: Some(&text), ..Inputs::default() })
     };
-    let whole = loaded(None).unwrap().config;
-    let app = whole.listeners.security["APP"].sasl.clone().unwrap();
+
+    let complete = loaded(None).unwrap().config;
+    let app = complete.listeners.security["APP"].sasl.clone().unwrap();
     assert_eq!(app.users["app"].reveal(), "a;b\"c");
+
     for (index, line) in LINES.iter().enumerate() {
         // A standalone broker ignores the settings for connections to other nodes.
-        let is_noticed = loaded(Some(index)).map_or(true, |it| it.config != whole);
+        let is_noticed = loaded(Some(index)).map_or(true, |reduced| reduced.config != complete);
         assert_eq!(is_noticed, ![2, 4].contains(&index), "{line}");
     }
 }
@@ -432,9 +461,11 @@ fn a_controller_listener_is_bound_however_many_controllers_are_named() {
         let loaded = load(&Inputs { file: Some(text), ..Inputs::default() });
         loaded.unwrap().config.listeners.bound.len()
     };
+
     assert_eq!(bound(&format!("{both}\ncontroller.quorum.voters=1@:9093")), 2);
     assert_eq!(bound(&format!("{both}\ncontroller.quorum.voters=1@a:9093,2@b:9093")), 2);
     assert_eq!(bound(&format!("{both}\ncontroller.quorum.bootstrap.servers=a:1,b:1")), 2);
+
     for (text, part) in [
         ("controller.quorum.voters=1@a:9093,2@b:9093", "controller.listener.names"),
         ("controller.quorum.voters=1@a:9093,1@b:9093", "unique IDs"),
@@ -449,22 +480,25 @@ fn a_controller_listener_is_bound_however_many_controllers_are_named() {
         let message = file(text).unwrap_err().to_string();
         assert!(message.contains(part), "{text}: {message}");
     }
+
     assert!(file("broker.id=4\ncontroller.quorum.voters= 4@a:9093 ").is_ok());
     assert!(file("process.roles=broker").is_ok());
 }
 
 #[test]
-fn a_broker_is_told_where_its_controllers_are() {
+fn broker_only_node_needs_valid_controller_settings() {
     let member = |text: &str| {
         let text = format!("process.roles=broker\nnode.id=4\n{text}");
         file(&text).map(|loaded| loaded.config.membership).map_err(|error| error.to_string())
     };
     let names =
         "controller.listener.names=CTL\nlistener.security.protocol.map=PLAINTEXT:PLAINTEXT,CTL";
-    let found =
+
+    let membership =
         member(&format!("{names}:PLAINTEXT\ncontroller.quorum.voters=1@a:9093, 2@[::1]:9094"));
     let expected = vec![("a".to_owned(), 9093), ("::1".to_owned(), 9094)];
-    assert_eq!(found.unwrap().unwrap().controllers, expected);
+    assert_eq!(membership.unwrap().unwrap().controllers, expected);
+
     let servers = "controller.quorum.bootstrap.servers=a:9093";
     for (text, part) in [
         (servers.to_owned(), "controller.listener.names"),
@@ -512,8 +546,10 @@ fn values_that_do_not_fit_together_are_refused() {
         let message = file(text).unwrap_err().to_string();
         assert!(message.contains(part), "{text}: {message}");
     }
+
     assert_eq!(file("broker.id=5").unwrap().config.node_id, 5);
     assert_eq!(file("node.id=5").unwrap().statics.get("broker.id"), Some("5"));
+
     // Templates leave trailing commas. Kafka 4.4.0 accepts them in lists of pairs, but not in other
     // lists.
     assert!(file("listener.security.protocol.map=PLAINTEXT:PLAINTEXT,").is_ok());

@@ -2,7 +2,7 @@
 
 use millrace_replication::config_key::{Status, split_list};
 
-use super::{Inputs, OF_LISTENER, Origin, Statics, any_key, base_name};
+use super::{Inputs, LISTENER_PREFIX, Origin, Statics, any_key, base_name};
 use crate::config::listeners::Listeners;
 use crate::config::tables::{BROKER, group_synonym, topic_synonym};
 use millrace_text::nearest;
@@ -11,52 +11,53 @@ use millrace_text::nearest;
 /// defaults without a file.
 pub(super) fn surprising_defaults(statics: &Statics, inputs: &Inputs<'_>) -> Vec<String> {
     let is_set = |name: &str| statics.get(name).is_some();
-    let mut lines = Vec::new();
+    let mut warnings = Vec::new();
+
     if !is_set("log.dirs") && !is_set("log.dir") {
         let local = if inputs.has_local_data {
             "; ./data also holds broker data, which is not used"
         } else {
             ""
         };
-        lines.push(format!(
+        warnings.push(format!(
             "log.dirs is not set: with a configuration file the data is in /tmp/kafka-logs, as \
              in Kafka, and a reboot may delete it{local}; set log.dirs, or pass --data-dir"
         ));
     }
+
     if !is_set("listeners") {
-        lines.push(
+        warnings.push(
             "listeners is not set: with a configuration file the broker listens on port 9092 of \
              every interface, as in Kafka; to allow only local clients, set \
              listeners=PLAINTEXT://127.0.0.1:9092, or pass --listen 127.0.0.1:9092"
                 .to_owned(),
         );
     }
-    lines
+    warnings
 }
 
 /// Warns about settings for a listener that does not exist. Kafka expects the listener name in
 /// lower case here.
-pub(super) fn of_no_listener(statics: &Statics, listeners: &Listeners) -> Vec<String> {
+pub(super) fn unknown_listeners(statics: &Statics, listeners: &Listeners) -> Vec<String> {
     // Remote controllers have a listener that this node does not bind.
     let controllers = split_list(statics.get("controller.listener.names").unwrap_or_default());
-    let names = || {
-        let own = listeners.of_broker();
-        let own = own.map(|it| it.name.as_str());
-        own.chain(controllers.iter().copied())
-    };
-    let settings = statics.iter().filter_map(|(name, setting)| {
-        let (listener, _) = name.strip_prefix(OF_LISTENER)?.split_once('.')?;
-        let is_there = names().any(|name| name.to_ascii_lowercase() == listener);
-        (!is_there).then(|| {
-            let names: Vec<String> = names().map(str::to_ascii_lowercase).collect();
-            let names = names.join(", ");
-            format!(
-                "{name} ({}): there is no listener '{listener}'; the listeners are {names}",
-                setting.origin
-            )
-        })
-    });
-    settings.collect()
+    let own = listeners.broker_listeners().map(|listener| listener.name.as_str());
+    let names: Vec<String> = own.chain(controllers).map(str::to_ascii_lowercase).collect();
+
+    let mut warnings = Vec::new();
+    for (name, setting) in statics.iter() {
+        if let Some(rest) = name.strip_prefix(LISTENER_PREFIX)
+            && let Some((listener, _)) = rest.split_once('.')
+            && !names.iter().any(|name| name == listener)
+        {
+            warnings.push(format!(
+                "{name} ({}): there is no listener '{listener}'; the listeners are {}",
+                setting.origin,
+                names.join(", ")
+            ));
+        }
+    }
+    warnings
 }
 
 /// Warns if TLS settings are present but no listener uses TLS, because the operator may believe
@@ -65,13 +66,15 @@ pub(super) fn without_tls(statics: &Statics, listeners: &Listeners) -> Option<St
     if listeners.security.values().any(|security| security.tls.is_some()) {
         return None;
     }
-    let is_one = |name: &str| {
+
+    let is_tls_setting = |name: &str| {
         base_name(name).starts_with("ssl.")
             && any_key(name).is_some_and(|key| key.status == Status::Used)
     };
+
     // Kafka's container images set some of these to an empty value.
     let mut set = statics.iter().filter(|(_, setting)| !setting.value.trim().is_empty());
-    let (name, setting) = set.find(|(name, _)| is_one(name))?;
+    let (name, setting) = set.find(|(name, _)| is_tls_setting(name))?;
     Some(format!(
         "{name} ({}): no listener uses SSL, so connections are not encrypted",
         setting.origin
@@ -80,19 +83,21 @@ pub(super) fn without_tls(statics: &Statics, listeners: &Listeners) -> Option<St
 
 /// Returns the warning for an unknown name, with a suggestion if there is one.
 pub(super) fn unknown(name: &str, origin: &Origin) -> String {
-    let meant = match meant(name) {
-        _ if REMOVED.contains(&name) => "; Kafka 4 no longer has it".to_owned(),
-        Some(nearest) => format!("; did you mean {nearest}?"),
-        None => String::new(),
+    let hint = if REMOVED.contains(&name) {
+        "; Kafka 4 no longer has it".to_owned()
+    } else if let Some(nearest) = suggestion(name) {
+        format!("; did you mean {nearest}?")
+    } else {
+        String::new()
     };
-    format!("{name} ({origin}): unknown setting{meant}")
+    format!("{name} ({origin}): unknown setting{hint}")
 }
 
 /// Returns the broker setting that was probably meant. For a topic or group setting, that is the
 /// broker setting that supplies its default.
-pub(super) fn meant(name: &str) -> Option<&'static str> {
-    let for_all = topic_synonym(name).or_else(|| group_synonym(name));
-    for_all.or_else(|| nearest(name, BROKER.iter().map(|key| key.name)))
+pub(super) fn suggestion(name: &str) -> Option<&'static str> {
+    let synonym = topic_synonym(name).or_else(|| group_synonym(name));
+    synonym.or_else(|| nearest(name, BROKER.iter().map(|key| key.name)))
 }
 
 /// Kafka 3 settings that were removed but are still common in configuration files.
@@ -119,7 +124,8 @@ const REMOVED: [&str; 17] = [
 /// Whether a value is enclosed in quotes.
 pub(super) fn is_quoted(value: &str) -> bool {
     let value = value.trim();
-    value.len() > 1 && ['"', '\''].iter().any(|it| value.starts_with(*it) && value.ends_with(*it))
+    value.len() > 1
+        && ['"', '\''].iter().any(|quote| value.starts_with(*quote) && value.ends_with(*quote))
 }
 
 /// Warns about quoted values. Neither a properties file nor the environment removes quotes, so they

@@ -31,7 +31,7 @@ fn a_bound_host_is_advertised_and_a_chosen_port_too() {
 }
 
 #[test]
-fn names_are_free_bound_and_advertised_addresses_differ() {
+fn custom_listeners_may_advertise_other_addresses() {
     let listeners = resolve([
         ("listeners", "INSIDE://:9092,OUTSIDE://[::1]:9094,CTL://:9093"),
         ("advertised.listeners", "OUTSIDE://kafka.example:19094,INSIDE://10.0.0.1:9092"),
@@ -40,7 +40,8 @@ fn names_are_free_bound_and_advertised_addresses_differ() {
         ("controller.listener.names", "CTL"),
     ])
     .unwrap();
-    let names: Vec<_> = listeners.bound.iter().map(|one| one.name.as_str()).collect();
+
+    let names: Vec<_> = listeners.bound.iter().map(|listener| listener.name.as_str()).collect();
     assert_eq!(names, ["INSIDE", "OUTSIDE", "CTL"]);
     assert_eq!(listeners.bound[1].host, "::1");
     assert_eq!(listeners.controller[0].port, 9093);
@@ -56,6 +57,7 @@ fn a_controller_listener_needs_no_map_of_its_own() {
         ("controller.listener.names", "CONTROLLER"),
     ]);
     assert_eq!(listeners.unwrap().controller.len(), 1);
+
     refused(
         [
             ("listeners", "PLAINTEXT://:9092,CONTROLLER://:9093"),
@@ -76,6 +78,7 @@ fn repeated_names_and_ports_are_refused() {
         ],
         "must not share port 9092",
     );
+
     let families = resolve([
         ("listeners", "A://127.0.0.1:9092,B://[::1]:9092"),
         ("listener.security.protocol.map", "A:PLAINTEXT,B:PLAINTEXT"),
@@ -84,7 +87,7 @@ fn repeated_names_and_ports_are_refused() {
 }
 
 #[test]
-fn what_is_no_address_is_refused_with_what_would_be_right() {
+fn malformed_listener_is_rejected_with_the_expected_syntax() {
     for bad in ["PLAINTEXT://:99999", "PLAINTEXT:9092", "://:9092", "PLAINTEXT://a b:1"] {
         refused([("listeners", bad)], "NAME://host:port");
     }
@@ -94,7 +97,7 @@ fn what_is_no_address_is_refused_with_what_would_be_right() {
 }
 
 #[test]
-fn what_cannot_be_advertised_is_refused() {
+fn wildcard_or_unbound_listener_cannot_be_advertised() {
     refused([("advertised.listeners", "PLAINTEXT://0.0.0.0:9092")], "clients can reach");
     refused([("advertised.listeners", "SSL://host:9092")], "names from listeners");
 }

@@ -5,11 +5,11 @@ use std::path::Path;
 
 use crate::config::{ConfigError, Inputs, Loaded, load};
 
-fn read(path: &Path) -> Result<Vec<u8>, String> {
+fn read(path: &Path) -> std::io::Result<Vec<u8>> {
     match path.to_str() {
         Some("/secrets/all") => Ok(b"dir=from the file\r\nindirect=${env:HOME}\n\xFC=x".to_vec()),
         Some("/secrets/one") => Ok(b"inside\n".to_vec()),
-        _ => Err("no such file".to_owned()),
+        _ => Err(std::io::Error::other("no such file")),
     }
 }
 
@@ -24,7 +24,8 @@ fn loaded(rack: &str, more: &str) -> Result<Loaded, ConfigError> {
          config.providers.dir.class={PACKAGE}DirectoryConfigProvider\n\
          log.dirs=/d\nlisteners=PLAINTEXT://:1\n{more}\nbroker.rack={rack}\n"
     );
-    let environment = [("HOME", "/root"), ("EMPTY", "")].map(|(a, b)| (a.to_owned(), b.to_owned()));
+    let environment =
+        [("HOME", "/root"), ("EMPTY", "")].map(|(name, value)| (name.to_owned(), value.to_owned()));
     load(&Inputs {
         file: Some(&file),
         environment: &environment,
@@ -34,7 +35,7 @@ fn loaded(rack: &str, more: &str) -> Result<Loaded, ConfigError> {
 }
 
 #[test]
-fn a_reference_becomes_what_its_provider_knows() {
+fn references_resolve_to_their_providers_values() {
     for (rack, value) in [
         ("/tmp/${env:HOME}", "/tmp//root"),
         ("${env:HOME}${env:HOME}", "/root/root"),
@@ -48,13 +49,13 @@ fn a_reference_becomes_what_its_provider_knows() {
     ] {
         let loaded = loaded(rack, "").unwrap();
         assert_eq!(loaded.config.rack.as_deref(), Some(value), "{rack}");
-        let is_left = rack.contains("vault");
-        assert_eq!(loaded.warnings.len(), usize::from(is_left), "{:?}", loaded.warnings);
+        let is_unresolved = rack.contains("vault");
+        assert_eq!(loaded.warnings.len(), usize::from(is_unresolved), "{:?}", loaded.warnings);
     }
 }
 
 #[test]
-fn what_cannot_be_looked_up_stops_the_start_and_is_named() {
+fn unresolvable_reference_is_rejected_with_the_reason() {
     const ENV: &str = "config.providers.env.param.allowlist.pattern";
     const FILE: &str = "config.providers.file.param.allowed.paths";
     for (rack, more, part) in [
@@ -75,6 +76,7 @@ fn what_cannot_be_looked_up_stops_the_start_and_is_named() {
         let message = loaded(rack, more).unwrap_err().to_string();
         assert!(message.contains(part), "{rack} {more}: {message}");
     }
+
     let allowed = format!("{FILE}=/etc, /secrets/\n{ENV}=HO.*");
     assert!(loaded("${file:/etc/../secrets/all:dir}${env:HOME}", &allowed).is_ok());
 }

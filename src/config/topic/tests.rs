@@ -44,13 +44,13 @@ fn the_finer_unit_wins_within_a_layer_and_the_stronger_layer_over_units() {
 }
 
 #[test]
-fn the_schedulers_interval_stands_in_for_an_unset_flush_interval() {
+fn unset_flush_interval_defaults_to_the_schedulers() {
     assert_eq!(resolve([("log.flush.scheduler.interval.ms", "9")], &[]).flush_ms, 9);
     assert_eq!(resolve([("log.roll.jitter.hours", "1")], &[]).segment_jitter_ms, 3_600_000);
 }
 
 #[test]
-fn a_stored_value_that_breaks_its_rule_is_passed_over() {
+fn invalid_stored_value_is_skipped() {
     let config = resolve([("log.segment.bytes", "2097152")], &[("segment.bytes", "10")]);
     assert_eq!(config.segment_bytes, 2_097_152);
 }

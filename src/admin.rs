@@ -23,6 +23,7 @@ mod metrics;
 mod overload;
 mod page;
 mod peers;
+mod percentiles;
 mod process;
 mod quotas;
 mod resources;
@@ -61,6 +62,8 @@ pub struct MetricSources {
     pub peers: Arc<peers::Peers>,
     /// The state of the cluster that the admin page shows.
     pub console: Arc<console::Console>,
+    /// The windows over which latency percentiles are computed.
+    pub percentiles: Arc<percentiles::Percentiles>,
 }
 
 impl MetricSources {

@@ -7,6 +7,7 @@ pub mod backpressure;
 pub mod cluster;
 pub mod counters;
 pub mod group_lag;
+pub mod latency;
 pub mod published;
 pub mod quota_use;
 pub mod report;

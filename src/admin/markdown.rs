@@ -10,6 +10,7 @@ use super::metrics::{
     process_families, stage_family,
 };
 use super::overload::overload_families;
+use super::percentiles::percentile_family;
 use super::quotas::quota_families;
 use super::resources::resource_families;
 
@@ -90,6 +91,13 @@ fn metrics_md() -> String {
          iteration counts as zero.\nA slow `queue` means that the connection was busy. A slow \
          `append` without a slow `sync`\npoints to the disk or the CPU. A slow `send` means that the \
          client does not read its responses.\n",
+    );
+
+    let Family { name, kind, help } = percentile_family();
+    let _ = writeln!(out, "\n`{name}` ({kind}, labels `stage` and `percentile`): {help}");
+    out.push_str(
+        "They are rounded up by at most 1 µs or 3.2%, and cover \
+         [a recent window](MONITORING.md#request-latency).\n",
     );
 
     out.push_str(

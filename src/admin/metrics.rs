@@ -6,7 +6,8 @@ use millrace_uring::CounterValues;
 
 use super::MetricSources;
 use super::process::ProcessUsage;
-use crate::metrics::counters::{Counters, Kind, LATENCY_BUCKETS, Latency, STAGES, UNBOUNDED};
+use crate::metrics::counters::{Counters, Kind, STAGES, UNBOUNDED};
+use crate::metrics::latency::{LATENCY_BUCKETS, Latency};
 use crate::shard::api::table::HANDLED;
 
 /// The name, type and description of a metric.
@@ -131,6 +132,7 @@ pub(super) fn text(sources: &MetricSources, query: &str) -> String {
     write_broker_metrics(&mut out, &shards, omits_deprecated);
     write_api_latencies(&mut out, &shards);
     write_stage_latencies(&mut out, &shards);
+    sources.percentiles.write(&mut out, &shards, millrace_uring::sys::mono());
     super::overload::write(&mut out, sources);
     super::resources::write(&mut out, sources);
     super::groups::write(&mut out, &super::lag::of_own_groups(sources));
@@ -237,16 +239,16 @@ fn write_stage_latencies(out: &mut String, shards: &[&Counters]) {
 }
 
 /// Appends one histogram, summed over the shards.
-fn write_histogram<'a>(
+fn write_histogram<'a, const PRECISION_BITS: u32, const BUCKETS: usize>(
     out: &mut String,
     name: &str,
     label: &str,
-    latencies: impl Iterator<Item = &'a Latency>,
+    latencies: impl Iterator<Item = &'a Latency<PRECISION_BITS, BUCKETS>>,
 ) {
     let mut counts = [0_u64; LATENCY_BUCKETS];
     let mut sum_ns = 0_u64;
     for latency in latencies {
-        for (count, shard_count) in counts.iter_mut().zip(latency.counts()) {
+        for (count, shard_count) in counts.iter_mut().zip(latency.counts_by_power_of_two()) {
             *count += shard_count;
         }
         sum_ns = sum_ns.wrapping_add(latency.sum_ns());

@@ -10,6 +10,7 @@ use millrace_net::ApiKey;
 use crate::metrics::backpressure::Resource;
 use crate::metrics::cluster::ClusterView;
 use crate::metrics::group_lag::GroupLags;
+use crate::metrics::latency::{ApiLatency, StageLatency};
 use crate::metrics::published::Published;
 use crate::metrics::quota_use::QuotaUse;
 use crate::metrics::slowest::Slowest;
@@ -38,38 +39,6 @@ impl Counter {
     /// Returns the current value.
     pub fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
-    }
-}
-
-/// The number of buckets of a [`Latency`]: powers of two from 1 µs to about 67 s, and one for
-/// longer durations.
-pub const LATENCY_BUCKETS: usize = 28;
-
-/// A histogram of durations, one bucket per power of two of microseconds.
-#[derive(Debug, Default)]
-pub struct Latency {
-    buckets: [Counter; LATENCY_BUCKETS],
-    sum_ns: Counter,
-}
-
-impl Latency {
-    /// Records one duration.
-    pub fn observe(&self, ns: u64) {
-        let us = ns.div_ceil(1000).max(1);
-        let bucket = (64 - (us - 1).leading_zeros()) as usize;
-        self.buckets[bucket.min(LATENCY_BUCKETS - 1)].add(1);
-        self.sum_ns.add(ns);
-    }
-
-    /// Returns the count of each bucket. Bucket `i` counts the durations up to `2^i` µs that no
-    /// lower bucket counts.
-    pub fn counts(&self) -> [u64; LATENCY_BUCKETS] {
-        std::array::from_fn(|index| self.buckets[index].get())
-    }
-
-    /// Returns the sum of all durations.
-    pub fn sum_ns(&self) -> u64 {
-        self.sum_ns.get()
     }
 }
 
@@ -140,8 +109,8 @@ macro_rules! counters {
         #[derive(Debug)]
         pub struct Counters {
             $($(#[doc = $help])+ pub $name: Counter,)*
-            apis: [Latency; API_KEYS],
-            stages: [Latency; STAGES.len()],
+            apis: [ApiLatency; API_KEYS],
+            stages: [StageLatency; STAGES.len()],
             /// How often each [`Resource`] has slowed a client down.
             pub backpressure: [Counter; Resource::ALL.len()],
             /// The slowest recent requests.
@@ -164,8 +133,8 @@ macro_rules! counters {
             fn default() -> Self {
                 Self {
                     $($name: Counter::default(),)*
-                    apis: std::array::from_fn(|_| Latency::default()),
-                    stages: std::array::from_fn(|_| Latency::default()),
+                    apis: std::array::from_fn(|_| ApiLatency::default()),
+                    stages: std::array::from_fn(|_| StageLatency::default()),
                     backpressure: Default::default(),
                     slowest: Slowest::default(),
                     group_lags: Published::default(),
@@ -475,34 +444,15 @@ counters! {
 
 impl Counters {
     /// Returns the latency histogram of a stage.
-    pub const fn stage(&self, stage: Stage) -> &Latency {
+    pub const fn stage(&self, stage: Stage) -> &StageLatency {
         &self.stages[stage as usize]
     }
 
     /// Returns the latency histogram of an API, measured from the start of processing until the
     /// response is ready. A Fetch includes its wait for records.
-    pub fn api(&self, key: ApiKey) -> &Latency {
+    pub fn api(&self, key: ApiKey) -> &ApiLatency {
         // All keys of the protocol are within the bounds.
         debug_assert!((key.code() as usize) < API_KEYS);
         &self.apis[usize::try_from(key.code()).unwrap_or(0).min(API_KEYS - 1)]
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_duration_falls_into_the_smallest_power_of_two_that_holds_it() {
-        let latency = Latency::default();
-        for ns in [0, 1000, 1001, 2000, 2001, 4_000_000, u64::MAX / 2] {
-            latency.observe(ns);
-        }
-        let counts = latency.counts();
-        assert_eq!(counts[0], 2, "up to 1 µs");
-        assert_eq!(counts[1], 2, "up to 2 µs");
-        assert_eq!(counts[2], 1, "up to 4 µs");
-        assert_eq!(counts[12], 1, "up to 4096 µs");
-        assert_eq!(counts[LATENCY_BUCKETS - 1], 1, "beyond");
     }
 }

@@ -5,7 +5,8 @@ const STAGES = { queue: 'Queue', append: 'Append', sync: 'fsync', replicate: 'Re
 // Parses the Prometheus text format into a map from series (name and labels) to value.
 function parseMetrics(text) {
   const samples = text.split('\n').filter(line => line && line[0] !== '#');
-  return new Map(samples.map(line => [line.slice(0, line.lastIndexOf(' ')), Number(line.slice(line.lastIndexOf(' ')))]));
+  const parse = value => value === '+Inf' ? Infinity : Number(value);
+  return new Map(samples.map(line => [line.slice(0, line.lastIndexOf(' ')), parse(line.slice(line.lastIndexOf(' ') + 1))]));
 }
 
 function localView() {
@@ -14,17 +15,15 @@ function localView() {
   const metricRate = series => rate(sample => sample.metrics.get(series));
   const shardRate = (title, key, format) => column(title, row => format(rate(sample => sample.shards[row.shard]?.[key])));
   const micros = (title, key) => field(title, key, us => duration(us / 1e6));
-  // The upper bound of the bucket that holds a quantile of the latest observations.
-  const quantile = share => stage => {
-    const prefix = `millrace_stage_seconds_bucket{stage="${stage}",le="`, total = metricRate(prefix + '+Inf"}');
-    const bucket = total && [...now.metrics.keys()].find(it => it.startsWith(prefix) && metricRate(it) >= total * share);
-    return !bucket ? UNKNOWN : bucket.includes('Inf') ? '> 1 min' : duration(parseFloat(bucket.slice(prefix.length)));
-  };
+  const percentile = rank => column('p' + rank, stage => {
+    const seconds = now.metrics.get(`millrace_stage_percentile_seconds{stage="${stage}",percentile="${rank}"}`);
+    return seconds === Infinity ? '> 1 min' : duration(seconds);
+  });
   const sampled = group('two',
     card('Latency by request stage', () => table([
       textColumn('Stage', stage => STAGES[stage]),
       column('Count/s', stage => number(metricRate(`millrace_stage_seconds_count{stage="${stage}"}`))),
-      column('p50', quantile(0.5)), column('p99', quantile(0.99)),
+      percentile(50), percentile(99),
     ], Object.keys(STAGES))),
     card('Disk and page cache', () => table([textColumn('Figure', row => row[0]), column('Value', row => row[1])], [
       ...now.storage.log_dirs.map(dir => [styled('name', 'Free in ' + dir.path), space(dir)]),

@@ -71,12 +71,18 @@ struct Prune {
     due: Mono,
 }
 
+/// A request that waits for its response.
+#[derive(Clone, Copy, Debug)]
+struct Requester {
+    ticket: Ticket,
+    deadline: Mono,
+}
+
 #[derive(Debug, Default)]
 struct Job {
     /// `None` stands for a snapshot that pruning needs.
     operation: Option<StateOperation>,
-    /// The request that waits for the job, and when it times out.
-    requester: Option<(Ticket, Mono)>,
+    requester: Option<Requester>,
     losses: Losses,
 }
 
@@ -144,15 +150,20 @@ impl ShareCoordinator {
     fn apply(&mut self, key: ShareKey, record: &Record) {
         self.unpruned += 1;
         match record {
-            Record::Snapshot(it) => drop(self.stored.insert(key, Stored::from_snapshot(it))),
-            Record::Update(it) => self.stored.entry(key).or_default().update(it),
-            Record::Tombstone => drop(self.stored.remove(&key)),
+            Record::Snapshot(snapshot) => {
+                self.stored.insert(key, Stored::from_snapshot(snapshot));
+            }
+            Record::Update(update) => self.stored.entry(key).or_default().update(update),
+            Record::Tombstone => {
+                self.stored.remove(&key);
+            }
         }
     }
 
     /// Starts serving after the log was replayed up to `end_offset`.
     pub fn on_loaded(&mut self, now: Now, end_offset: i64) {
-        (self.is_loaded, self.end_offset) = (true, end_offset);
+        self.is_loaded = true;
+        self.end_offset = end_offset;
         self.prune_at = Some(now.mono.plus_ms(self.config.prune_interval_ms));
     }
 
@@ -189,33 +200,39 @@ impl ShareCoordinator {
             })
         } else if operation == StateOperation::ReadSummary {
             let stored = self.stored.get(&key);
-            let limited = stored.and_then(|it| it.after_losses(&losses, now.wall));
-            Ok(limited.as_ref().or(stored).map(|it| it.state.summary()).unwrap_or_default())
+            let limited = stored.and_then(|stored| stored.after_losses(&losses, now.wall));
+            Ok(limited.as_ref().or(stored).map(|stored| stored.state.summary()).unwrap_or_default())
         } else {
-            let until = now.mono.plus_ms(self.config.write_timeout_ms);
-            self.timeout_at.get_or_insert(until);
-            return self.run(
-                now,
-                &key,
-                Job { operation: Some(operation), requester: Some((ticket, until)), losses },
-            );
+            let deadline = now.mono.plus_ms(self.config.write_timeout_ms);
+            self.timeout_at.get_or_insert(deadline);
+            let requester = Some(Requester { ticket, deadline });
+            return self.run(now, &key, Job { operation: Some(operation), requester, losses });
         };
+
         self.effects.push_back(Effect::Reply(ticket, result));
     }
 
-    fn run(&mut self, now: Now, of: &ShareKey, job: Job) {
-        if let Some(busy) = self.busy.get_mut(of) {
+    /// Starts a job, or queues it if its share partition has an append in flight.
+    fn run(&mut self, now: Now, share: &ShareKey, job: Job) {
+        if let Some(busy) = self.busy.get_mut(share) {
             return busy.queued.push_back(job);
         }
-        match self.decide(now, self.stored.get(of), &job) {
+
+        match self.decide(now, self.stored.get(share), &job) {
             Ok(Some(record)) => {
-                let (key, value) = record.encode(of);
+                let (key, value) = record.encode(share);
                 let needs_sync =
                     matches!(job.operation, None | Some(StateOperation::Initialize { .. }));
-                self.effects.push_back(Effect::Append { of: of.clone(), key, value, needs_sync });
-                self.busy.insert(of.clone(), Busy { record, job, queued: VecDeque::new() });
+                self.effects.push_back(Effect::Append {
+                    of: share.clone(),
+                    key,
+                    value,
+                    needs_sync,
+                });
+                self.busy.insert(share.clone(), Busy { record, job, queued: VecDeque::new() });
             }
-            result => self.finish(of, &job, result.map(drop)),
+            Ok(None) => self.finish(share, &job, Ok(())),
+            Err(error) => self.finish(share, &job, Err(error)),
         }
     }
 
@@ -227,14 +244,16 @@ impl ShareCoordinator {
         job: &Job,
     ) -> Result<Option<Record>, ShareError> {
         let record = match job.operation.as_ref() {
-            None => return Ok(stored.map(|it| it.next_snapshot(now.wall))),
+            None => return Ok(stored.map(|stored| stored.next_snapshot(now.wall))),
             Some(StateOperation::ReadSummary) => return Ok(None),
             Some(StateOperation::Delete) => return Ok(stored.map(|_| Record::Tombstone)),
+            // After a loss, the group may have forgotten a state that still exists here.
             Some(StateOperation::Initialize { start_offset: -1, .. })
                 if self.is_after_loss && stored.is_some() =>
             {
                 return Ok(None);
             }
+            // After a loss, the group may list a state that is missing here.
             Some(&StateOperation::Read { leader_epoch })
                 if self.is_after_loss && stored.is_none() =>
             {
@@ -249,8 +268,9 @@ impl ShareCoordinator {
                 Stored { state, snapshot_epoch: -1, created, updates: 0 }.next_snapshot(now.wall)
             }
             Some(&StateOperation::Initialize { state_epoch, start_offset }) => {
-                let current = stored.map_or(state_epoch, |it| it.state.state_epoch);
+                let current = stored.map_or(state_epoch, |stored| stored.state.state_epoch);
                 check_epoch(state_epoch, current, ErrorCode::FencedStateEpoch)?;
+
                 let delivery_complete_count = if start_offset == -1 { -1 } else { 0 };
                 let state = ShareState {
                     state_epoch,
@@ -258,7 +278,7 @@ impl ShareCoordinator {
                     delivery_complete_count,
                     ..ShareState::default()
                 };
-                let snapshot_epoch = stored.map_or(-1, |it| it.snapshot_epoch);
+                let snapshot_epoch = stored.map_or(-1, |stored| stored.snapshot_epoch);
                 let created = WallMs(job.losses.stamp(now.wall.0));
                 Stored { state, snapshot_epoch, created, updates: 0 }.next_snapshot(now.wall)
             }
@@ -267,6 +287,7 @@ impl ShareCoordinator {
             Some(&StateOperation::Read { leader_epoch }) => {
                 let stored = stored.ok_or(UNINITIALIZED)?;
                 check_epoch(leader_epoch, stored.state.leader_epoch, ErrorCode::FencedLeaderEpoch)?;
+
                 match stored.after_losses(&job.losses, now.wall) {
                     Some(mut limited) => {
                         limited.state.leader_epoch = leader_epoch.max(stored.state.leader_epoch);
@@ -276,13 +297,15 @@ impl ShareCoordinator {
                 }
             }
             Some(StateOperation::Write(change)) => {
-                let stored @ Stored { state, .. } = stored.ok_or(UNINITIALIZED)?;
+                let stored = stored.ok_or(UNINITIALIZED)?;
+                let state = &stored.state;
                 check_epoch(change.leader_epoch, state.leader_epoch, ErrorCode::FencedLeaderEpoch)?;
                 check_epoch(change.state_epoch, state.state_epoch, ErrorCode::FencedStateEpoch)?;
                 if job.losses.limit(stored.created.0).is_some() {
                     // The leader has read the state before the loss was known, and must read again.
                     return Err(ErrorCode::FencedStateEpoch.into());
                 }
+
                 self.record_of(now, stored, state.leader_epoch, change)
             }
         };
@@ -297,88 +320,100 @@ impl ShareCoordinator {
         leader_epoch: i32,
         change: &ShareState,
     ) -> Record {
-        let (old, new) = (stored.state.delivery_complete_count, change.delivery_complete_count);
+        let old_count = stored.state.delivery_complete_count;
+        let new_count = change.delivery_complete_count;
         let update = ShareUpdateValue {
             snapshot_epoch: stored.snapshot_epoch,
             leader_epoch,
             // Writes may arrive out of order, and an earlier one must not undo a later one.
             start_offset: change.start_offset.max(stored.state.start_offset),
             delivery_complete_count: match change.start_offset.cmp(&stored.state.start_offset) {
-                Ordering::Less => old,
-                Ordering::Equal => old.max(new),
-                Ordering::Greater => new,
+                Ordering::Less => old_count,
+                Ordering::Equal => old_count.max(new_count),
+                Ordering::Greater => new_count,
             },
             state_batches: convert(&change.batches),
         };
+
         if stored.updates < self.config.updates_per_snapshot {
             return Record::Update(update);
         }
+
         let mut next = stored.clone();
         next.update(&update);
         next.next_snapshot(now.wall)
     }
 
     /// Takes the offset at which an [`Effect::Append`] was committed, or its error.
-    pub fn on_appended(&mut self, now: Now, of: &ShareKey, result: Result<i64, ErrorCode>) {
-        let Some(Busy { record, job, mut queued }) = self.busy.remove(of) else { return };
+    pub fn on_appended(&mut self, now: Now, share: &ShareKey, result: Result<i64, ErrorCode>) {
+        // Only the result of an append in flight has an effect.
+        let Some(Busy { record, job, mut queued }) = self.busy.remove(share) else { return };
+
         if let Ok(offset) = result {
             self.end_offset = self.end_offset.max(offset + 1);
-            self.apply(of.clone(), &record);
+            self.apply(share.clone(), &record);
         }
-        let result = result.map(drop).map_err(|error| {
-            let has_moved =
-                matches!(error, ErrorCode::NotLeaderOrFollower | ErrorCode::KafkaStorageError);
-            let code = if has_moved {
-                ErrorCode::NotCoordinator
-            } else {
-                ErrorCode::CoordinatorNotAvailable
-            };
-            ShareError::new(code, error.name())
-        });
-        self.finish(of, &job, result);
+        self.finish(share, &job, result.map(drop).map_err(append_error));
+
+        // The queued jobs run until one of them appends, and the rest then wait for that one.
         while let Some(job) = queued.pop_front() {
-            self.run(now, of, job);
-            if let Some(busy) = self.busy.get_mut(of) {
-                busy.queued = std::mem::take(&mut queued);
+            self.run(now, share, job);
+            if let Some(busy) = self.busy.get_mut(share) {
+                busy.queued = queued;
+                break;
             }
         }
+
         if self.unpruned > UNPRUNED_RECORDS_MAX + 10 * self.stored.len() {
             self.begin_pruning(now);
         }
     }
 
-    fn finish(&mut self, of: &ShareKey, job: &Job, result: Result<(), ShareError>) {
+    /// Responds to a job's request, or counts its snapshot towards the round of pruning.
+    fn finish(&mut self, share: &ShareKey, job: &Job, result: Result<(), ShareError>) {
         if job.operation.is_none() {
-            if self.prune_to.take_if(|_| result.is_err()).is_some() {
-                // The next round must not take the log for pruned.
+            if result.is_err() && self.prune_to.is_some() {
+                // This round is abandoned, and the next one must not consider the log pruned.
+                self.prune_to = None;
                 self.unpruned += self.stored.len() + 1;
             }
             self.snapshots_left -= 1;
             self.maybe_prune();
-        } else if let Some((ticket, _)) = job.requester {
+        } else if let Some(requester) = job.requester {
             let is_read = matches!(job.operation, Some(StateOperation::Read { .. }));
-            let state = is_read.then(|| self.stored.get(of)).flatten().map(|it| it.state.clone());
-            self.effects
-                .push_back(Effect::Reply(ticket, result.map(|()| state.unwrap_or_default())));
+            let state = if is_read && let Some(stored) = self.stored.get(share) {
+                stored.state.clone()
+            } else {
+                ShareState::default()
+            };
+            self.effects.push_back(Effect::Reply(requester.ticket, result.map(|()| state)));
         }
     }
 
+    /// Writes a snapshot of every share partition, unless a round is running or would gain nothing.
     fn begin_pruning(&mut self, now: Now) {
         if self.snapshots_left > 0 || self.unpruned <= self.stored.len() {
             return;
         }
-        (self.unpruned, self.snapshots_left) = (0, self.stored.len());
+
+        self.unpruned = 0;
+        self.snapshots_left = self.stored.len();
         let due = now.mono.plus_ms(self.config.history_ms);
         self.prune_to = Some(Prune { offset: self.end_offset, due });
+
         for key in self.stored.keys().cloned().collect::<Vec<_>>() {
             self.run(now, &key, Job::default());
         }
         self.maybe_prune();
     }
 
+    /// Schedules the deletion once a round's snapshots are written. The oldest deletion runs at
+    /// once if no history is kept or too many are scheduled.
     fn maybe_prune(&mut self) {
-        if self.snapshots_left == 0 {
-            self.delayed.extend(self.prune_to.take());
+        if self.snapshots_left == 0
+            && let Some(prune) = self.prune_to.take()
+        {
+            self.delayed.push_back(prune);
         }
         if self.config.history_ms == 0 || self.delayed.len() > DELAYED_PRUNES_MAX {
             self.prune_oldest();
@@ -386,12 +421,18 @@ impl ShareCoordinator {
     }
 
     fn prune_oldest(&mut self) {
-        self.effects.extend(self.delayed.pop_front().map(|prune| Effect::Prune(prune.offset)));
+        if let Some(prune) = self.delayed.pop_front() {
+            self.effects.push_back(Effect::Prune(prune.offset));
+        }
     }
 
     /// Deletes the state of the topics that `is_deleted` selects.
     pub fn delete_topics(&mut self, now: Now, is_deleted: impl Fn(Uuid) -> bool) {
-        let keys = self.stored.keys().filter(|key| self.is_loaded && is_deleted(key.topic));
+        if !self.is_loaded {
+            return;
+        }
+
+        let keys = self.stored.keys().filter(|key| is_deleted(key.topic));
         for key in keys.cloned().collect::<Vec<_>>() {
             self.run(now, &key, Job { operation: Some(StateOperation::Delete), ..Job::default() });
         }
@@ -402,12 +443,15 @@ impl ShareCoordinator {
         earliest([self.prune_at, self.timeout_at, self.delayed.front().map(|prune| prune.due)])
     }
 
-    /// Times out requests and starts pruning, which also drops the topics that `is_deleted` selects.
+    /// Times out requests and starts pruning, which also drops the topics that `is_deleted`
+    /// selects.
     pub fn on_timer(&mut self, now: Now, is_deleted: impl Fn(Uuid) -> bool) {
         self.fail_requests(now.mono, ErrorCode::CoordinatorNotAvailable);
+
         while self.delayed.front().is_some_and(|prune| prune.due <= now.mono) {
             self.prune_oldest();
         }
+
         if self.prune_at.is_some_and(|at| at <= now.mono) {
             self.prune_at = Some(now.mono.plus_ms(self.config.prune_interval_ms));
             self.delete_topics(now, is_deleted);
@@ -423,15 +467,23 @@ impl ShareCoordinator {
     /// Fails the requests that time out by `due`. An append in flight may still be committed.
     fn fail_requests(&mut self, due: Mono, error: ErrorCode) {
         self.timeout_at = None;
-        let mut keep = |job: &mut Job| {
-            let late = job.requester.take_if(|(_, until)| *until <= due);
-            self.effects.extend(late.map(|(ticket, _)| Effect::Reply(ticket, Err(error.into()))));
-            self.timeout_at = earliest([self.timeout_at, job.requester.map(|(_, until)| until)]);
-            late.is_none()
+
+        // This fails a job's request if it is due, and returns whether it did.
+        let mut fail_if_due = |job: &mut Job| {
+            let Some(Requester { ticket, deadline }) = job.requester else { return false };
+            if deadline > due {
+                self.timeout_at = earliest([self.timeout_at, Some(deadline)]);
+                return false;
+            }
+
+            job.requester = None;
+            self.effects.push_back(Effect::Reply(ticket, Err(error.into())));
+            true
         };
+
         for busy in self.busy.values_mut() {
-            keep(&mut busy.job);
-            busy.queued.retain_mut(&mut keep);
+            fail_if_due(&mut busy.job);
+            busy.queued.retain_mut(|job| !fail_if_due(job));
         }
     }
 
@@ -439,6 +491,25 @@ impl ShareCoordinator {
     pub fn next_effect(&mut self) -> Option<Effect> {
         self.effects.pop_front()
     }
+
+    /// Checks the coordinator's invariants in debug builds. It visits every job.
+    pub fn check_invariants(&self) {
+        let jobs = || self.busy.values().flat_map(|busy| busy.queued.iter().chain([&busy.job]));
+
+        debug_assert_eq!(jobs().filter(|job| job.operation.is_none()).count(), self.snapshots_left);
+        debug_assert!(self.prune_to.is_none() || self.snapshots_left > 0, "pruning is stalled");
+        for requester in jobs().filter_map(|job| job.requester) {
+            debug_assert!(self.timeout_at.is_some_and(|at| at <= requester.deadline));
+        }
+    }
+}
+
+/// Maps a log error to the error that a request gets.
+fn append_error(error: ErrorCode) -> ShareError {
+    let has_moved = matches!(error, ErrorCode::NotLeaderOrFollower | ErrorCode::KafkaStorageError);
+    let code =
+        if has_moved { ErrorCode::NotCoordinator } else { ErrorCode::CoordinatorNotAvailable };
+    ShareError::new(code, error.name())
 }
 
 /// An epoch of -1 is not checked.

@@ -39,20 +39,25 @@ impl Record {
             }
             _ => return Ok(None),
         };
+
         let ShareStateKey { group_id, topic_id, partition } = ShareStateKey::decode(&mut key, 0)?;
         Ok(Some((ShareKey { group: group_id.into(), topic: topic_id, partition }, record)))
     }
 
     /// Returns the record's key and value.
-    pub(crate) fn encode(&self, of: &ShareKey) -> (Vec<u8>, Option<Vec<u8>>) {
-        let [mut key, mut value] = [(); 2].map(|()| Writer::over(Vec::with_capacity(96)));
+    pub(crate) fn encode(&self, share: &ShareKey) -> (Vec<u8>, Option<Vec<u8>>) {
+        let mut key = Writer::over(Vec::with_capacity(96));
+        let mut value = Writer::over(Vec::with_capacity(96));
+
         key.i16(if matches!(self, Self::Update(_)) { UPDATE } else { SNAPSHOT });
-        let group_id = of.group.to_string();
-        ShareStateKey { group_id, topic_id: of.topic, partition: of.partition }.encode(&mut key, 0);
+        let group_id = share.group.to_string();
+        ShareStateKey { group_id, topic_id: share.topic, partition: share.partition }
+            .encode(&mut key, 0);
+
         value.i16(0);
         match self {
-            Self::Snapshot(it) => it.encode(&mut value, 0),
-            Self::Update(it) => it.encode(&mut value, 0),
+            Self::Snapshot(snapshot) => snapshot.encode(&mut value, 0),
+            Self::Update(update) => update.encode(&mut value, 0),
             Self::Tombstone => return (key.into_vec(), None),
         }
         (key.into_vec(), Some(value.into_vec()))
@@ -70,32 +75,34 @@ pub(crate) struct Stored {
 }
 
 impl Stored {
-    pub(crate) fn from_snapshot(it: &ShareSnapshotValue) -> Self {
+    pub(crate) fn from_snapshot(snapshot: &ShareSnapshotValue) -> Self {
         let mut state = ShareState {
-            state_epoch: it.state_epoch,
-            leader_epoch: it.leader_epoch,
-            start_offset: it.start_offset,
-            delivery_complete_count: it.delivery_complete_count,
+            state_epoch: snapshot.state_epoch,
+            leader_epoch: snapshot.leader_epoch,
+            start_offset: snapshot.start_offset,
+            delivery_complete_count: snapshot.delivery_complete_count,
             batches: Vec::new(),
         };
-        state.merge(&convert(&it.state_batches));
+        state.merge(&convert(&snapshot.state_batches));
+
         Self {
             state,
-            snapshot_epoch: it.snapshot_epoch,
-            created: WallMs(it.create_timestamp),
+            snapshot_epoch: snapshot.snapshot_epoch,
+            created: WallMs(snapshot.create_timestamp),
             updates: 0,
         }
     }
 
-    pub(crate) fn update(&mut self, it: &ShareUpdateValue) {
-        if it.start_offset != -1 {
-            self.state.start_offset = it.start_offset;
+    pub(crate) fn update(&mut self, update: &ShareUpdateValue) {
+        if update.start_offset != -1 {
+            self.state.start_offset = update.start_offset;
         }
-        if it.leader_epoch != -1 {
-            self.state.leader_epoch = it.leader_epoch;
+        if update.leader_epoch != -1 {
+            self.state.leader_epoch = update.leader_epoch;
         }
-        self.state.delivery_complete_count = it.delivery_complete_count;
-        self.state.merge(&convert(&it.state_batches));
+
+        self.state.delivery_complete_count = update.delivery_complete_count;
+        self.state.merge(&convert(&update.state_batches));
         self.updates += 1;
     }
 

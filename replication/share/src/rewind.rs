@@ -68,8 +68,10 @@ impl Rewind {
             let from = latest.state.start_offset;
             let start =
                 if kept.state.start_offset < 0 { log.start } else { kept.state.start_offset };
+
             let before = std::mem::replace(&mut latest.state.batches, kept.state.batches);
             latest.state.start_offset = start.min(from);
+            // `truncate` lowers the count to that of the remaining batches.
             latest.state.delivery_complete_count = i32::MAX;
             latest.state.truncate(log.end);
 

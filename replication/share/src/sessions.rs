@@ -82,7 +82,9 @@ impl Sessions {
 
     /// Returns a member's session if it is still open.
     pub fn of(&mut self, member: &Member) -> Option<&mut Session> {
-        self.find(&member.group, &member.id, member.address).filter(|_| !member.is_closed())
+        let session = self.find(&member.group, &member.id, member.address)?;
+        // A session that has replaced this member's is stored under the same ids.
+        if member.is_closed() { None } else { Some(session) }
     }
 
     /// Opens a session unless there are `count_max` others. It replaces the member's previous one,
@@ -95,16 +97,21 @@ impl Sessions {
         connection: ConnectionId,
         count_max: usize,
     ) -> Result<&mut Session, ErrorCode> {
-        if let Some(previous) = self.find(group, id, address).map(|it| Arc::clone(&it.member)) {
+        if let Some(previous) =
+            self.find(group, id, address).map(|session| Arc::clone(&session.member))
+        {
             self.close(&previous);
         } else if self.count() >= count_max {
             return Err(ErrorCode::ShareSessionLimitReached);
         }
+
         self.opened += 1;
-        let (origin, is_closed) = ((connection, self.opened), AtomicBool::new(false));
+        let origin = (connection, self.opened);
+        let is_closed = AtomicBool::new(false);
         let member =
             Arc::new(Member { group: group.into(), id: id.into(), address, origin, is_closed });
         self.by_origin.insert(origin, Arc::clone(&member));
+
         let members =
             self.groups.entry(Arc::clone(&member.group)).or_default().entry(address).or_default();
         let entry = members.entry(Arc::clone(&member.id));
@@ -132,6 +139,7 @@ impl Sessions {
     pub fn close(&mut self, member: &Member) -> Option<ClosedSession> {
         self.by_origin.remove(&member.origin)?;
         member.is_closed.store(true, Ordering::Release);
+
         let addresses = self.groups.get_mut(&member.group)?;
         let session = addresses.get_mut(&member.address)?.remove(&member.id);
         if addresses.values().all(Members::is_empty) {

@@ -22,7 +22,8 @@ impl ShareKey {
     /// Parses a key of FindCoordinator. The group's id may contain colons.
     pub fn parse(text: &str) -> Option<Self> {
         let mut parts = text.rsplitn(3, ':');
-        let (partition, topic) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
+        let partition = parts.next()?.parse().ok()?;
+        let topic = parts.next()?.parse().ok()?;
         let group = parts.next().filter(|group| !group.trim().is_empty())?;
         Some(Self { group: group.into(), topic, partition })
     }
@@ -52,6 +53,13 @@ pub enum DeliveryState {
 }
 
 impl DeliveryState {
+    const ALL: [Self; 5] =
+        [Self::Available, Self::Acquired, Self::Acknowledged, Self::Archiving, Self::Archived];
+
+    pub(crate) fn from_code(code: i8) -> Option<Self> {
+        Self::ALL.into_iter().find(|state| *state as i8 == code)
+    }
+
     pub(crate) const fn is_final(self) -> bool {
         matches!(self, Self::Acknowledged | Self::Archived)
     }
@@ -110,11 +118,12 @@ impl ShareState {
         Self { batches: Vec::new(), ..*self }
     }
 
-    /// Returns the start offset plus the number of finished offsets above it, if both are known. The
-    /// lag is the distance from there to the end of the log. Source: KIP-1226.
+    /// Returns the start offset plus the number of finished offsets above it, if both are known.
+    /// The lag is the distance from there to the end of the log. Source: KIP-1226.
     pub fn lag_offset(&self) -> Option<i64> {
-        let (start, count) = (self.start_offset, i64::from(self.delivery_complete_count));
-        (start >= 0 && count >= 0).then(|| start.saturating_add(count))
+        let start = self.start_offset;
+        let count = i64::from(self.delivery_complete_count);
+        if start >= 0 && count >= 0 { Some(start.saturating_add(count)) } else { None }
     }
 
     /// Makes the offsets from `end` on count as never delivered.
@@ -126,8 +135,9 @@ impl ShareState {
         }
 
         let final_states = [DeliveryState::Acknowledged as i8, DeliveryState::Archived as i8];
-        let finished = self.batches.iter().filter(|it| final_states.contains(&it.delivery_state));
-        let count: i64 = finished.map(|it| it.last_offset - it.first_offset + 1).sum();
+        let finished =
+            self.batches.iter().filter(|batch| final_states.contains(&batch.delivery_state));
+        let count: i64 = finished.map(|batch| batch.last_offset - batch.first_offset + 1).sum();
         if let Ok(count) = i32::try_from(count) {
             self.delivery_complete_count = self.delivery_complete_count.min(count);
         }
@@ -136,10 +146,11 @@ impl ShareState {
     /// Merges batches in any order. The result is sorted, disjoint and not below the start offset.
     pub fn merge(&mut self, batches: &[StateBatch]) {
         let start = self.start_offset.max(0);
-        self.batches.drain(..self.batches.partition_point(|it| it.last_offset < start));
+        self.batches.drain(..self.batches.partition_point(|batch| batch.last_offset < start));
         if let Some(first) = self.batches.first_mut() {
             first.first_offset = first.first_offset.max(start);
         }
+
         for batch in batches {
             let first_offset = batch.first_offset.max(start);
             let last_offset = batch.last_offset.min(i64::MAX - 1);
@@ -149,16 +160,23 @@ impl ShareState {
         }
     }
 
+    /// Inserts a batch. Where it overlaps others, the higher rank applies.
     fn insert(&mut self, new: StateBatch) {
         // Adjacent batches are replaced too, because they may have to be joined.
-        let from = self.batches.partition_point(|it| it.last_offset + 1 < new.first_offset);
-        let to = self.batches.partition_point(|it| it.first_offset <= new.last_offset + 1);
+        let from = self.batches.partition_point(|old| old.last_offset + 1 < new.first_offset);
+        let to = self.batches.partition_point(|old| old.first_offset <= new.last_offset + 1);
+
+        // `push` skips an empty range, and joins a range to the previous one if their ranks are
+        // equal.
         let mut merged: Vec<StateBatch> = Vec::new();
-        let mut push = |first_offset, last_offset, like: &StateBatch| match merged.last_mut() {
+        let mut push = |first_offset, last_offset, source: &StateBatch| match merged.last_mut() {
             _ if first_offset > last_offset => {}
-            Some(last) if last.rank() == like.rank() => last.last_offset = last_offset,
-            _ => merged.push(StateBatch { first_offset, last_offset, ..*like }),
+            Some(last) if last.rank() == source.rank() => last.last_offset = last_offset,
+            _ => merged.push(StateBatch { first_offset, last_offset, ..*source }),
         };
+
+        // Each old batch yields up to four ranges: its part below `new`, the part of `new` in the
+        // gap before it, their overlap, and its part above `new`.
         let mut next = new.first_offset;
         for old in &self.batches[from..to] {
             let winner = if old.rank() > new.rank() { old } else { &new };
@@ -169,6 +187,7 @@ impl ShareState {
             next = old.last_offset + 1;
         }
         push(next, new.last_offset, &new);
+
         self.batches.splice(from..to, merged);
     }
 }

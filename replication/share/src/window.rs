@@ -67,6 +67,14 @@ pub struct DeadLetter {
     pub is_rejected: bool,
 }
 
+/// A member's lock on the span that it has acquired.
+#[derive(Clone, Debug)]
+struct Lock {
+    owner: Arc<str>,
+    until: Mono,
+}
+
+/// Consecutive offsets with the same state.
 #[derive(Clone, Debug)]
 struct Span {
     offsets: Range<i64>,
@@ -74,14 +82,13 @@ struct Span {
     /// It is empty if no delivery of them is known.
     unit: Range<i64>,
     state: DeliveryState,
-    count: i16,
-    /// The member that has acquired the span, and when its lock times out.
-    lock: Option<(Arc<str>, Mono)>,
+    delivery_count: i16,
+    lock: Option<Lock>,
 }
 
 impl Span {
     const fn undelivered(offsets: Range<i64>) -> Self {
-        Self { offsets, unit: 0..0, state: DeliveryState::Available, count: 0, lock: None }
+        Self { offsets, unit: 0..0, state: DeliveryState::Available, delivery_count: 0, lock: None }
     }
 
     const fn width(&self) -> i64 {
@@ -132,25 +139,34 @@ impl Window {
             unstored: Vec::new(),
             is_changed: false,
         };
+
         for batch in sorted.batches {
-            let (offsets, count) =
-                (batch.first_offset..batch.last_offset + 1, batch.delivery_count);
+            let offsets = batch.first_offset..batch.last_offset + 1;
+            let delivery_count = batch.delivery_count;
             window.extend_to(offsets.start);
             let index = window.spans.len();
             window.spans.push_back(Span {
                 unit: offsets.clone(),
-                count,
+                delivery_count,
                 ..Span::undelivered(offsets)
             });
-            match batch.delivery_state {
-                2 => window.set(index, DeliveryState::Acknowledged),
-                3 => window.discard(index, count < config.delivery_limit),
-                4 => window.set(index, DeliveryState::Archived),
-                _ => {}
+
+            match DeliveryState::from_code(batch.delivery_state) {
+                Some(state @ (DeliveryState::Acknowledged | DeliveryState::Archived)) => {
+                    window.set(index, state);
+                }
+                Some(DeliveryState::Archiving) => {
+                    let is_rejected = delivery_count < config.delivery_limit;
+                    window.discard(index, is_rejected);
+                }
+                Some(DeliveryState::Available | DeliveryState::Acquired) | None => {}
             }
         }
+
         window.settle();
-        (window.unstored, window.is_changed) = (Vec::new(), false);
+        // These states came from the stored state, so they need no write.
+        window.unstored = Vec::new();
+        window.is_changed = false;
         window
     }
 
@@ -170,7 +186,7 @@ impl Window {
 
     /// The offset that is delivered next, or `None` if the window is full and has none available.
     pub fn next_offset(&self) -> Option<i64> {
-        (self.next < self.end() || self.room() > 0).then_some(self.next)
+        if self.next < self.end() || self.room() > 0 { Some(self.next) } else { None }
     }
 
     /// The time at which [`Self::expire`] must be called.
@@ -187,10 +203,12 @@ impl Window {
     pub fn take_change(&mut self) -> ShareState {
         let mut change = ShareState {
             start_offset: self.start,
+            // A gap that compaction has left can exceed the range of the field.
             delivery_complete_count: i32::try_from(self.complete).unwrap_or(i32::MAX),
             ..ShareState::default()
         };
         change.merge(&self.unstored);
+
         self.unstored.clear();
         self.is_changed = false;
         change
@@ -205,14 +223,16 @@ impl Window {
 
     /// Releases the records of one member, or of all.
     pub fn release(&mut self, member: Option<&str>) {
-        self.tally.released += self.unlock(|owner, _| member.is_none_or(|it| it == owner));
+        self.tally.released += self.unlock(|owner, _| member.is_none_or(|member| member == owner));
     }
 
+    /// Fails the attempts whose lock owner and timeout are selected. Returns their number of
+    /// offsets.
     fn unlock(&mut self, is_selected: impl Fn(&str, Mono) -> bool) -> u64 {
         let mut count = 0;
         self.expiry = None;
         for index in 0..self.spans.len() {
-            let Some((owner, until)) = &self.spans[index].lock else { continue };
+            let Some(Lock { owner, until }) = &self.spans[index].lock else { continue };
             if is_selected(owner, *until) {
                 count += self.spans[index].width() as u64;
                 self.fail_attempt(index);
@@ -220,6 +240,7 @@ impl Window {
                 self.expiry = earliest([self.expiry, Some(*until)]);
             }
         }
+
         self.settle();
         count
     }
@@ -263,11 +284,15 @@ impl Window {
         self.split(offsets.start)..self.split(offsets.end)
     }
 
+    /// Splits the span that contains `offset`, and returns the index of the first span from there
+    /// on.
     fn split(&mut self, offset: i64) -> usize {
         let index = self.index_of(offset);
-        let Some(span) = self.spans.get_mut(index).filter(|it| it.offsets.start < offset) else {
+        let Some(span) = self.spans.get_mut(index).filter(|span| span.offsets.start < offset)
+        else {
             return index;
         };
+
         let upper = Span { offsets: offset..span.offsets.end, ..span.clone() };
         span.offsets.end = offset;
         self.spans.insert(index + 1, upper);
@@ -276,24 +301,28 @@ impl Window {
 
     fn lock(&mut self, index: usize, member: &Arc<str>, now: Mono) {
         let until = now.plus_ms(self.config.lock_ms);
-        self.spans[index].lock = Some((Arc::clone(member), until));
+        self.spans[index].lock = Some(Lock { owner: Arc::clone(member), until });
         self.expiry = earliest([self.expiry, Some(until)]);
     }
 
+    /// Makes a span available again, or discards it if it has reached the delivery limit.
     fn fail_attempt(&mut self, index: usize) {
-        if self.spans[index].count < self.config.delivery_limit {
+        if self.spans[index].delivery_count < self.config.delivery_limit {
             return self.set(index, DeliveryState::Available);
         }
+
         self.tally.exhausted += self.spans[index].width() as u64;
         self.discard(index, false);
     }
 
+    /// Archives a span, after writing it to the dead-letter topic if the group has one.
     fn discard(&mut self, index: usize, is_rejected: bool) {
         if !self.config.has_dead_letters {
             return self.set(index, DeliveryState::Archived);
         }
-        let (offsets, delivery_count) =
-            (self.spans[index].offsets.clone(), self.spans[index].count);
+
+        let offsets = self.spans[index].offsets.clone();
+        let delivery_count = self.spans[index].delivery_count;
         self.dead_letters.push(DeadLetter { offsets, delivery_count, is_rejected });
         self.set(index, DeliveryState::Archiving);
     }
@@ -301,18 +330,20 @@ impl Window {
     /// Gives a span that is not final a state that must be stored.
     fn set(&mut self, index: usize, state: DeliveryState) {
         let span = &mut self.spans[index];
-        (span.state, span.lock) = (state, None);
+        span.state = state;
+        span.lock = None;
         if state.is_final() {
             self.complete += span.width();
         } else if span.is_available() {
             self.next = self.next.min(span.offsets.start);
         }
+
         self.is_changed = true;
         self.unstored.push(StateBatch {
             first_offset: span.offsets.start,
             last_offset: span.offsets.end - 1,
             delivery_state: state as i8,
-            delivery_count: span.count,
+            delivery_count: span.delivery_count,
         });
     }
 
@@ -322,9 +353,32 @@ impl Window {
             self.complete -= span.width();
             self.start = span.offsets.end;
         }
+
         // A write does not need the batches that the start offset has passed.
-        while self.unstored.pop_if(|it| it.last_offset < self.start).is_some() {}
-        let available = self.spans.range(self.index_of(self.next)..).find(|it| it.is_available());
+        while self.unstored.pop_if(|batch| batch.last_offset < self.start).is_some() {}
+
+        let available =
+            self.spans.range(self.index_of(self.next)..).find(|span| span.is_available());
         self.next = available.map_or(self.end(), |span| span.offsets.start);
+    }
+
+    /// Checks the window's invariants in debug builds. It visits every span.
+    pub fn check_invariants(&self) {
+        let mut end = self.start;
+        for span in &self.spans {
+            debug_assert!(span.offsets.start == end && span.width() > 0, "{span:?} after {end}");
+            debug_assert_eq!(span.lock.is_some(), span.state == DeliveryState::Acquired);
+            if let Some(lock) = &span.lock {
+                debug_assert!(self.expiry.is_some_and(|expiry| expiry <= lock.until));
+            }
+            end = span.offsets.end;
+        }
+
+        let finished = self.spans.iter().filter(|span| span.state.is_final());
+        debug_assert_eq!(self.complete, finished.map(Span::width).sum::<i64>());
+        debug_assert!(self.spans.front().is_none_or(|first| !first.state.is_final()));
+
+        let available = self.spans.iter().find(|span| span.is_available());
+        debug_assert_eq!(self.next, available.map_or(end, |span| span.offsets.start));
     }
 }

@@ -33,15 +33,17 @@ pub trait StateApi: Request {
 macro_rules! convert_batches {
     ($($module:ident),*) => {$(
         impl From<$module::StateBatch> for StateBatch {
-            fn from(it: $module::StateBatch) -> Self {
-                let $module::StateBatch { first_offset, last_offset, delivery_state, delivery_count } = it;
+            fn from(batch: $module::StateBatch) -> Self {
+                let $module::StateBatch { first_offset, last_offset, delivery_state, delivery_count } =
+                    batch;
                 Self { first_offset, last_offset, delivery_state, delivery_count }
             }
         }
 
         impl From<StateBatch> for $module::StateBatch {
-            fn from(it: StateBatch) -> Self {
-                let StateBatch { first_offset, last_offset, delivery_state, delivery_count } = it;
+            fn from(batch: StateBatch) -> Self {
+                let StateBatch { first_offset, last_offset, delivery_state, delivery_count } =
+                    batch;
                 Self { first_offset, last_offset, delivery_state, delivery_count }
             }
         }
@@ -61,8 +63,8 @@ fn by_topic<T>(items: impl Iterator<Item = (Uuid, T)>) -> impl Iterator<Item = (
     topics.into_iter()
 }
 
-/// Implements [`StateApi`]. `send` and `receive` convert one partition of the request, and `returns`
-/// lists the fields of [`ShareState`] that the response has.
+/// Implements [`StateApi`]. `send` and `receive` convert one partition of the request, and
+/// `returns` lists the fields of [`ShareState`] that the response has.
 macro_rules! state_api {
     (
         $api:ident::{$request:ident, $response:ident},
@@ -76,16 +78,20 @@ macro_rules! state_api {
                     let $operation = operation else { return None };
                     Some((key.topic, $api::PartitionData { partition: key.partition, $($field: $value),* }))
                 });
+
                 let topic = |(topic_id, partitions)| $api::TopicData { topic_id, partitions };
-                let group_id = requests.first().map(|it| it.key.group.to_string()).unwrap_or_default();
+                let group = requests.first().map(|request| &request.key.group);
+                let group_id = group.map(ToString::to_string).unwrap_or_default();
                 Self { group_id, topics: by_topic(partitions).map(topic).collect() }
             }
 
             fn into_requests(self) -> Vec<StateRequest> {
                 let mut requests = Vec::new();
-                if self.group_id.is_empty() || self.topics.iter().any(|it| it.partitions.is_empty()) {
+                let has_empty_topic = self.topics.iter().any(|topic| topic.partitions.is_empty());
+                if self.group_id.is_empty() || has_empty_topic {
                     return requests;
                 }
+
                 let group: Arc<str> = self.group_id.into();
                 for $api::TopicData { topic_id: topic, partitions } in self.topics {
                     for data in partitions {
@@ -110,6 +116,7 @@ macro_rules! state_api {
                     }
                     (topic, data)
                 });
+
                 let topic = |(topic_id, partitions)| $api::TopicResult { topic_id, partitions };
                 $api::$response { results: by_topic(partitions).map(topic).collect() }
             }
@@ -138,32 +145,34 @@ state_api! {
     send: StateOperation::Initialize { state_epoch, start_offset } => {
         state_epoch: *state_epoch, start_offset: *start_offset
     },
-    receive: it => StateOperation::Initialize { state_epoch: it.state_epoch, start_offset: it.start_offset },
+    receive: data => StateOperation::Initialize {
+        state_epoch: data.state_epoch, start_offset: data.start_offset
+    },
     returns: []
 }
 
 state_api! {
     read::{ReadShareGroupStateRequest, ReadShareGroupStateResponse},
     send: StateOperation::Read { leader_epoch } => { leader_epoch: *leader_epoch },
-    receive: it => StateOperation::Read { leader_epoch: it.leader_epoch },
+    receive: data => StateOperation::Read { leader_epoch: data.leader_epoch },
     returns: [state_epoch, start_offset] and state_batches
 }
 
 state_api! {
     write::{WriteShareGroupStateRequest, WriteShareGroupStateResponse},
-    send: StateOperation::Write(it) => {
-        state_epoch: it.state_epoch,
-        leader_epoch: it.leader_epoch,
-        start_offset: it.start_offset,
-        delivery_complete_count: it.delivery_complete_count,
-        state_batches: convert(&it.batches)
+    send: StateOperation::Write(change) => {
+        state_epoch: change.state_epoch,
+        leader_epoch: change.leader_epoch,
+        start_offset: change.start_offset,
+        delivery_complete_count: change.delivery_complete_count,
+        state_batches: convert(&change.batches)
     },
-    receive: it => StateOperation::Write(ShareState {
-        state_epoch: it.state_epoch,
-        leader_epoch: it.leader_epoch,
-        start_offset: it.start_offset,
-        delivery_complete_count: it.delivery_complete_count,
-        batches: convert(&it.state_batches),
+    receive: data => StateOperation::Write(ShareState {
+        state_epoch: data.state_epoch,
+        leader_epoch: data.leader_epoch,
+        start_offset: data.start_offset,
+        delivery_complete_count: data.delivery_complete_count,
+        batches: convert(&data.state_batches),
     }),
     returns: []
 }

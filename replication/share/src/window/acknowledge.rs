@@ -29,7 +29,7 @@ pub fn check_acknowledgements(
             "The acknowledged offsets are not in ascending order."
         } else if types.len() != 1 && types.len() as u64 != width {
             "A range needs one acknowledge type, or one for each offset."
-        } else if types.iter().any(|it| !(0..=type_max).contains(it)) {
+        } else if types.iter().any(|kind| !(0..=type_max).contains(kind)) {
             "An acknowledge type is unknown, or is a renewal without IsRenewAck."
         } else {
             previous = *last_offset;
@@ -49,15 +49,18 @@ impl Window {
         member: &Arc<str>,
         batches: &[AcknowledgementBatch],
     ) -> Result<(), ShareError> {
-        let batches = &batches[batches.partition_point(|it| it.last_offset < self.start)..];
+        let batches = &batches[batches.partition_point(|batch| batch.last_offset < self.start)..];
         for batch in batches {
             self.check_held(member, batch)?;
         }
+        // An offset in two batches would no longer be held when the second one is applied.
         if batches.windows(2).any(|pair| pair[0].last_offset == pair[1].first_offset) {
             return Err(NOT_HELD);
         }
+
         for batch in batches {
-            let (mut first, types) = (batch.first_offset, &batch.acknowledge_types);
+            let mut first = batch.first_offset;
+            let types = &batch.acknowledge_types;
             for run in types.chunk_by(i8::eq) {
                 let end =
                     if types.len() == 1 { batch.last_offset + 1 } else { first + run.len() as i64 };
@@ -67,10 +70,12 @@ impl Window {
                 first = end;
             }
         }
+
         self.settle();
         Ok(())
     }
 
+    /// Checks that the member holds the lock of every offset in a batch, and may renew if it does.
     fn check_held(
         &self,
         member: &Arc<str>,
@@ -83,11 +88,13 @@ impl Window {
             let message = "An acknowledged offset has not been delivered.";
             return Err(ShareError::new(ErrorCode::InvalidRequest, message));
         }
+
         let spans = self.spans.range(self.index_of(batch.first_offset)..);
         let mut spans = spans.take_while(|span| span.offsets.start <= batch.last_offset);
-        if !spans.all(|span| span.lock.as_ref().is_some_and(|(owner, _)| owner == member)) {
+        if !spans.all(|span| span.lock.as_ref().is_some_and(|lock| lock.owner == *member)) {
             return Err(NOT_HELD);
         }
+
         if !self.config.allows_renewal
             && batch.acknowledge_types.contains(&(Acknowledgement::Renew as i8))
         {

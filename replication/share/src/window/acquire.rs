@@ -10,7 +10,7 @@ use std::sync::Arc;
 use millrace_io::Mono;
 use millrace_net::messages::share_fetch::AcquiredRecords;
 
-use super::Window;
+use super::{Span, Window};
 use crate::DeliveryState;
 
 /// How many offsets a fetch wants.
@@ -45,20 +45,25 @@ struct Delivery<'a> {
 }
 
 impl Window {
+    /// Limits a demand to the window's room. A full window only redelivers, which needs no room.
     fn budget(&self, demand: Demand) -> i64 {
         if self.room() > 0 { demand.records.min(self.room()) } else { demand.records }
     }
 
     /// The offset up to which [`Self::acquire`] can use batches.
     pub fn wanted_end(&self, demand: Demand) -> i64 {
-        let (mut left, mut end) = (self.budget(demand), self.next);
-        for span in self.spans.range(self.index_of(self.next)..).filter(|it| it.is_available()) {
+        let mut left = self.budget(demand);
+        let mut end = self.next;
+        for span in self.spans.range(self.index_of(self.next)..).filter(|span| span.is_available())
+        {
             if left <= span.width() {
                 let exact = span.offsets.start + left;
                 return if demand.is_strict { exact } else { exact.max(span.unit.end) };
             }
-            (left, end) = (left - span.width(), span.offsets.end);
+            left -= span.width();
+            end = span.offsets.end;
         }
+
         if self.room() > 0 { self.end().saturating_add(left) } else { end }
     }
 
@@ -72,21 +77,27 @@ impl Window {
         batches: &[LogBatch],
     ) -> Vec<AcquiredRecords> {
         let is_available = |state| state == DeliveryState::Available;
-        let Some(read_end) = batches.last().map(|it| it.offsets.end) else { return Vec::new() };
+        let Some(read_end) = batches.last().map(|batch| batch.offsets.end) else {
+            return Vec::new();
+        };
         let end = if self.room() > 0 { read_end } else { read_end.min(self.end()) };
         let demand = Demand { records: self.budget(demand), ..demand };
         let mut delivery = Delivery { now, member, demand, acquired: Vec::new() };
+
         while delivery.demand.records > 0 && self.next < end && self.next_offset().is_some() {
-            let batches = &batches[batches.partition_point(|it| it.offsets.end <= self.next)..];
+            let batches =
+                &batches[batches.partition_point(|batch| batch.offsets.end <= self.next)..];
             if batches[0].offsets.start > self.next {
                 self.skip_gap(batches[0].offsets.start);
                 continue;
             }
+
             let offsets = self.next..self.next_unit(delivery.demand, batches).min(end);
-            let inside = batches.iter().take_while(|it| it.offsets.start < offsets.end);
-            for batch in inside.filter(|it| it.is_aborted) {
+            let inside = batches.iter().take_while(|batch| batch.offsets.start < offsets.end);
+            for batch in inside.filter(|batch| batch.is_aborted) {
                 self.archive_if(batch.offsets.clone(), is_available);
             }
+
             self.take(&mut delivery, offsets);
             self.settle();
         }
@@ -107,13 +118,15 @@ impl Window {
             Some(span) => span.offsets.end,
             None => i64::MAX,
         };
+
         let size = if demand.is_strict {
             demand.records
         } else {
             demand.unit_size.clamp(1, demand.records)
         };
-        let count = batches.partition_point(|it| it.offsets.start - self.next < size);
+        let count = batches.partition_point(|batch| batch.offsets.start - self.next < size);
         let unit = self.next..batches[count - 1].offsets.end.min(limit);
+
         self.extend_to(unit.end);
         let index = self.isolate(unit.clone()).start;
         self.spans[index].unit = unit.clone();
@@ -122,53 +135,91 @@ impl Window {
 
     /// Acquires available offsets of one unit.
     fn take(&mut self, delivery: &mut Delivery<'_>, offsets: Range<i64>) {
-        let limit = self.config.delivery_limit;
-        let threshold = ((limit + 1) / 2).max(2);
-        let (indexes, earlier) = (self.isolate(offsets), delivery.acquired.len());
-        let is_failing =
-            self.spans.range(indexes.clone()).any(|it| it.is_available() && it.count >= threshold);
-        let mut most = match delivery.demand {
-            _ if is_failing && earlier > 0 => 0,
-            Demand { is_strict: true, records, .. } => records,
-            Demand { .. } => i64::MAX,
+        let indexes = self.isolate(offsets);
+        let threshold = self.failing_threshold();
+        let is_failing = self
+            .spans
+            .range(indexes.clone())
+            .any(|span| span.is_available() && span.delivery_count >= threshold);
+
+        // A failing unit does not share a delivery with other units.
+        let earlier_ranges = delivery.acquired.len();
+        let mut allowed = if is_failing && earlier_ranges > 0 {
+            0
+        } else if delivery.demand.is_strict {
+            delivery.demand.records
+        } else {
+            i64::MAX
         };
+
         let mut taken = 0;
         for index in indexes {
             let span = &self.spans[index];
             if !span.is_available() {
                 continue;
             }
-            if limit > 2 && span.count >= limit - 1 {
-                most = most.min(1);
-            } else if span.count >= threshold {
-                let halvings = (span.count - threshold + 1).min(62);
-                most = most.min(((span.unit.end - span.unit.start) >> halvings).max(1));
-            }
-            let (first_offset, width) = (span.offsets.start, span.width().min(most - taken));
+
+            allowed = allowed.min(self.portion_max(span));
+            let width = span.width().min(allowed - taken);
             if width <= 0 {
                 break;
             }
-            self.split(first_offset + width);
-            self.lock(index, delivery.member, delivery.now);
-            let span = &mut self.spans[index];
-            (span.state, span.count) = (DeliveryState::Acquired, span.count.saturating_add(1));
-            let (last_offset, delivery_count) = (first_offset + width - 1, span.count);
-            match delivery.acquired[earlier..].last_mut() {
-                Some(it)
-                    if (it.last_offset + 1, it.delivery_count)
-                        == (first_offset, delivery_count) =>
-                {
-                    it.last_offset = last_offset;
-                }
-                _ => delivery.acquired.push(AcquiredRecords {
-                    first_offset,
-                    last_offset,
-                    delivery_count,
-                }),
+
+            let range = self.lock_prefix(index, width, delivery);
+            if let Some(last) = delivery.acquired[earlier_ranges..].last_mut()
+                && last.last_offset + 1 == range.first_offset
+                && last.delivery_count == range.delivery_count
+            {
+                last.last_offset = range.last_offset;
+            } else {
+                delivery.acquired.push(range);
             }
             taken += width;
         }
+
         self.tally.acquired += taken as u64;
         delivery.demand.records = if is_failing { 0 } else { delivery.demand.records - taken };
+    }
+
+    /// The delivery count from which records are delivered in smaller portions.
+    fn failing_threshold(&self) -> i16 {
+        ((self.config.delivery_limit + 1) / 2).max(2)
+    }
+
+    /// Returns how many offsets of its unit a delivery with `span` may have. The number is halved
+    /// with each attempt from the threshold on, and is 1 for the last attempt.
+    fn portion_max(&self, span: &Span) -> i64 {
+        let limit = self.config.delivery_limit;
+        let threshold = self.failing_threshold();
+
+        if limit > 2 && span.delivery_count >= limit - 1 {
+            1
+        } else if span.delivery_count >= threshold {
+            let halvings = (span.delivery_count - threshold + 1).min(62);
+            ((span.unit.end - span.unit.start) >> halvings).max(1)
+        } else {
+            i64::MAX
+        }
+    }
+
+    /// Acquires the first `width` offsets of an available span.
+    fn lock_prefix(
+        &mut self,
+        index: usize,
+        width: i64,
+        delivery: &Delivery<'_>,
+    ) -> AcquiredRecords {
+        let first_offset = self.spans[index].offsets.start;
+        self.split(first_offset + width);
+        self.lock(index, delivery.member, delivery.now);
+
+        let span = &mut self.spans[index];
+        span.state = DeliveryState::Acquired;
+        span.delivery_count = span.delivery_count.saturating_add(1);
+        AcquiredRecords {
+            first_offset,
+            last_offset: first_offset + width - 1,
+            delivery_count: span.delivery_count,
+        }
     }
 }

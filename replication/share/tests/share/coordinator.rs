@@ -5,8 +5,8 @@ use millrace_io::{Mono, Now};
 use millrace_net::ErrorCode;
 use millrace_replication::loss::Losses;
 use millrace_share::{
-    CoordinatorConfig, Effect, ShareCoordinator, ShareKey, StateOperation, StateRequest,
-    StateResult,
+    CoordinatorConfig, Effect, ShareCoordinator, ShareKey, StateBatch, StateOperation,
+    StateRequest, StateResult,
 };
 use millrace_wire::Uuid;
 use proptest::prelude::*;
@@ -43,6 +43,7 @@ impl Rig {
             coordinator.replay(key, value.as_deref()).unwrap();
         }
         coordinator.on_loaded(at(0), log.len() as i64);
+
         Self {
             coordinator,
             log: log.to_vec(),
@@ -72,12 +73,16 @@ impl Rig {
                         &of,
                         self.failure.map_or(Ok(self.log.len() as i64), Err),
                     );
-                    self.log.extend(self.failure.is_none().then_some((key, value)));
+                    if self.failure.is_none() {
+                        self.log.push((key, value));
+                    }
                 }
                 Effect::Reply(_, result) => results.push(result),
                 Effect::Prune(offset) => self.log_start = usize::try_from(offset).unwrap(),
             }
         }
+
+        self.coordinator.check_invariants();
         results
     }
 
@@ -123,6 +128,7 @@ fn a_read_fences_the_previous_leader_at_the_next_coordinator_too() {
     let mut rig = Rig::load(&[]);
     rig.send(1, INITIALIZE);
     rig.call(1, StateOperation::Read { leader_epoch: 1 }).unwrap();
+
     for operation in [READ, StateOperation::Write(state(1, &[]))] {
         assert_eq!(
             Rig::load(&rig.log).call(1, operation),
@@ -136,24 +142,33 @@ fn a_read_fences_the_previous_leader_at_the_next_coordinator_too() {
 fn a_snapshot_follows_exactly_the_configured_number_of_updates() {
     let mut rig = Rig::load(&[]);
     rig.send(1, INITIALIZE);
-    (1..=6).for_each(|start| rig.send(1, StateOperation::Write(state(start, &[]))));
+    for start in 1..=6 {
+        rig.send(1, StateOperation::Write(state(start, &[])));
+    }
     rig.settle();
-    assert_eq!(rig.log.iter().map(|(key, _)| key[1]).collect::<Vec<_>>(), [0, 1, 1, 0, 1, 1, 0]);
+
+    let record_types: Vec<u8> = rig.log.iter().map(|(key, _)| key[1]).collect();
+    assert_eq!(record_types, [0, 1, 1, 0, 1, 1, 0]);
 }
 
 #[test]
 fn pruning_keeps_the_state_of_idle_partitions_and_drops_deleted_topics() {
     let mut rig = Rig::load(&[]);
-    (1..=3).for_each(|topic| rig.send(topic, INITIALIZE));
+    for topic in 1..=3 {
+        rig.send(topic, INITIALIZE);
+    }
     rig.call(2, StateOperation::Write(state(4, &[(6, 7, 2, 1)]))).unwrap();
+
     rig.failure = Some(ErrorCode::NotEnoughReplicas);
     rig.coordinator.on_timer(at(100), |_| false);
     assert!(rig.call(2, StateOperation::Write(state(9, &[]))).is_err());
     assert_eq!(rig.log_start, 0, "the snapshots have failed");
+
     rig.failure = None;
     rig.coordinator.on_timer(at(200), |topic| topic == Uuid(3));
     rig.settle();
     assert_eq!(rig.log_start, 4);
+
     let mut next = Rig::load(&rig.log[rig.log_start..]);
     assert_eq!(next.call(1, READ).unwrap().start_offset, 0);
     assert_eq!(next.call(2, READ), Ok(state(4, &[(6, 7, 2, 1)])));
@@ -181,6 +196,7 @@ fn a_request_that_has_timed_out_gets_one_response_and_is_not_started() {
     rig.send(1, INITIALIZE);
     rig.send(1, StateOperation::Delete);
     assert_eq!(rig.coordinator.next_deadline(), Some(at(5).mono));
+
     rig.coordinator.on_timer(at(5), |_| false);
     assert_eq!(rig.settle(), vec![Err(ErrorCode::CoordinatorNotAvailable.into()); 2]);
     assert!(rig.call(1, READ).is_ok());
@@ -192,15 +208,28 @@ proptest! {
     fn merging_keeps_the_highest_count_and_state_of_each_offset(
         batches in prop::collection::vec((0..30_i64, 0..30_i64, 0..3_i8, 1..3_i16), 0..12),
     ) {
+        let batches = state(0, &batches).batches;
         let mut merged = state(3, &[]);
-        merged.merge(&state(0, &batches).batches);
-        let mut expected: Vec<(i64, i64, i8, i16)> = Vec::new();
-        for at in 3..30 {
-            let ranks = batches.iter().filter(|it| (it.0..=it.1).contains(&at)).map(|it| (it.3, it.2));
-            let Some((count, kind)) = ranks.max() else { continue };
-            let previous = expected.pop_if(|it| (it.1 + 1, it.2, it.3) == (at, kind, count));
-            expected.push((previous.map_or(at, |it| it.0), at, kind, count));
+        merged.merge(&batches);
+
+        let rank = |batch: &StateBatch| (batch.delivery_count, batch.delivery_state);
+        let mut expected = state(3, &[]);
+        for offset in 3..30 {
+            let winner = batches
+                .iter()
+                .filter(|batch| (batch.first_offset..=batch.last_offset).contains(&offset))
+                .max_by_key(|batch| rank(batch));
+            let Some(winner) = winner else { continue };
+
+            let single = StateBatch { first_offset: offset, last_offset: offset, ..*winner };
+            match expected.batches.last_mut() {
+                Some(last) if last.last_offset + 1 == offset && rank(last) == rank(winner) => {
+                    last.last_offset = offset;
+                }
+                Some(_) | None => expected.batches.push(single),
+            }
         }
-        prop_assert_eq!(merged, state(3, &expected));
+
+        prop_assert_eq!(merged, expected);
     }
 }

@@ -1,9 +1,10 @@
 //! Confirms that the coordinator still leads its partition before it refuses a producer.
 //!
-//! A deposed coordinator keeps serving until the new metadata reaches its broker. To that coordinator, a producer
-//! that has continued with the successor appears to be fenced, unknown, or outside its transaction, and clients treat
-//! those errors as fatal. Such a response therefore waits for a write to the log, which only the real leader can commit.
-//! If the write fails, the client gets a retriable error instead. Apache Kafka responds without this check.
+//! A deposed coordinator keeps serving until the new metadata reaches its broker. To that
+//! coordinator, a producer that has continued with the successor appears to be fenced, unknown, or
+//! outside its transaction, and clients treat those errors as fatal. Such a response therefore
+//! waits for a write to the log, which only the real leader can commit. If the write fails, the
+//! client gets a retriable error instead. Apache Kafka responds without this check.
 
 use std::sync::Arc;
 
@@ -63,7 +64,7 @@ impl TxnCoordinator {
         }
     }
 
-    /// The write is committed, or has failed.
+    /// Sends the responses that waited for the write, which is committed or has failed.
     pub(crate) fn on_confirmed(&mut self, result: Result<(), ErrorCode>) {
         let covered = self.unconfirmed.covered.take().unwrap_or(0);
         for (ticket, response) in self.unconfirmed.responses.drain(..covered) {
@@ -73,12 +74,17 @@ impl TxnCoordinator {
             };
             self.effects.push(Effect::Reply { ticket, response });
         }
+
         self.maybe_confirm();
     }
 
     /// Sends every waiting client to the next coordinator.
     pub(crate) fn drop_unconfirmed(&mut self) {
-        self.unconfirmed.covered = self.unconfirmed.covered.map(|_| 0);
+        // A write in flight must not confirm responses that are added later.
+        if let Some(covered) = &mut self.unconfirmed.covered {
+            *covered = 0;
+        }
+
         for (ticket, response) in self.unconfirmed.responses.drain(..) {
             let response = response.failed(ErrorCode::NotCoordinator);
             self.effects.push(Effect::Reply { ticket, response });

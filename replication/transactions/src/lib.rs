@@ -26,9 +26,9 @@
 
 #![forbid(unsafe_code)]
 
-mod begin;
 mod confirm;
 mod end;
+mod init;
 pub mod records;
 mod request;
 mod state;
@@ -42,14 +42,14 @@ use millrace_io::{Mono, Now, WallMs};
 use millrace_net::ErrorCode;
 use millrace_wire::{Reader, WireError, Writer};
 
-use begin::BEGIN_WAIT_MS;
 use confirm::Unconfirmed;
-use end::Ending;
+use end::EndAction;
+use init::{INIT_WAIT_MS, InitRequest};
 use records::transaction_log_key::TransactionLogKey;
 use records::transaction_log_value::TransactionLogValue;
 pub use request::{Decision, Described, Place, Producer, Protocol, TxnRequest, TxnResponse};
 pub use state::Status;
-use state::{Change, EPOCH_LAST, Known, Txn};
+use state::{AddRequest, Change, EPOCH_LAST, TimeoutTracking, Txn};
 
 /// The internal topic that stores the state of transactional ids.
 pub const TRANSACTION_TOPIC: &str = "__transaction_state";
@@ -72,7 +72,8 @@ pub struct TxnConfig {
     pub timeout_ms: u64,
     /// The cluster's `transaction.version` level.
     pub version: i16,
-    /// Whether the log has other replicas, one of which may have taken over without this coordinator knowing.
+    /// Whether the log has other replicas, one of which may have taken over without this
+    /// coordinator knowing.
     pub is_replicated: bool,
     /// The producer ids below this one are from before `cluster recover`. Partitions may know later
     /// epochs of them than the coordinator does.
@@ -131,20 +132,28 @@ pub enum Marked {
     Refused,
 }
 
+/// The time at which a parked request stops waiting.
+#[derive(Debug)]
+struct ParkedDeadline {
+    at: Mono,
+    transactional_id: Arc<str>,
+    ticket: Ticket,
+}
+
 /// The transactional ids of one `__transaction_state` partition. The crate documentation describes
 /// the state machine.
 #[derive(Debug)]
 pub struct TxnCoordinator {
-    ids: BTreeMap<Arc<str>, Txn>,
+    txns: BTreeMap<Arc<str>, Txn>,
     /// The ids with an open transaction or a change in flight.
     open: BTreeSet<Arc<str>>,
     config: TxnConfig,
     is_loaded: bool,
     now: Now,
     /// The deadlines of parked requests, earliest first. They then get a retriable error.
-    timeout: VecDeque<(Mono, Arc<str>, Ticket)>,
-    /// The waiting InitProducerId requests with their deadlines, earliest first.
-    beginners: VecDeque<(Mono, Ticket, TxnRequest)>,
+    parked_deadlines: VecDeque<ParkedDeadline>,
+    /// The waiting InitProducerId requests, oldest first.
+    waiting_inits: VecDeque<InitRequest>,
     unconfirmed: Unconfirmed,
     check_at: Option<Mono>,
     expire_at: Option<Mono>,
@@ -155,13 +164,13 @@ impl TxnCoordinator {
     /// Creates a coordinator that has not loaded its partition.
     pub const fn new(config: TxnConfig) -> Self {
         Self {
-            ids: BTreeMap::new(),
+            txns: BTreeMap::new(),
             open: BTreeSet::new(),
             config,
             is_loaded: false,
             now: Now { mono: Mono(0), wall: WallMs(0) },
-            timeout: VecDeque::new(),
-            beginners: VecDeque::new(),
+            parked_deadlines: VecDeque::new(),
+            waiting_inits: VecDeque::new(),
             unconfirmed: Unconfirmed::new(),
             check_at: None,
             expire_at: None,
@@ -184,39 +193,47 @@ impl TxnCoordinator {
         if self.is_loaded || reader.i16()? != TransactionLogKey::TYPE {
             return Ok(());
         }
+
         let id = TransactionLogKey::decode(&mut reader, 0)?.transactional_id;
         let Some(value) = value else {
-            self.ids.remove(id.as_str());
+            self.txns.remove(id.as_str());
             return Ok(());
         };
+
         let mut reader = Reader::new(value);
         let version = reader.i16()?;
         if version > TransactionLogValue::VERSION_MAX {
             return Ok(());
         }
+
         let value = TransactionLogValue::decode(&mut reader, version)?;
-        if let Some(status) = Status::of_code(value.transaction_status) {
-            self.ids.insert(Arc::from(id), Txn::new(value, status));
+        if let Some(status) = Status::from_code(value.transaction_status) {
+            self.txns.insert(Arc::from(id), Txn::new(value, status));
         }
         Ok(())
     }
 
     /// Finishes loading, starts accepting requests and resumes prepared transactions.
-    pub fn loaded(&mut self, now: Now, ids: &mut Range<i64>) {
+    pub fn loaded(&mut self, now: Now, unused_ids: &mut Range<i64>) {
         self.now = now;
-        if std::mem::replace(&mut self.is_loaded, true) {
+        if self.is_loaded {
             return;
         }
+
+        self.is_loaded = true;
         self.expire_at = Some(now.mono.plus_ms(self.config.expiration_check_ms.max(1)));
-        for (id, txn) in self.ids.iter_mut().filter(|(_, txn)| txn.is_open()) {
-            txn.known_open = Some(Known { since: now.mono, is_loaded: true, is_reported: false });
+        for (id, txn) in self.txns.iter_mut().filter(|(_, txn)| txn.is_open()) {
+            txn.timeout_tracking =
+                Some(TimeoutTracking { since: now.mono, is_loaded: true, is_reported: false });
             self.open.insert(Arc::clone(id));
         }
+
         for id in self.open.clone() {
             self.begin_marking(&id);
         }
-        self.set_check();
-        self.on_ids(now, ids);
+
+        self.schedule_check();
+        self.on_ids(now, unused_ids);
     }
 
     /// True once [`Self::loaded`] was called.
@@ -231,21 +248,21 @@ impl TxnCoordinator {
 
     /// Returns when [`Self::on_timer`] must be called next.
     pub fn next_deadline(&self) -> Option<Mono> {
-        let timeout = self.timeout.front().map(|(at, ..)| *at);
-        let beginner = self.beginners.front().map(|(at, ..)| *at);
-        [timeout, beginner, self.check_at, self.expire_at].into_iter().flatten().min()
+        let parked = self.parked_deadlines.front().map(|deadline| deadline.at);
+        let init = self.waiting_inits.front().map(|request| request.deadline);
+        [parked, init, self.check_at, self.expire_at].into_iter().flatten().min()
     }
 
     /// Returns the ids of producers with an unfinished transaction, which only this coordinator may
     /// end.
     pub fn open_producers(&self) -> impl Iterator<Item = i64> {
-        self.open.iter().filter_map(|id| Some(self.ids.get(id)?.value.producer_id))
+        self.open.iter().filter_map(|id| Some(self.txns.get(id)?.value.producer_id))
     }
 
     /// Returns the number of known transactional ids, and the number with an open transaction or
     /// change.
     pub fn counts(&self) -> (usize, usize) {
-        (self.ids.len(), self.open.len())
+        (self.txns.len(), self.open.len())
     }
 
     fn reply(&mut self, ticket: Ticket, response: TxnResponse) {
@@ -257,119 +274,151 @@ impl TxnCoordinator {
 
     /// Handles a request. Exactly one [`Effect::Reply`] follows, now or later.
     ///
-    /// `ids` is the range of unused producer ids, from which one is taken when needed.
+    /// `unused_ids` is the range of unused producer ids, from which one is taken when needed.
     pub fn on_request(
         &mut self,
         now: Now,
-        ids: &mut Range<i64>,
+        unused_ids: &mut Range<i64>,
         ticket: Ticket,
         request: TxnRequest,
     ) {
         self.now = now;
-        if let TxnRequest::Init { .. } = request {
-            self.begin(ids, now.mono.plus_ms(BEGIN_WAIT_MS), ticket, request);
-            return;
-        }
-        if !self.is_loaded {
-            self.reply(ticket, request.refuse(ErrorCode::CoordinatorLoadInProgress));
-            return;
-        }
         let is_nameless = request.transactional_id() == Some("");
+
         match request {
+            TxnRequest::Init { transactional_id, timeout_ms, producer: expected } => {
+                let deadline = now.mono.plus_ms(INIT_WAIT_MS);
+                let request =
+                    InitRequest { ticket, deadline, transactional_id, timeout_ms, expected };
+                self.init_or_wait(unused_ids, request);
+            }
+            _ if !self.is_loaded => {
+                self.reply(ticket, request.refuse(ErrorCode::CoordinatorLoadInProgress));
+            }
             TxnRequest::Add { .. } | TxnRequest::Verify { .. } | TxnRequest::End { .. }
                 if is_nameless =>
             {
                 self.reply(ticket, request.refuse(ErrorCode::InvalidRequest));
             }
-            // InitProducerId was handled above.
-            TxnRequest::Init { .. } => {}
-            TxnRequest::Add { ref transactional_id, .. } => {
-                match self.ids.get_key_value(transactional_id.as_str()) {
-                    Some((id, _)) => {
-                        let id = Arc::clone(id);
-                        self.add(&id, vec![(ticket, request)]);
-                        let parked = self.ids.get(&id).map(|txn| txn.parked.as_slice());
-                        if parked.is_some_and(|all| all.iter().any(|(it, _)| *it == ticket)) {
-                            let until = self.now.mono.plus_ms(self.config.timeout_ms);
-                            self.timeout.push_back((until, id, ticket));
-                        }
-                    }
-                    None => {
-                        let error = ErrorCode::InvalidProducerIdMapping;
-                        self.reply(ticket, TxnResponse::Added(Err(error)));
-                    }
-                }
+            TxnRequest::Add { transactional_id, producer, partitions, protocol } => {
+                self.add_or_park(
+                    &transactional_id,
+                    AddRequest { ticket, producer, partitions, protocol },
+                );
             }
             TxnRequest::Verify { transactional_id, producer, partitions } => {
                 let missing = self.verify_partitions(&transactional_id, producer, &partitions);
                 self.reply(ticket, TxnResponse::Missing(missing));
             }
             TxnRequest::End { transactional_id, producer, decision, protocol } => {
-                self.end(ids, ticket, &transactional_id, (producer, decision, protocol));
+                let result =
+                    self.end(unused_ids, ticket, &transactional_id, producer, decision, protocol);
+                if let Err(error) = result {
+                    self.reply(ticket, TxnResponse::Producer(Err(error)));
+                }
             }
             TxnRequest::Describe { transactional_id } => {
-                let known = self.ids.get(transactional_id.as_str());
-                let described = known.map(|txn| Box::new(txn.describe(&transactional_id)));
+                let txn = self.txns.get(transactional_id.as_str());
+                let described = txn.map(|txn| Box::new(txn.describe(&transactional_id)));
                 let described = described.ok_or(ErrorCode::TransactionalIdNotFound);
                 self.reply(ticket, TxnResponse::Described(described));
             }
             TxnRequest::List { states, producer_ids, open_ms } => {
-                let is_wanted = |txn: &&Described| {
-                    let age_ms = self.now.wall.0.saturating_sub(txn.start_ms);
-                    (states.is_empty() || states.iter().any(|state| state == txn.status.name()))
-                        && (producer_ids.is_empty() || producer_ids.contains(&txn.producer.id))
-                        && (open_ms < 0 || (txn.start_ms >= 0 && age_ms > open_ms))
-                };
-                let all = self.ids.iter().map(|(id, txn)| txn.describe(id));
-                let listed = all.filter(|txn| is_wanted(&txn)).collect();
+                let listed = self.list(&states, &producer_ids, open_ms);
                 self.reply(ticket, TxnResponse::Listed(Ok(listed)));
             }
         }
     }
 
-    /// Handles requests that add partitions to a transaction. Requests that must wait are parked,
-    /// and the others are written as one record.
-    fn add(&mut self, id: &Arc<str>, requests: Vec<(Ticket, TxnRequest)>) {
-        let Some(txn) = self.ids.get_mut(id) else { return };
-        let (mut added, mut then, mut how) = (Vec::new(), Vec::new(), Protocol::V1);
-        let mut responses = Vec::new();
-        for (ticket, request) in requests {
-            let TxnRequest::Add { producer, partitions, protocol, .. } = &request else { continue };
-            // The producer already has the epoch for its next transaction, but the last one is not
-            // complete.
-            let is_next = txn.status.decision().is_some() && *producer == Txn::after(&txn.value);
-            if txn.change.is_some() || is_next {
-                txn.parked.push((ticket, request));
-            } else if producer.id != txn.value.producer_id {
-                responses.push((ticket, Err(ErrorCode::InvalidProducerIdMapping)));
-            } else if producer.epoch != txn.value.producer_epoch {
-                responses.push((ticket, Err(ErrorCode::ProducerFenced)));
-            } else if txn.has_all(partitions) {
-                responses.push((ticket, Ok(())));
-            } else {
-                added.extend(partitions.iter().cloned());
-                then.push((ticket, TxnResponse::Added(Ok(()))));
-                how = *protocol;
-            }
-        }
-        let value = (!then.is_empty()).then(|| txn.with(&added, how, self.now.wall));
-        let last_epoch = txn.last_epoch;
-        for (ticket, result) in responses {
-            self.reply(ticket, TxnResponse::Added(result));
-        }
-        if value.is_some() {
-            self.change(id, Change { value, last_epoch, then });
+    /// Describes the ids that match the filters of [`TxnRequest::List`].
+    fn list(&self, states: &[String], producer_ids: &[i64], open_ms: i64) -> Vec<Described> {
+        let matches = |txn: &Described| {
+            let age_ms = self.now.wall.0.saturating_sub(txn.start_ms);
+            (states.is_empty() || states.iter().any(|state| state == txn.status.name()))
+                && (producer_ids.is_empty() || producer_ids.contains(&txn.producer.id))
+                && (open_ms < 0 || (txn.start_ms >= 0 && age_ms > open_ms))
+        };
+
+        self.txns.iter().map(|(id, txn)| txn.describe(id)).filter(matches).collect()
+    }
+
+    /// Returns the shared copy of a transactional id, if the id exists.
+    fn shared_id(&self, id: &str) -> Option<Arc<str>> {
+        self.txns.get_key_value(id).map(|(id, _)| Arc::clone(id))
+    }
+
+    /// Handles a new request that adds partitions, and starts its timeout if it has to wait.
+    fn add_or_park(&mut self, id: &str, request: AddRequest) {
+        let ticket = request.ticket;
+        let Some(id) = self.shared_id(id) else {
+            return self
+                .reply(ticket, TxnResponse::Added(Err(ErrorCode::InvalidProducerIdMapping)));
+        };
+        self.add(&id, vec![request]);
+
+        if let Some(txn) = self.txns.get(&id)
+            && txn.parked.iter().any(|parked| parked.ticket == ticket)
+        {
+            let at = self.now.mono.plus_ms(self.config.timeout_ms);
+            self.parked_deadlines.push_back(ParkedDeadline { at, transactional_id: id, ticket });
         }
     }
 
+    /// Handles requests that add partitions to a transaction. Requests that must wait are parked,
+    /// and the others are written as one record.
+    fn add(&mut self, id: &Arc<str>, requests: Vec<AddRequest>) {
+        let Some(txn) = self.txns.get_mut(id) else { return missing_txn(id) };
+        let mut added = Vec::new();
+        let mut protocol = Protocol::V1;
+        let mut after_commit = Vec::new();
+        let mut immediate = Vec::new();
+
+        for request in requests {
+            let AddRequest { ticket, producer, .. } = request;
+            // The producer already has the epoch for its next transaction, but the last one is not
+            // complete.
+            let is_next =
+                txn.status.decision().is_some() && producer == Txn::producer_after(&txn.value);
+            if txn.change.is_some() || is_next {
+                txn.parked.push(request);
+            } else if producer.id != txn.value.producer_id {
+                immediate.push((ticket, Err(ErrorCode::InvalidProducerIdMapping)));
+            } else if producer.epoch != txn.value.producer_epoch {
+                immediate.push((ticket, Err(ErrorCode::ProducerFenced)));
+            } else if txn.has_all(&request.partitions) {
+                immediate.push((ticket, Ok(())));
+            } else {
+                added.extend(request.partitions);
+                after_commit.push((ticket, TxnResponse::Added(Ok(()))));
+                protocol = request.protocol;
+            }
+        }
+
+        let change = if after_commit.is_empty() {
+            None
+        } else {
+            let value = txn.add_record(&added, protocol, self.now.wall);
+            Some(Change { value: Some(value), last_epoch: txn.last_epoch, responses: after_commit })
+        };
+
+        for (ticket, result) in immediate {
+            self.reply(ticket, TxnResponse::Added(result));
+        }
+        if let Some(change) = change {
+            self.append_change(id, change);
+        }
+    }
+
+    /// Returns those of `partitions` that are not in the producer's open transaction.
     fn verify_partitions(
         &self,
         id: &str,
         producer: Producer,
         partitions: &[Place],
     ) -> Result<Vec<Place>, ErrorCode> {
-        let txn = self.ids.get(id).filter(|txn| txn.value.producer_id == producer.id);
+        let txn = self.txns.get(id).filter(|txn| txn.value.producer_id == producer.id);
         let txn = txn.ok_or(ErrorCode::InvalidProducerIdMapping)?;
+
         if txn.value.producer_epoch != producer.epoch {
             return Err(ErrorCode::ProducerFenced);
         }
@@ -379,44 +428,41 @@ impl TxnCoordinator {
         Ok(txn.missing(partitions).cloned().collect())
     }
 
+    /// Handles EndTxn. `Ok` means that the response was sent, or follows when the record is
+    /// committed.
     fn end(
         &mut self,
-        ids: &mut Range<i64>,
+        unused_ids: &mut Range<i64>,
         ticket: Ticket,
         id: &str,
-        (producer, decision, protocol): (Producer, Decision, Protocol),
-    ) {
-        let ending = match self.ids.get_key_value(id) {
-            None => Err(ErrorCode::InvalidProducerIdMapping),
-            Some((_, txn)) if txn.change.is_some() => Err(ErrorCode::ConcurrentTransactions),
-            Some((id, txn)) => match end::judge(txn, producer, decision, protocol) {
-                Ending::Refuse(error) => Err(error),
-                Ending::Done => Ok((Arc::clone(id), None)),
-                Ending::Decide => {
-                    let raises = protocol == Protocol::V2;
-                    let next_id = if raises && txn.value.producer_epoch == EPOCH_LAST {
-                        ids.next().map(Some).ok_or(ErrorCode::CoordinatorLoadInProgress)
-                    } else {
-                        Ok(None)
-                    };
-                    next_id.map(|next_id| {
-                        let value = txn.prepared(decision, raises, next_id, self.now.wall);
-                        (Arc::clone(id), Some(value))
-                    })
-                }
-            },
-        };
-        match ending {
-            Err(error) => self.reply(ticket, TxnResponse::Producer(Err(error))),
-            Ok((id, None)) => {
-                let producer = self.ids.get(&id).map_or(producer, Txn::producer);
-                self.reply(ticket, TxnResponse::Producer(Ok(producer)));
-            }
-            Ok((id, Some(value))) => {
-                let then = vec![(ticket, TxnResponse::Producer(Ok(Txn::after(&value))))];
-                self.change(&id, Change { value: Some(value), last_epoch: producer.epoch, then });
+        producer: Producer,
+        decision: Decision,
+        protocol: Protocol,
+    ) -> Result<(), ErrorCode> {
+        let (id, txn) = self.txns.get_key_value(id).ok_or(ErrorCode::InvalidProducerIdMapping)?;
+        if txn.change.is_some() {
+            return Err(ErrorCode::ConcurrentTransactions);
+        }
+
+        match end::evaluate(txn, producer, decision, protocol) {
+            EndAction::Refuse(error) => return Err(error),
+            EndAction::Done => self.reply(ticket, TxnResponse::Producer(Ok(txn.producer()))),
+            EndAction::Decide => {
+                let bumps_epoch = protocol == Protocol::V2;
+                let next_id = if bumps_epoch && txn.value.producer_epoch == EPOCH_LAST {
+                    Some(unused_ids.next().ok_or(ErrorCode::CoordinatorLoadInProgress)?)
+                } else {
+                    None
+                };
+
+                let value = txn.prepare_record(decision, bumps_epoch, next_id, self.now.wall);
+                let responses =
+                    vec![(ticket, TxnResponse::Producer(Ok(Txn::producer_after(&value))))];
+                let change = Change { value: Some(value), last_epoch: producer.epoch, responses };
+                self.append_change(&Arc::clone(id), change);
             }
         }
+        Ok(())
     }
 
     /// Aborts an open transaction on the coordinator's initiative and fences its producer.
@@ -424,20 +470,25 @@ impl TxnCoordinator {
     /// `last_epoch` is the epoch with which that producer may still call InitProducerId, or -1.
     /// Returns `false` if the abort must wait because the epochs are exhausted and no producer id
     /// is available.
-    fn maybe_abort(&mut self, ids: &mut Range<i64>, id: &Arc<str>, last_epoch: i16) -> bool {
-        let Some(txn) = self.ids.get(id) else { return false };
-        let is_last = txn.value.producer_epoch >= EPOCH_LAST && self.config.version >= 2;
-        let next_id = if is_last { ids.next() } else { None };
-        if is_last && next_id.is_none() {
+    fn maybe_abort(&mut self, unused_ids: &mut Range<i64>, id: &Arc<str>, last_epoch: i16) -> bool {
+        let Some(txn) = self.txns.get(id) else {
+            missing_txn(id);
+            return false;
+        };
+
+        let needs_new_id = txn.value.producer_epoch >= EPOCH_LAST && self.config.version >= 2;
+        let next_id = if needs_new_id { unused_ids.next() } else { None };
+        if needs_new_id && next_id.is_none() {
             return false;
         }
-        let value = txn.prepared(Decision::Abort, true, next_id, self.now.wall);
-        self.change(id, Change { value: Some(value), last_epoch, then: Vec::new() });
+
+        let value = txn.prepare_record(Decision::Abort, true, next_id, self.now.wall);
+        self.append_change(id, Change { value: Some(value), last_epoch, responses: Vec::new() });
         true
     }
 
     /// Appends a new state. It takes effect when the append is committed.
-    fn change(&mut self, id: &Arc<str>, mut change: Change) {
+    fn append_change(&mut self, id: &Arc<str>, mut change: Change) {
         let version = i16::from(self.config.version >= 1);
         let value = change.value.as_mut().map(|value| {
             value.last_producer_epoch = change.last_epoch;
@@ -446,26 +497,28 @@ impl TxnCoordinator {
             value.encode(&mut writer, version);
             writer.into_vec()
         });
+
         let transactional_id = Arc::clone(id);
         self.effects.push(Effect::Append { transactional_id, key: key_of(id), value });
-        if let Some(txn) = self.ids.get_mut(id) {
+        if let Some(txn) = self.txns.get_mut(id) {
+            debug_assert!(txn.change.is_none(), "{id} has two changes in flight");
             txn.change = Some(change);
         }
         self.open.insert(Arc::clone(id));
-        self.set_check();
+        self.schedule_check();
     }
 
     /// Returns the topics in the id's in-flight [`Effect::Append`] record.
     pub fn topics_in_change(&self, id: &str) -> impl Iterator<Item = &str> {
-        let value = self.ids.get(id).and_then(|txn| txn.change.as_ref()?.value.as_ref());
+        let value = self.txns.get(id).and_then(|txn| txn.change.as_ref()?.value.as_ref());
         let partitions = value.and_then(|value| value.transaction_partitions.as_ref());
-        partitions.into_iter().flatten().map(|it| it.topic.as_str())
+        partitions.into_iter().flatten().map(|topic| topic.topic.as_str())
     }
 
     /// Whether the id's in-flight record assigns a new producer id or epoch.
     pub fn is_producer_in_change(&self, id: &str) -> bool {
         let producer = |value: &TransactionLogValue| (value.producer_id, value.producer_epoch);
-        self.ids.get(id).is_some_and(|txn| {
+        self.txns.get(id).is_some_and(|txn| {
             let next = txn.change.as_ref().and_then(|change| change.value.as_ref());
             next.is_some_and(|next| producer(next) != producer(&txn.value))
         })
@@ -477,19 +530,25 @@ impl TxnCoordinator {
         if id == confirm::ID {
             return self.on_confirmed(result);
         }
-        let Some((id, _)) = self.ids.get_key_value(id) else { return };
-        let id = Arc::clone(id);
-        let Some(txn) = self.ids.get_mut(&id) else { return };
-        let Some(Change { value, last_epoch, then }) = txn.change.take() else { return };
+
+        // Only the result of a change in flight has an effect.
+        let Some(id) = self.shared_id(id) else { return };
+        let Some(txn) = self.txns.get_mut(&id) else { return missing_txn(&id) };
+        let Some(Change { value, last_epoch, responses }) = txn.change.take() else { return };
+
         match (result, value) {
             (Ok(()), Some(value)) => {
                 let before = txn.status;
-                txn.status = Status::of_code(value.transaction_status).unwrap_or(before);
+                txn.status = Status::from_code(value.transaction_status).unwrap_or(before);
                 if txn.status == Status::Ongoing && before != Status::Ongoing {
-                    txn.known_open =
-                        Some(Known { since: now.mono, is_loaded: false, is_reported: false });
+                    txn.timeout_tracking = Some(TimeoutTracking {
+                        since: now.mono,
+                        is_loaded: false,
+                        is_reported: false,
+                    });
                 }
-                (txn.value, txn.last_epoch) = (value, last_epoch);
+                txn.value = value;
+                txn.last_epoch = last_epoch;
             }
             (Ok(()), None) => {
                 self.forget(&id);
@@ -497,100 +556,119 @@ impl TxnCoordinator {
             }
             (Err(_), _) => self.check_soon(),
         }
-        for (ticket, response) in then {
+
+        for (ticket, response) in responses {
             let response = match result {
                 Ok(()) => response,
                 Err(error) => response.failed(append_error(error)),
             };
             self.reply(ticket, response);
         }
-        if self.ids.get(&id).is_some_and(|txn| txn.value.producer_epoch < 0) {
+
+        if self.txns.get(&id).is_some_and(|txn| txn.value.producer_epoch < 0) {
             // The id's first record failed, so the id does not exist in the log.
             self.forget(&id);
             return;
         }
+
         if result.is_ok() {
             self.begin_marking(&id);
         }
         self.on_settled(&id);
     }
 
+    /// Removes a transactional id from memory and fails its parked requests.
     fn forget(&mut self, id: &Arc<str>) {
         self.open.remove(id);
-        let parked = self.ids.remove(id).map(|txn| txn.parked).unwrap_or_default();
-        for (ticket, request) in parked {
-            self.reply(ticket, request.refuse(ErrorCode::InvalidProducerIdMapping));
+        let parked = self.txns.remove(id).map(|txn| txn.parked).unwrap_or_default();
+        for request in parked {
+            let error = ErrorCode::InvalidProducerIdMapping;
+            self.reply(request.ticket, TxnResponse::Added(Err(error)));
         }
     }
 
     /// Retries the parked requests after a change has finished. They may be parked again.
     fn on_settled(&mut self, id: &Arc<str>) {
-        let Some(txn) = self.ids.get_mut(id) else { return };
+        let Some(txn) = self.txns.get_mut(id) else { return missing_txn(id) };
         let parked = std::mem::take(&mut txn.parked);
         self.add(id, parked);
-        if self.ids.get(id).is_some_and(|txn| !txn.is_open()) {
+
+        if self.txns.get(id).is_some_and(|txn| !txn.is_open()) {
             self.open.remove(id);
         }
     }
 
     /// Starts writing markers to all partitions of a prepared transaction.
     fn begin_marking(&mut self, id: &Arc<str>) {
-        let Some(txn) = self.ids.get_mut(id) else { return };
+        let Some(txn) = self.txns.get_mut(id) else { return missing_txn(id) };
         if txn.status.decision().is_none() {
             return;
         }
+
         let topics = txn.value.transaction_partitions.iter().flatten();
-        let places = topics.flat_map(|topic| {
+        let partitions = topics.flat_map(|topic| {
             topic.partition_ids.iter().map(|index| ((topic.topic.clone(), *index), false))
         });
-        txn.unmarked = places.collect();
-        self.mark(id);
+        txn.unmarked = partitions.collect();
+        self.send_markers(id);
     }
 
     /// Sends the markers that are not in flight, and completes the transaction once all are
     /// written.
-    fn mark(&mut self, id: &Arc<str>) {
-        let Some(txn) = self.ids.get_mut(id) else { return };
-        let Some(decision) = txn.status.decision().filter(|_| txn.change.is_none()) else { return };
+    fn send_markers(&mut self, id: &Arc<str>) {
+        let Some(txn) = self.txns.get_mut(id) else { return missing_txn(id) };
+        // The result of a marker may be reported after the completion has begun or finished.
+        let Some(decision) = txn.status.decision() else { return };
+        if txn.change.is_some() {
+            return;
+        }
+
         let producer = txn.producer();
         let protocol =
             if txn.value.client_transaction_version >= 2 { Protocol::V2 } else { Protocol::V1 };
-        for (place, is_in_flight) in &mut txn.unmarked {
-            if std::mem::replace(is_in_flight, true) {
+        for (partition, is_in_flight) in &mut txn.unmarked {
+            if *is_in_flight {
                 continue;
             }
+            *is_in_flight = true;
             self.effects.push(Effect::Mark {
                 transactional_id: Arc::clone(id),
-                place: place.clone(),
+                place: partition.clone(),
                 producer,
                 decision,
                 protocol,
             });
         }
+
         if txn.unmarked.is_empty() {
-            let (value, last_epoch) = (txn.completed(self.now.wall), txn.last_epoch);
-            self.change(id, Change { value: Some(value), last_epoch, then: Vec::new() });
+            let value = txn.complete_record(self.now.wall);
+            let last_epoch = txn.last_epoch;
+            self.append_change(
+                id,
+                Change { value: Some(value), last_epoch, responses: Vec::new() },
+            );
         }
     }
 
     /// Reports the result of an [`Effect::Mark`].
-    pub fn on_marked(&mut self, now: Now, id: &str, place: &Place, marked: Marked) {
+    pub fn on_marked(&mut self, now: Now, id: &str, partition: &Place, marked: Marked) {
         self.now = now;
-        let Some((id, _)) = self.ids.get_key_value(id) else { return };
-        let id = Arc::clone(id);
-        let Some(txn) = self.ids.get_mut(&id) else { return };
+        // A late result may belong to an id that has expired.
+        let Some(id) = self.shared_id(id) else { return };
+        let Some(txn) = self.txns.get_mut(&id) else { return missing_txn(&id) };
+
         let is_trusted = txn.value.producer_id >= self.config.first_trusted_id;
         match marked {
             Marked::Refused if is_trusted => {}
             // The partition has a later epoch, so it got its marker before the recovery.
             Marked::Done | Marked::Refused => {
-                txn.unmarked.remove(place);
+                txn.unmarked.remove(partition);
                 if txn.unmarked.is_empty() {
-                    self.mark(&id);
+                    self.send_markers(&id);
                 }
             }
             Marked::NotYet => {
-                if let Some(is_in_flight) = txn.unmarked.get_mut(place) {
+                if let Some(is_in_flight) = txn.unmarked.get_mut(partition) {
                     *is_in_flight = false;
                     self.check_soon();
                 }
@@ -599,30 +677,42 @@ impl TxnCoordinator {
     }
 
     /// Processes the timers that have expired.
-    pub fn on_timer(&mut self, now: Now, ids: &mut Range<i64>) {
+    pub fn on_timer(&mut self, now: Now, unused_ids: &mut Range<i64>) {
         self.now = now;
-        while self.timeout.front().is_some_and(|(at, ..)| *at <= now.mono)
-            && let Some((_, id, ticket)) = self.timeout.pop_front()
-        {
-            let Some(txn) = self.ids.get_mut(&id) else { continue };
-            if let Some(at) = txn.parked.iter().position(|(parked, _)| *parked == ticket) {
-                let (ticket, request) = txn.parked.remove(at);
-                self.reply(ticket, request.refuse(ErrorCode::ConcurrentTransactions));
-            }
-        }
-        self.send_beginners_away();
+
+        self.time_out_parked();
+        self.time_out_inits();
+
         if self.check_at.is_some_and(|at| at <= now.mono) {
             self.check_at = None;
-            self.look_at_open(ids);
-            self.set_check();
+            self.check_open(unused_ids);
+            self.schedule_check();
         }
+
         if self.expire_at.is_some_and(|at| at <= now.mono) {
             self.expire_at = Some(now.mono.plus_ms(self.config.expiration_check_ms.max(1)));
             self.expire();
+            self.check_invariants();
         }
     }
 
-    fn set_check(&mut self) {
+    /// Fails the parked requests that have waited too long, with a retriable error.
+    fn time_out_parked(&mut self) {
+        let now = self.now.mono;
+        while let Some(due) = self.parked_deadlines.pop_front_if(|deadline| deadline.at <= now) {
+            // A deadline stays in the queue after its request has got a response.
+            if let Some(txn) = self.txns.get_mut(&due.transactional_id)
+                && let Some(index) =
+                    txn.parked.iter().position(|parked| parked.ticket == due.ticket)
+            {
+                txn.parked.remove(index);
+                self.reply(due.ticket, TxnResponse::Added(Err(ErrorCode::ConcurrentTransactions)));
+            }
+        }
+    }
+
+    /// Schedules the periodic check of open transactions, if there are any.
+    fn schedule_check(&mut self) {
         if self.check_at.is_none() && !self.open.is_empty() {
             self.check_at = Some(self.now.mono.plus_ms(self.config.check_ms.max(1)));
         }
@@ -636,61 +726,91 @@ impl TxnCoordinator {
     }
 
     /// Aborts transactions that have timed out, and retries failed markers and records.
-    fn look_at_open(&mut self, ids: &mut Range<i64>) {
+    fn check_open(&mut self, unused_ids: &mut Range<i64>) {
         for id in self.open.clone() {
-            let Some(txn) = self.ids.get(&id).filter(|txn| txn.change.is_none()) else { continue };
+            let Some(txn) = self.txns.get(&id).filter(|txn| txn.change.is_none()) else { continue };
             if txn.status.decision().is_some() {
-                self.mark(&id);
-            } else if txn.is_over(self.now)
+                self.send_markers(&id);
+            } else if txn.has_timed_out(self.now) {
                 // No other producer has replaced this one, so it may reinitialize with its epoch
                 // (KIP-588).
-                && self.maybe_abort(ids, &id, txn.value.producer_epoch)
-                && self.is_news(&id)
-            {
-                self.effects.push(Effect::TimedOut { transactional_id: id });
+                let is_aborting = self.maybe_abort(unused_ids, &id, txn.value.producer_epoch);
+                if is_aborting {
+                    self.report_timeout(id);
+                }
             }
         }
     }
 
-    /// Returns `true` once per transaction, so that a timeout is logged once even if the abort is
-    /// retried.
-    fn is_news(&mut self, id: &str) -> bool {
-        let known = self.ids.get_mut(id).and_then(|txn| txn.known_open.as_mut());
-        known.is_some_and(|known| !std::mem::replace(&mut known.is_reported, true))
+    /// Reports a timeout once per transaction, even if the abort is retried.
+    fn report_timeout(&mut self, id: Arc<str>) {
+        if let Some(tracking) = self.txns.get_mut(&id).and_then(|txn| txn.timeout_tracking.as_mut())
+            && !tracking.is_reported
+        {
+            tracking.is_reported = true;
+            self.effects.push(Effect::TimedOut { transactional_id: id });
+        }
     }
 
     /// Removes the transactional ids that have been unused for the expiration time.
     fn expire(&mut self) {
-        let before = self.now.wall.0.saturating_sub(self.config.expiration_ms);
-        let is_old =
-            |txn: &Txn| !txn.is_open() && txn.value.transaction_last_update_timestamp_ms < before;
-        let old = self.ids.iter().filter(|(_, txn)| is_old(txn));
-        for id in old.map(|(id, _)| Arc::clone(id)).collect::<Vec<_>>() {
-            self.change(&id, Change { value: None, last_epoch: -1, then: Vec::new() });
+        let cutoff = self.now.wall.0.saturating_sub(self.config.expiration_ms);
+        let is_expired =
+            |txn: &Txn| !txn.is_open() && txn.value.transaction_last_update_timestamp_ms < cutoff;
+        let expired = self.txns.iter().filter(|(_, txn)| is_expired(txn));
+
+        for id in expired.map(|(id, _)| Arc::clone(id)).collect::<Vec<_>>() {
+            self.append_change(&id, Change { value: None, last_epoch: -1, responses: Vec::new() });
         }
     }
 
     /// Resigns as coordinator. Waiting requests fail with NOT_COORDINATOR, so that clients find the
     /// new one.
     pub fn resign(&mut self) {
-        for txn in self.ids.values_mut() {
-            let waiting = txn.parked.drain(..).map(|(ticket, request)| {
-                let response = request.refuse(ErrorCode::NotCoordinator);
-                Effect::Reply { ticket, response }
-            });
-            self.effects.extend(waiting);
-            let then = txn.change.as_mut().map(|change| std::mem::take(&mut change.then));
-            for (ticket, response) in then.unwrap_or_default() {
+        for txn in self.txns.values_mut() {
+            for AddRequest { ticket, .. } in txn.parked.drain(..) {
+                let response = TxnResponse::Added(Err(ErrorCode::NotCoordinator));
+                self.effects.push(Effect::Reply { ticket, response });
+            }
+
+            let responses = txn.change.as_mut().map(|change| std::mem::take(&mut change.responses));
+            for (ticket, response) in responses.unwrap_or_default() {
                 let response = response.failed(ErrorCode::NotCoordinator);
                 self.effects.push(Effect::Reply { ticket, response });
             }
         }
+
         self.drop_unconfirmed();
-        self.timeout.clear();
-        for (_, ticket, request) in std::mem::take(&mut self.beginners) {
-            self.reply(ticket, request.refuse(ErrorCode::NotCoordinator));
+        self.parked_deadlines.clear();
+        for request in std::mem::take(&mut self.waiting_inits) {
+            self.reply(request.ticket, TxnResponse::Producer(Err(ErrorCode::NotCoordinator)));
         }
     }
+
+    /// Checks the invariants of a loaded coordinator in debug builds. It visits every id.
+    fn check_invariants(&self) {
+        if !cfg!(debug_assertions) || !self.is_loaded {
+            return;
+        }
+
+        debug_assert!(self.open.iter().all(|id| self.txns.contains_key(id)));
+        for (id, txn) in &self.txns {
+            debug_assert_eq!(self.open.contains(id), txn.is_open(), "{id}");
+            debug_assert!(
+                txn.parked.is_empty() || txn.is_open(),
+                "{id}: requests wait for nothing"
+            );
+            if txn.status == Status::Ongoing {
+                debug_assert!(txn.timeout_tracking.is_some(), "{id} would never time out");
+            }
+        }
+    }
+}
+
+/// Asserts in debug builds. Internal callers pass only ids that they have just looked up.
+#[track_caller]
+fn missing_txn(id: &str) {
+    debug_assert!(false, "the transactional id {id} does not exist");
 }
 
 /// The key of a transactional id's records.
@@ -704,7 +824,7 @@ fn key_of(id: &str) -> Vec<u8> {
 /// Maps a log error to the code that clients get. Like Kafka's coordinator, it replaces codes that
 /// producers cannot handle.
 const fn append_error(error: ErrorCode) -> ErrorCode {
-    #[expect(clippy::wildcard_enum_match_arm, reason = "the codes are Kafka's, most stand as is")]
+    #[expect(clippy::wildcard_enum_match_arm, reason = "most of Kafka's codes are passed through")]
     match error {
         ErrorCode::UnknownTopicOrPartition
         | ErrorCode::NotEnoughReplicas

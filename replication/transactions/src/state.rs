@@ -6,7 +6,7 @@ use millrace_io::ticket::Ticket;
 use millrace_io::{Mono, Now, WallMs};
 
 use crate::records::transaction_log_value::{PartitionsSchema, TransactionLogValue};
-use crate::request::{Decision, Described, Place, Producer, Protocol, TxnRequest, TxnResponse};
+use crate::request::{Decision, Described, Place, Producer, Protocol, TxnResponse};
 
 /// The state of a transactional id, with Kafka's names. The discriminants are stored in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,7 +37,7 @@ impl Status {
     ];
 
     /// Returns the state with this id, or `None` for an id that never appears in the log.
-    pub(crate) fn of_code(code: i8) -> Option<Self> {
+    pub(crate) fn from_code(code: i8) -> Option<Self> {
         Self::ALL.get(usize::try_from(code).ok()?).copied()
     }
 
@@ -63,18 +63,27 @@ impl Status {
     }
 }
 
+/// A request that adds partitions to a transaction.
+#[derive(Clone, Debug)]
+pub(crate) struct AddRequest {
+    pub(crate) ticket: Ticket,
+    pub(crate) producer: Producer,
+    pub(crate) partitions: Vec<Place>,
+    pub(crate) protocol: Protocol,
+}
+
 /// A record that is being appended, and the responses to send when it is committed.
 #[derive(Clone, Debug)]
 pub(crate) struct Change {
     /// The new state. `None` removes the id.
     pub(crate) value: Option<TransactionLogValue>,
     pub(crate) last_epoch: i16,
-    pub(crate) then: Vec<(Ticket, TxnResponse)>,
+    pub(crate) responses: Vec<(Ticket, TxnResponse)>,
 }
 
-/// The timeout tracking of an open transaction; see [`Txn::known_open`].
+/// The timeout tracking of an open transaction; see [`Txn::timeout_tracking`].
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Known {
+pub(crate) struct TimeoutTracking {
     pub(crate) since: Mono,
     /// Whether the transaction was already open when the log was loaded.
     pub(crate) is_loaded: bool,
@@ -92,12 +101,12 @@ pub(crate) struct Txn {
     /// tagged field, which Kafka skips (KAFKA-20357).
     pub(crate) last_epoch: i16,
     /// When this process first saw the current transaction open.
-    pub(crate) known_open: Option<Known>,
+    pub(crate) timeout_tracking: Option<TimeoutTracking>,
     pub(crate) change: Option<Change>,
     /// The partitions that still need a marker, and whether one is in flight.
     pub(crate) unmarked: BTreeMap<Place, bool>,
     /// The requests that are waiting for the previous transaction or change to complete.
-    pub(crate) parked: Vec<(Ticket, TxnRequest)>,
+    pub(crate) parked: Vec<AddRequest>,
 }
 
 /// The maximum epoch, which appears only in markers.
@@ -111,7 +120,7 @@ impl Txn {
             last_epoch: value.last_producer_epoch,
             value,
             status,
-            known_open: None,
+            timeout_tracking: None,
             change: None,
             unmarked: BTreeMap::new(),
             parked: Vec::new(),
@@ -133,10 +142,12 @@ impl Txn {
         Producer { id: self.value.producer_id, epoch: self.value.producer_epoch }
     }
 
+    /// Whether a transaction is unfinished or a change is in flight.
     pub(crate) fn is_open(&self) -> bool {
         self.status == Status::Ongoing || self.status.decision().is_some() || self.change.is_some()
     }
 
+    /// Returns the current record with a new status, as the base of the next record.
     fn next(&self, status: Status, now: WallMs) -> TransactionLogValue {
         TransactionLogValue {
             previous_producer_id: self.value.producer_id,
@@ -149,15 +160,15 @@ impl Txn {
     }
 
     /// Returns the record for InitProducerId.
-    pub(crate) fn begun(
+    pub(crate) fn init_record(
         &self,
         producer: Producer,
         timeout_ms: i32,
         now: WallMs,
     ) -> TransactionLogValue {
-        let is_again = producer == self.producer();
+        let is_retry = producer == self.producer();
         let previous =
-            if is_again { self.value.previous_producer_id } else { self.value.producer_id };
+            if is_retry { self.value.previous_producer_id } else { self.value.producer_id };
         TransactionLogValue {
             producer_id: producer.id,
             previous_producer_id: previous,
@@ -183,12 +194,12 @@ impl Txn {
         let topics = self.value.transaction_partitions.as_deref().unwrap_or_default();
         let topics = if self.status == Status::Ongoing { topics } else { &[] };
         partitions.iter().filter(move |(name, index)| {
-            !topics.iter().any(|it| it.topic == *name && it.partition_ids.contains(index))
+            !topics.iter().any(|topic| topic.topic == *name && topic.partition_ids.contains(index))
         })
     }
 
     /// Returns the record that adds partitions to the transaction, starting one if needed.
-    pub(crate) fn with(
+    pub(crate) fn add_record(
         &self,
         partitions: &[Place],
         protocol: Protocol,
@@ -199,18 +210,21 @@ impl Txn {
             value.transaction_start_timestamp_ms = now.0;
             value.transaction_partitions = None;
         }
+
         let topics = value.transaction_partitions.get_or_insert_default();
         for (name, index) in partitions {
-            let at = topics.iter().position(|it| it.topic == *name).unwrap_or_else(|| {
-                let topic = name.clone();
-                topics.push(PartitionsSchema { topic, partition_ids: Vec::new() });
-                topics.len() - 1
-            });
-            let indexes = &mut topics[at].partition_ids;
+            let position =
+                topics.iter().position(|topic| topic.topic == *name).unwrap_or_else(|| {
+                    let topic = name.clone();
+                    topics.push(PartitionsSchema { topic, partition_ids: Vec::new() });
+                    topics.len() - 1
+                });
+            let indexes = &mut topics[position].partition_ids;
             if !indexes.contains(index) {
                 indexes.push(*index);
             }
         }
+
         value.client_transaction_version = match protocol {
             Protocol::V1 => 0,
             Protocol::V2 => 2,
@@ -220,12 +234,12 @@ impl Txn {
 
     /// Returns the record that prepares a commit or an abort.
     ///
-    /// - `raises`: whether the producer epoch is bumped.
+    /// - `bumps_epoch`: whether the producer epoch is bumped.
     /// - `next_id`: the producer's next id, if its epochs are exhausted.
-    pub(crate) fn prepared(
+    pub(crate) fn prepare_record(
         &self,
         decision: Decision,
-        raises: bool,
+        bumps_epoch: bool,
         next_id: Option<i64>,
         now: WallMs,
     ) -> TransactionLogValue {
@@ -240,7 +254,8 @@ impl Txn {
             value.transaction_partitions = None;
         }
         value.transaction_partitions.get_or_insert_default();
-        if raises {
+
+        if bumps_epoch {
             value.producer_epoch = value.producer_epoch.saturating_add(1);
         } else {
             // Use version 0 regardless of how the partitions were added: they reject version 2
@@ -252,13 +267,14 @@ impl Txn {
     }
 
     /// Returns the record that completes the transaction after all markers are written.
-    pub(crate) fn completed(&self, now: WallMs) -> TransactionLogValue {
+    pub(crate) fn complete_record(&self, now: WallMs) -> TransactionLogValue {
         let status = match self.status.decision() {
             Some(Decision::Commit) => Status::CompleteCommit,
             Some(Decision::Abort) | None => Status::CompleteAbort,
         };
         let mut value = self.next(status, now);
         value.transaction_partitions = Some(Vec::new());
+
         if self.value.next_producer_id >= 0 {
             value.producer_id = self.value.next_producer_id;
             value.producer_epoch = self.value.next_producer_epoch.max(0);
@@ -267,7 +283,7 @@ impl Txn {
     }
 
     /// Returns the id and epoch that the producer must use after this record.
-    pub(crate) fn after(value: &TransactionLogValue) -> Producer {
+    pub(crate) fn producer_after(value: &TransactionLogValue) -> Producer {
         if value.next_producer_id >= 0 {
             Producer { id: value.next_producer_id, epoch: value.next_producer_epoch.max(0) }
         } else {
@@ -279,14 +295,19 @@ impl Txn {
     ///
     /// The wall clock can jump, so it is used only for transactions that were loaded from the log.
     /// Monotonic time since this process first saw the transaction always counts.
-    pub(crate) fn is_over(&self, now: Now) -> bool {
-        let Some(known) = self.known_open.filter(|_| self.status == Status::Ongoing) else {
+    pub(crate) fn has_timed_out(&self, now: Now) -> bool {
+        if self.status != Status::Ongoing {
+            return false;
+        }
+        let Some(tracking) = self.timeout_tracking else {
+            debug_assert!(false, "an ongoing transaction has no timeout tracking");
             return false;
         };
+
         let timeout_ms = self.value.transaction_timeout_ms;
         let start_ms = self.value.transaction_start_timestamp_ms;
-        now.mono > known.since.plus_ms(u64::from(timeout_ms.unsigned_abs()))
-            || known.is_loaded && start_ms.saturating_add(timeout_ms.into()) < now.wall.0
+        now.mono > tracking.since.plus_ms(u64::from(timeout_ms.unsigned_abs()))
+            || (tracking.is_loaded && start_ms.saturating_add(timeout_ms.into()) < now.wall.0)
     }
 
     pub(crate) fn describe(&self, transactional_id: &str) -> Described {
@@ -297,7 +318,9 @@ impl Txn {
             producer: self.producer(),
             timeout_ms: self.value.transaction_timeout_ms,
             start_ms: self.value.transaction_start_timestamp_ms,
-            topics: topics.map(|it| (it.topic.clone(), it.partition_ids.clone())).collect(),
+            topics: topics
+                .map(|topic| (topic.topic.clone(), topic.partition_ids.clone()))
+                .collect(),
         }
     }
 }

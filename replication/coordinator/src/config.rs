@@ -51,9 +51,9 @@ impl Bounded {
     }
 
     /// Returns a group's value. The bounds may have changed since its override was accepted.
-    fn of(self, own: Option<&Overrides>, name: &str) -> u64 {
-        let own = own.and_then(|own| own.get(name)?.trim().parse::<u64>().ok());
-        own.map_or(self.default, |own| own.min(self.max).max(self.min))
+    fn resolve(self, overrides: Option<&Overrides>, name: &str) -> u64 {
+        let value = overrides.and_then(|overrides| overrides.get(name)?.trim().parse::<u64>().ok());
+        value.map_or(self.default, |value| value.min(self.max).max(self.min))
     }
 }
 
@@ -138,10 +138,12 @@ pub enum Migration {
 impl Migration {
     /// Parses a policy name, ignoring case. An unknown name gives Kafka's default, `Bidirectional`.
     pub fn from_name(name: &str) -> Self {
-        let all = [Self::Disabled, Self::Upgrade, Self::Downgrade];
-        let names = ["disabled", "upgrade", "downgrade"];
-        let found = all.into_iter().zip(names).find(|(_, it)| it.eq_ignore_ascii_case(name));
-        found.map_or(Self::Bidirectional, |(policy, _)| policy)
+        match name.to_ascii_lowercase().as_str() {
+            "disabled" => Self::Disabled,
+            "upgrade" => Self::Upgrade,
+            "downgrade" => Self::Downgrade,
+            _ => Self::Bidirectional,
+        }
     }
 
     pub(super) const fn upgrades(self) -> bool {
@@ -197,9 +199,16 @@ impl Default for GroupConfig {
     }
 }
 
+/// The names of the group settings that override a [`Timing`].
+struct TimingNames {
+    session_timeout: &'static str,
+    heartbeat_interval: &'static str,
+    assignment_interval: &'static str,
+}
+
 /// The effective [`Timing`] of one group.
 #[derive(Clone, Copy, Debug)]
-#[expect(clippy::struct_field_names, reason = "all are times, and units stand last")]
+#[expect(clippy::struct_field_names, reason = "each field name ends with its unit")]
 pub(crate) struct Settings {
     pub session_timeout_ms: u64,
     pub heartbeat_interval_ms: i32,
@@ -207,23 +216,24 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
-    fn of(
-        timing: &Timing,
-        own: Option<&Overrides>,
-        [session, heartbeat, assignment]: [&str; 3],
-    ) -> Self {
+    fn resolve(timing: &Timing, overrides: Option<&Overrides>, names: TimingNames) -> Self {
+        let Timing { session_timeout, heartbeat_interval, assignment_interval } = timing;
         Self {
-            session_timeout_ms: timing.session_timeout.of(own, session),
-            heartbeat_interval_ms: saturated(timing.heartbeat_interval.of(own, heartbeat)),
-            assignment_interval_ms: timing.assignment_interval.of(own, assignment),
+            session_timeout_ms: session_timeout.resolve(overrides, names.session_timeout),
+            heartbeat_interval_ms: saturated(
+                heartbeat_interval.resolve(overrides, names.heartbeat_interval),
+            ),
+            assignment_interval_ms: assignment_interval
+                .resolve(overrides, names.assignment_interval),
         }
     }
 
-    /// Whether the interval has passed since the assignment at `last`, which is 0 if there was none.
+    /// Whether the interval has passed since the assignment at `last`, which is 0 if there was
+    /// none.
     pub(crate) fn may_assign(&self, now: Now, last: i64) -> bool {
         // A wall clock that moved backwards must not delay the assignment.
-        let since = u64::try_from(now.wall.0.saturating_sub(last)).unwrap_or(u64::MAX);
-        last == 0 || since >= self.assignment_interval_ms
+        let elapsed_ms = u64::try_from(now.wall.0.saturating_sub(last)).unwrap_or(u64::MAX);
+        last == 0 || elapsed_ms >= self.assignment_interval_ms
     }
 }
 
@@ -240,43 +250,50 @@ pub(crate) struct StreamsSettings {
 
 impl GroupConfig {
     pub(crate) fn consumer_settings(&self, image: &Image, group: &str) -> Settings {
-        let names = [
-            "consumer.session.timeout.ms",
-            "consumer.heartbeat.interval.ms",
-            "consumer.assignment.interval.ms",
-        ];
-        Settings::of(&self.consumer.timing, overrides(image, group), names)
+        let names = TimingNames {
+            session_timeout: "consumer.session.timeout.ms",
+            heartbeat_interval: "consumer.heartbeat.interval.ms",
+            assignment_interval: "consumer.assignment.interval.ms",
+        };
+        Settings::resolve(&self.consumer.timing, overrides(image, group), names)
     }
 
     pub(crate) fn share_settings(&self, image: &Image, group: &str) -> Settings {
-        let names = [
-            "share.session.timeout.ms",
-            "share.heartbeat.interval.ms",
-            "share.assignment.interval.ms",
-        ];
-        Settings::of(&self.share.timing, overrides(image, group), names)
+        let names = TimingNames {
+            session_timeout: "share.session.timeout.ms",
+            heartbeat_interval: "share.heartbeat.interval.ms",
+            assignment_interval: "share.assignment.interval.ms",
+        };
+        Settings::resolve(&self.share.timing, overrides(image, group), names)
     }
 
     pub(crate) fn streams_settings(&self, image: &Image, group: &str) -> StreamsSettings {
-        let (config, own) = (&self.streams, overrides(image, group));
-        let names = [
-            "streams.session.timeout.ms",
-            "streams.heartbeat.interval.ms",
-            "streams.assignment.interval.ms",
-        ];
-        let standbys = config.standby_replicas.of(own, "streams.num.standby.replicas");
-        let delay = config.initial_rebalance_delay_ms.of(own, "streams.initial.rebalance.delay.ms");
-        let interval = config.task_offset_interval_ms.of(own, "streams.task.offset.interval.ms");
-        let lag = config.acceptable_recovery_lag.of(own, "streams.acceptable.recovery.lag");
-        let tags = own.and_then(|it| it.get("streams.rack.aware.assignment.tags"));
+        let config = &self.streams;
+        let overrides = overrides(image, group);
+        let names = TimingNames {
+            session_timeout: "streams.session.timeout.ms",
+            heartbeat_interval: "streams.heartbeat.interval.ms",
+            assignment_interval: "streams.assignment.interval.ms",
+        };
+
+        let resolve = |setting: Bounded, name| setting.resolve(overrides, name);
+        let standbys = resolve(config.standby_replicas, "streams.num.standby.replicas");
+        let delay =
+            resolve(config.initial_rebalance_delay_ms, "streams.initial.rebalance.delay.ms");
+        let interval = resolve(config.task_offset_interval_ms, "streams.task.offset.interval.ms");
+        let lag = resolve(config.acceptable_recovery_lag, "streams.acceptable.recovery.lag");
+        let tags =
+            overrides.and_then(|overrides| overrides.get("streams.rack.aware.assignment.tags"));
         let tags = tags.unwrap_or(&config.rack_aware_tags).split(',').map(str::trim);
+
+        // A setting that exceeds the type of its field saturates.
         StreamsSettings {
-            timing: Settings::of(&config.timing, own, names),
+            timing: Settings::resolve(&config.timing, overrides, names),
             standby_replicas: usize::try_from(standbys).unwrap_or(usize::MAX),
             initial_rebalance_delay_ms: delay,
             task_offset_interval_ms: saturated(interval),
             acceptable_recovery_lag: i64::try_from(lag).unwrap_or(i64::MAX),
-            rack_aware_tags: tags.filter(|it| !it.is_empty()).map(str::to_owned).collect(),
+            rack_aware_tags: tags.filter(|tag| !tag.is_empty()).map(str::to_owned).collect(),
         }
     }
 }

@@ -11,17 +11,17 @@
 //! - `pattern.rs` matches regular expression subscriptions.
 //! - `classic.rs` supports members that use the classic protocol.
 //! - `convert.rs` converts whole groups between the protocols.
-//! - `lives.rs` runs these steps from the group's queue.
+//! - `handlers.rs` runs these steps from the group's queue.
 //!
-//! Invariant (checked by `verify`): a partition has at most one owner.
+//! Invariant (checked by `check_invariants`): a partition has at most one owner.
 
 pub(crate) mod assignor;
 mod classic;
 mod convert;
 mod describe;
+mod handlers;
 mod heartbeat;
 mod leave;
-mod lives;
 mod member;
 pub(crate) mod pattern;
 mod reconcile;
@@ -36,7 +36,8 @@ use millrace_replication::Image;
 use millrace_wire::Uuid;
 
 pub(crate) use member::{
-    ConsumerMember, EPOCH_AWAY, EPOCH_LEFT, Held, MemberState, Target, target_of, target_value,
+    ConsumerMember, EPOCH_AWAY, EPOCH_LEFT, HeldPartitions, MemberState, Target, target_of,
+    target_value,
 };
 pub use pattern::is_valid as is_pattern;
 
@@ -89,6 +90,7 @@ pub(crate) struct ConsumerGroup {
     pub statics: BTreeMap<String, Arc<str>>,
     /// The topics that each subscribed regular expression matches.
     pub regexes: BTreeMap<String, BTreeSet<String>>,
+    /// The member that owns each partition or is still revoking it.
     holders: BTreeMap<(Uuid, i32), Arc<str>>,
     /// Whether the log has a partition metadata record, which only older Kafka versions write.
     has_old_topics: bool,
@@ -135,10 +137,11 @@ impl ConsumerGroup {
             ConsumerRecord::Member(id, Some(value)) => {
                 let member = self.member_mut(id);
                 let id = Arc::clone(&member.id);
-                let before = member.instance.clone();
+                let old_instance = member.instance.clone();
                 member.set_metadata(value);
-                if let Some(before) = before {
-                    self.forget_static(&before, &id);
+
+                if let Some(old_instance) = old_instance {
+                    self.forget_static(&old_instance, &id);
                 }
                 if let Some(instance) = &value.instance_id {
                     self.statics.insert(instance.clone(), id);
@@ -146,8 +149,9 @@ impl ConsumerGroup {
             }
             ConsumerRecord::Member(id, None) => self.remove(id),
             ConsumerRecord::TargetEpoch(value) => {
-                self.target_epoch = value.as_ref().map_or(EPOCH_FIRST, |it| it.assignment_epoch);
-                self.target_at = value.as_ref().map_or(0, |it| it.assignment_timestamp);
+                self.target_epoch =
+                    value.as_ref().map_or(EPOCH_FIRST, |value| value.assignment_epoch);
+                self.target_at = value.as_ref().map_or(0, |value| value.assignment_timestamp);
             }
             ConsumerRecord::Target(id, Some(value)) => {
                 self.targets.insert(Arc::from(id.as_str()), target_of(value));
@@ -156,21 +160,20 @@ impl ConsumerGroup {
                 self.targets.remove(id.as_str());
             }
             ConsumerRecord::Current(id, Some(value)) => {
-                self.release(id);
+                self.unindex_partitions(id);
                 let member = self.member_mut(id);
                 member.set_current(value);
                 let id = Arc::clone(&member.id);
-                self.hold(&id);
+                self.index_partitions(&id);
             }
             ConsumerRecord::Current(id, None) => {
-                self.release(id);
+                self.unindex_partitions(id);
                 if let Some(member) = self.members.get_mut(id.as_str()) {
-                    let blank = ConsumerMember::new(Arc::clone(&member.id));
                     member.epoch = EPOCH_LEFT;
                     member.previous_epoch = EPOCH_LEFT;
-                    member.state = blank.state;
-                    member.assigned = blank.assigned;
-                    member.pending = blank.pending;
+                    member.state = MemberState::Stable;
+                    member.assigned.clear();
+                    member.pending.clear();
                 }
             }
             ConsumerRecord::Regex(regex, value) => self.replay_regex(regex, value.as_ref()),
@@ -197,7 +200,7 @@ impl ConsumerGroup {
     }
 
     fn remove(&mut self, id: &str) {
-        self.release(id);
+        self.unindex_partitions(id);
         if let Some(member) = self.members.remove(id)
             && let Some(instance) = &member.instance
         {
@@ -211,19 +214,26 @@ impl ConsumerGroup {
         }
     }
 
-    fn release(&mut self, id: &str) {
+    /// Removes a member's partitions from `holders`, unless another member has taken them over.
+    fn unindex_partitions(&mut self, id: &str) {
+        // In a compacted log, the member's earlier records may be missing.
         let Some(member) = self.members.get(id) else { return };
-        for place in partitions(&member.assigned).chain(partitions(&member.pending)) {
-            if self.holders.get(&place) == Some(&member.id) {
-                self.holders.remove(&place);
+        for partition in partitions(&member.assigned).chain(partitions(&member.pending)) {
+            if self.holders.get(&partition) == Some(&member.id) {
+                self.holders.remove(&partition);
             }
         }
     }
 
-    fn hold(&mut self, id: &Arc<str>) {
-        let Some(member) = self.members.get(id) else { return };
-        for place in partitions(&member.assigned).chain(partitions(&member.pending)) {
-            self.holders.insert(place, Arc::clone(id));
+    /// Enters a member as the holder of its partitions.
+    fn index_partitions(&mut self, id: &Arc<str>) {
+        let Some(member) = self.members.get(id) else {
+            debug_assert!(false, "{id} is not a member");
+            return;
+        };
+
+        for partition in partitions(&member.assigned).chain(partitions(&member.pending)) {
+            self.holders.insert(partition, Arc::clone(id));
         }
     }
 
@@ -234,7 +244,7 @@ impl ConsumerGroup {
             ConsumerState::Empty
         } else if self.epoch > self.target_epoch {
             ConsumerState::Assigning
-        } else if self.members.values().all(|it| it.is_reconciled_to(self.target_epoch)) {
+        } else if self.members.values().all(|member| member.is_reconciled_to(self.target_epoch)) {
             ConsumerState::Stable
         } else {
             ConsumerState::Reconciling
@@ -260,13 +270,13 @@ impl ConsumerGroup {
     pub(crate) fn subscribes_to(&self, topic: &str) -> bool {
         self.members.values().any(|member| {
             let resolved = self.regexes.get(&member.regex);
-            member.topics.contains(topic) || resolved.is_some_and(|it| it.contains(topic))
+            member.topics.contains(topic) || resolved.is_some_and(|topics| topics.contains(topic))
         })
     }
 
     /// Returns the topic names that a member subscribes to. An unresolved regular expression adds
     /// none.
-    pub(crate) fn names_of<'a>(
+    pub(crate) fn subscribed_names<'a>(
         &'a self,
         member: &'a ConsumerMember,
     ) -> impl Iterator<Item = &'a str> {
@@ -276,19 +286,20 @@ impl ConsumerGroup {
     }
 
     /// Returns the ids of the existing topics that a member subscribes to.
-    pub(crate) fn topics_of(&self, member: &ConsumerMember, image: &Image) -> BTreeSet<Uuid> {
-        let names = self.names_of(member);
+    pub(crate) fn subscribed_ids(&self, member: &ConsumerMember, image: &Image) -> BTreeSet<Uuid> {
+        let names = self.subscribed_names(member);
         names.filter_map(|name| image.topic(name)).map(|topic| topic.id).collect()
     }
 
     /// Hashes the members' subscribed topics. The hash changes when one is created, deleted or gets
     /// more partitions, and is 0 if none exist.
-    pub(crate) fn hash_over<'a>(
+    pub(crate) fn subscription_hash<'a>(
         &'a self,
         members: impl Iterator<Item = &'a ConsumerMember>,
         image: &Image,
     ) -> i64 {
-        let names: BTreeSet<&str> = members.flat_map(|member| self.names_of(member)).collect();
+        let names: BTreeSet<&str> =
+            members.flat_map(|member| self.subscribed_names(member)).collect();
         topics_hash(names.into_iter(), image)
     }
 
@@ -299,27 +310,29 @@ impl ConsumerGroup {
         ConsumerRecord::Epoch(Some(EpochValue { epoch, metadata_hash: hash }))
     }
 
-    pub(crate) fn target_epoch_record(epoch: i32, at: i64) -> ConsumerRecord {
-        let value = TargetEpochValue { assignment_epoch: epoch, assignment_timestamp: at };
+    pub(crate) fn target_epoch_record(epoch: i32, timestamp: i64) -> ConsumerRecord {
+        let value = TargetEpochValue { assignment_epoch: epoch, assignment_timestamp: timestamp };
         ConsumerRecord::TargetEpoch(Some(value))
     }
 
     /// Returns the group's complete state as records, for a snapshot. A former holder of an
     /// instance id is written before its current holder, so that replay ends with the current one.
     pub(crate) fn snapshot_records(&self) -> Vec<ConsumerRecord> {
-        let has_instance = |member: &&ConsumerMember| {
+        let holds_instance = |member: &&ConsumerMember| {
             let instance = member.instance.as_ref();
-            instance.is_some_and(|it| self.statics.get(it) == Some(&member.id))
+            instance.is_some_and(|instance| self.statics.get(instance) == Some(&member.id))
         };
         let members = || self.members.values();
-        let mut records: Vec<ConsumerRecord> = Vec::new();
-        records
-            .extend(members().filter(|it| !has_instance(it)).map(ConsumerMember::metadata_record));
-        records.extend(members().filter(has_instance).map(ConsumerMember::metadata_record));
+        let others = members().filter(|member| !holds_instance(member));
+        let instance_holders = members().filter(holds_instance);
+
+        let mut records = Vec::new();
+        records.extend(others.chain(instance_holders).map(ConsumerMember::metadata_record));
         records.push(Self::epoch_record(self.epoch, self.hash));
         records.extend(self.targets.iter().map(|(id, target)| target_record(id, target)));
         records.push(Self::target_epoch_record(self.target_epoch, self.target_at));
         records.extend(members().map(ConsumerMember::current_record));
+
         records.extend(self.regexes.iter().map(|(regex, topics)| {
             let topics = topics.iter().cloned().collect();
             let value = RegexValue { topics, ..RegexValue::default() };
@@ -338,46 +351,54 @@ impl ConsumerGroup {
 
     /// Returns tombstones for all of the group's records, with the epoch record last.
     pub(crate) fn tombstones(&self) -> Vec<ConsumerRecord> {
-        let each = |make: fn(String) -> ConsumerRecord| {
-            let ids = self.members.keys();
-            ids.map(move |id| make(id.to_string())).collect::<Vec<_>>()
-        };
-        let mut records = each(|id| ConsumerRecord::Current(id, None));
-        let targets = self.targets.keys();
-        records.extend(targets.map(|id| ConsumerRecord::Target(id.to_string(), None)));
+        let member_ids = || self.members.keys().map(ToString::to_string);
+        let target_ids = self.targets.keys().map(ToString::to_string);
+        let regexes = self.regexes.keys().cloned();
+
+        let mut records = Vec::new();
+        records.extend(member_ids().map(|id| ConsumerRecord::Current(id, None)));
+        records.extend(target_ids.map(|id| ConsumerRecord::Target(id, None)));
         records.push(ConsumerRecord::TargetEpoch(None));
-        records.extend(each(|id| ConsumerRecord::Member(id, None)));
-        let regexes = self.regexes.keys();
-        records.extend(regexes.map(|regex| ConsumerRecord::Regex(regex.clone(), None)));
+        records.extend(member_ids().map(|id| ConsumerRecord::Member(id, None)));
+        records.extend(regexes.map(|regex| ConsumerRecord::Regex(regex, None)));
         records.extend(self.old_topics_tombstone());
         records.push(ConsumerRecord::Epoch(None));
         records
     }
 
     /// Checks the group's invariants. A violation is a bug and panics.
-    pub(crate) fn verify(&self, name: &str) {
+    pub(crate) fn check_invariants(&self, name: &str) {
         let mut seen = BTreeMap::new();
         for (id, member) in &self.members {
-            for place in partitions(&member.assigned).chain(partitions(&member.pending)) {
-                let before = seen.insert(place, id);
-                assert!(before.is_none(), "{name}: {place:?} is held by {before:?} and {id}");
-                assert_eq!(self.holders.get(&place), Some(id), "{name}: holder of {place:?}");
+            for partition in partitions(&member.assigned).chain(partitions(&member.pending)) {
+                let other_holder = seen.insert(partition, id);
+                assert!(
+                    other_holder.is_none(),
+                    "{name}: {partition:?} is held by {other_holder:?} and {id}"
+                );
+                assert_eq!(
+                    self.holders.get(&partition),
+                    Some(id),
+                    "{name}: holder of {partition:?}"
+                );
             }
         }
         assert_eq!(seen.len(), self.holders.len(), "{name}: holders without members");
+
         for (instance, id) in &self.statics {
-            let member = self.members.get(id).and_then(|member| member.instance.as_ref());
-            assert_eq!(member, Some(instance), "{name}: instance map");
+            let member_instance =
+                self.members.get(id).and_then(|member_instance| member_instance.instance.as_ref());
+            assert_eq!(member_instance, Some(instance), "{name}: instance map");
         }
     }
 }
 
-fn partitions(held: &Held) -> impl Iterator<Item = (Uuid, i32)> {
+fn partitions(held: &HeldPartitions) -> impl Iterator<Item = (Uuid, i32)> {
     held.iter().flat_map(|(topic, partitions)| partitions.keys().map(|index| (*topic, *index)))
 }
 
-/// Computes the hash for [`ConsumerGroup::hash_over`]: FNV-1a over the name, id and partition count
-/// of each existing topic. The names must be sorted.
+/// Computes the hash for [`ConsumerGroup::subscription_hash`]: FNV-1a over the name, id and
+/// partition count of each existing topic. The names must be sorted.
 pub(crate) fn topics_hash<'a>(names: impl Iterator<Item = &'a str>, image: &Image) -> i64 {
     let mut hasher = Fnv(0xcbf2_9ce4_8422_2325);
     let mut count = 0;
@@ -388,6 +409,7 @@ pub(crate) fn topics_hash<'a>(names: impl Iterator<Item = &'a str>, image: &Imag
         hasher.write(&topic.id.0.to_be_bytes());
         hasher.write(&topic.partition_count().to_be_bytes());
     }
+
     if count == 0 { 0 } else { i64::from_be_bytes(hasher.finish().to_be_bytes()) }
 }
 

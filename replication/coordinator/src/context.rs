@@ -13,12 +13,12 @@ use millrace_wire::field::STRING_BYTES_MAX;
 
 use super::config::GroupConfig;
 use super::consumer::pattern::Resolving;
+use super::continuation::Continuation;
 use super::member::MemberNumber;
 use super::membership::MemberTimer;
 use super::record::GroupRecord;
 use super::request::GroupResponse;
 use super::share::state::StateChange;
-use super::then::Then;
 
 /// Identifies an append that the coordinator requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -85,9 +85,9 @@ pub(crate) enum Timer {
 
 /// An append in flight.
 #[derive(Debug)]
-pub(super) struct Appending {
+pub(super) struct InFlightAppend {
     pub records: Arc<[GroupRecord]>,
-    pub then: Then,
+    pub continuation: Continuation,
 }
 
 /// The configuration, time, timers and pending outputs of a group coordinator.
@@ -100,7 +100,7 @@ pub(crate) struct Context {
     pub now: Now,
     pub timers: Deadlines<Timer>,
     pub outputs: Vec<Output>,
-    pub appends: BTreeMap<AppendId, Appending>,
+    pub appends: BTreeMap<AppendId, InFlightAppend>,
     next_append: u64,
     /// The number of appends that have failed.
     pub appends_failed: u64,
@@ -127,9 +127,9 @@ impl Context {
         self.next_append
     }
 
-    /// Requests an append. `then` is handled when the append commits or fails.
-    pub(super) fn append(&mut self, records: Vec<GroupRecord>, then: Then) {
-        self.append_as(None, records, then);
+    /// Requests an append. `continuation` is handled when the append commits or fails.
+    pub(super) fn append(&mut self, records: Vec<GroupRecord>, continuation: Continuation) {
+        self.append_as(None, records, continuation);
     }
 
     /// Like `append`, but optionally within a producer's transaction.
@@ -137,13 +137,15 @@ impl Context {
         &mut self,
         producer: Option<(i64, i16)>,
         records: Vec<GroupRecord>,
-        then: Then,
+        continuation: Continuation,
     ) {
         assert!(!records.is_empty(), "an append without records");
+
         let id = AppendId(self.next_append);
         self.next_append += 1;
+
         let records: Arc<[GroupRecord]> = records.into();
-        self.appends.insert(id, Appending { records: Arc::clone(&records), then });
+        self.appends.insert(id, InFlightAppend { records: Arc::clone(&records), continuation });
         self.outputs.push(Output::Append { id, records, producer });
     }
 
@@ -151,9 +153,14 @@ impl Context {
         self.outputs.push(Output::Reply { ticket, response });
     }
 
-    /// Reschedules the timer whose deadline is stored in `place` to `at`, or cancels it.
-    pub(super) fn set_timer(&mut self, place: &mut Option<Mono>, at: Option<Mono>, timer: Timer) {
-        match (place.take(), at) {
+    /// Reschedules a timer from its current `deadline` to `at`, or cancels it.
+    pub(super) fn set_timer(
+        &mut self,
+        deadline: &mut Option<Mono>,
+        at: Option<Mono>,
+        timer: Timer,
+    ) {
+        match (deadline.take(), at) {
             (Some(old), Some(new)) => {
                 self.timers.remove(old, timer.clone());
                 self.timers.add(new, timer);
@@ -162,12 +169,12 @@ impl Context {
             (None, Some(new)) => self.timers.add(new, timer),
             (None, None) => {}
         }
-        *place = at;
+        *deadline = at;
     }
 
     /// Returns the current time plus `ms`. A negative timeout counts as zero.
     pub(super) fn in_ms(&self, ms: i32) -> Mono {
-        self.now.mono.plus_ms(u64::try_from(ms).unwrap_or(0))
+        self.now.mono.plus_ms(non_negative_ms(ms))
     }
 
     /// Generates a member id from the client id or instance id, a dash and a UUID. The name is
@@ -191,4 +198,9 @@ impl Context {
             group(0, 12)
         )
     }
+}
+
+/// Converts a timeout that a client sent. A negative one counts as zero.
+pub(crate) fn non_negative_ms(ms: i32) -> u64 {
+    u64::try_from(ms).unwrap_or(0)
 }

@@ -17,14 +17,16 @@ impl Group {
             | GroupState::PreparingRebalance
             | GroupState::CompletingRebalance => None,
         };
+
         let members = self.members.values().map(|member| DescribedGroupMember {
             member_id: member.id.to_string(),
             group_instance_id: member.instance.as_deref().map(str::to_owned),
             client_id: member.client_id.clone(),
             client_host: member.client_host.clone(),
-            member_metadata: protocol.map(|it| member.metadata(it)).unwrap_or_default(),
+            member_metadata: protocol.map(|protocol| member.metadata(protocol)).unwrap_or_default(),
             member_assignment: member.assignment.clone(),
         });
+
         DescribedGroup {
             group_id: self.name.to_string(),
             group_state: self.state().name().to_owned(),
@@ -43,6 +45,7 @@ pub(super) fn describe_unknown(group_id: &str, version: i16, message: String) ->
         group_state: "Dead".to_owned(),
         ..DescribedGroup::default()
     };
+
     if version >= NOT_FOUND_FROM {
         described.error_code = ErrorCode::GroupIdNotFound.code();
         described.error_message = Some(message);

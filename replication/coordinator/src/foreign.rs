@@ -21,17 +21,18 @@ type Records = BTreeMap<Box<[u8]>, Box<[u8]>>;
 
 /// All groups of unsupported types in one coordinator, by group id.
 #[derive(Debug, Default)]
-pub(super) struct Foreign {
+pub(super) struct ForeignGroups {
     groups: BTreeMap<Arc<str>, Records>,
 }
 
-impl Foreign {
+impl ForeignGroups {
     /// Applies a raw record. A value of `None` is a tombstone. Every key type starts with the group
     /// id.
     pub(super) fn replay(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), WireError> {
         let mut reader = Reader::new(key);
         reader.i16()?;
         let name = reader.nullable_string()?.unwrap_or_default();
+
         if let Some(value) = value {
             self.groups.entry(Arc::from(name)).or_default().insert(key.into(), value.into());
         } else if let Some(records) = self.groups.get_mut(name) {
@@ -55,15 +56,18 @@ impl Foreign {
 
     /// Returns the id and records of the first group that sorts after `after`.
     pub(super) fn next_after(&self, after: Option<&Arc<str>>) -> Option<(&Arc<str>, &Records)> {
-        let behind = after.map_or(Bound::Unbounded, Bound::Excluded);
-        self.groups.range::<Arc<str>, _>((behind, Bound::Unbounded)).next()
+        let start = after.map_or(Bound::Unbounded, Bound::Excluded);
+        self.groups.range::<Arc<str>, _>((start, Bound::Unbounded)).next()
     }
 
     /// Returns the error response for a request to such a group, or `None` if the request is
     /// handled normally.
     pub(super) fn refuse(&self, request: &GroupRequest) -> Option<GroupResponse> {
         let name = request.group_id()?;
-        self.groups.get(name)?;
+        if !self.contains(name) {
+            return None;
+        }
+
         let error = match request {
             GroupRequest::Join(..) => ErrorCode::InconsistentGroupProtocol,
             GroupRequest::Sync(_)
@@ -76,8 +80,8 @@ impl Foreign {
             }
             GroupRequest::Delete { .. } => ErrorCode::NonEmptyGroup,
             GroupRequest::ConsumerHeartbeat(..) => {
-                let words = format!("Group {name} is not a consumer group.");
-                let response = refuse_consumer_heartbeat(ErrorCode::GroupIdNotFound, Some(words));
+                let message = format!("Group {name} is not a consumer group.");
+                let response = refuse_consumer_heartbeat(ErrorCode::GroupIdNotFound, Some(message));
                 return Some(GroupResponse::ConsumerHeartbeat(response));
             }
             GroupRequest::Describe { .. }
@@ -91,8 +95,8 @@ impl Foreign {
 
     /// Returns the ListGroups entries of the groups that match the filters.
     pub(super) fn list(&self, states: &[String], types: &[String]) -> Vec<ListedGroup> {
-        let kind =
+        let summary =
             Summary { kind: "unknown", protocol_type: "unknown", state: "Unknown", members: 0 };
-        self.groups.keys().filter_map(|name| kind.listed(name, states, types)).collect()
+        self.groups.keys().filter_map(|name| summary.list_entry(name, states, types)).collect()
     }
 }

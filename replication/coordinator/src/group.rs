@@ -13,7 +13,7 @@
 //! A deleted group (Kafka's `Dead` state) is removed from the coordinator's map. `rebalance.rs`
 //! implements rebalancing, and `join.rs` and `sync.rs` handle the requests.
 //!
-//! Invariants (see `verify`): an `Empty` group has no members; a JoinGroup waits only in
+//! Invariants (see `check_invariants`): an `Empty` group has no members; a JoinGroup waits only in
 //! `PreparingRebalance` and a SyncGroup only in `CompletingRebalance`; the leader is a member;
 //! generations never decrease.
 
@@ -21,6 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use millrace_io::ticket::Ticket;
 use millrace_io::{Mono, WallMs};
 use millrace_net::ErrorCode;
 use millrace_net::messages::join_group::JoinGroupRequestProtocol;
@@ -30,7 +31,7 @@ use super::context::{AppendId, Context, Timer};
 use super::member::{Member, MemberNumber};
 use super::membership::MemberTimers;
 use super::offsets::Offsets;
-use super::queue::Line;
+use super::queue::WorkQueue;
 use super::record::{GroupRecord, GroupValue};
 use super::request::{GroupResponse, refuse_join, refuse_sync};
 use super::share::ShareGroup;
@@ -119,7 +120,7 @@ pub(super) struct Group {
     /// The timers of the members of a consumer, share or streams group.
     pub member_timers: MemberTimers,
     /// The group's queue of pending work.
-    pub line: Line,
+    pub queue: WorkQueue,
     /// The value of the group's last committed classic group record.
     pub logged: Option<Box<[u8]>>,
 }
@@ -153,29 +154,34 @@ impl Group {
             share: None,
             streams: None,
             member_timers: MemberTimers::default(),
-            line: Line::default(),
+            queue: WorkQueue::default(),
             logged: None,
         }
     }
 
     /// Resets all classic group state. The caller must cancel the timers.
-    pub(super) fn blank(&mut self, since: WallMs) {
+    pub(super) fn reset_classic(&mut self, since: WallMs) {
         let blank = Self::new(Arc::clone(&self.name), since);
         let before = std::mem::replace(self, blank);
+
         self.offsets = before.offsets;
         self.consumer = before.consumer;
         self.share = before.share;
         self.streams = before.streams;
         self.member_timers = before.member_timers;
-        self.line = before.line;
+        self.queue = before.queue;
         self.logged = before.logged;
     }
 
     /// Replaces the classic group state with that of a record, and keeps the offsets.
     pub(super) fn load(&mut self, value: &GroupValue) {
-        self.blank(WallMs(value.current_state_timestamp));
+        self.reset_classic(WallMs(value.current_state_timestamp));
         self.generation = value.generation;
-        self.protocol_type = (!value.protocol_type.is_empty()).then(|| value.protocol_type.clone());
+        if !value.protocol_type.is_empty() {
+            self.protocol_type = Some(value.protocol_type.clone());
+        }
+
+        // The record of an empty group has no protocol.
         let Some(protocol) = &value.protocol else { return };
         for member in &value.members {
             self.insert(Member::from_record(member, protocol));
@@ -183,11 +189,12 @@ impl Group {
         if self.members.is_empty() {
             return;
         }
+
         self.protocol_name = Some(protocol.clone());
         self.state = GroupState::Stable;
         self.is_loaded_unassigned = value.leader.is_none();
         self.leader = value.leader.as_deref().and_then(|id| self.number_of(id)).or(self.leader);
-        self.note_subscriptions();
+        self.update_subscriptions();
     }
 
     pub(super) const fn state(&self) -> GroupState {
@@ -201,7 +208,7 @@ impl Group {
 
     /// Whether the group has no state at all and can be dropped.
     pub(super) fn is_vacant(&self) -> bool {
-        self.has_no_state() && self.line.is_idle()
+        self.has_no_state() && self.queue.is_idle()
     }
 
     /// Whether the group does not exist for clients. Its entry may still hold a queue.
@@ -242,6 +249,12 @@ impl Group {
         self.number_of(member_id).ok_or(ErrorCode::UnknownMemberId)
     }
 
+    /// Asserts in debug builds. A member number always comes from the group's own maps.
+    #[track_caller]
+    pub(super) fn missing_member(&self, number: MemberNumber) {
+        debug_assert!(false, "{}: member {number} does not exist", self.name);
+    }
+
     /// Adds a member. The first member becomes the leader.
     pub(super) fn insert(&mut self, member: Member) -> MemberNumber {
         let number = self.next_number;
@@ -250,6 +263,7 @@ impl Group {
         if let Some(instance) = &member.instance {
             self.by_instance.insert(Arc::clone(instance), number);
         }
+
         self.count_protocols(&member);
         self.leader.get_or_insert(number);
         self.members.insert(number, member);
@@ -261,7 +275,8 @@ impl Group {
     pub(super) fn remove(&mut self, cx: &mut Context, number: MemberNumber) {
         self.refuse_waiting(cx, number, ErrorCode::UnknownMemberId);
         self.set_session(cx, number, None);
-        let Some(member) = self.members.remove(&number) else { return };
+
+        let Some(member) = self.members.remove(&number) else { return self.missing_member(number) };
         self.by_id.remove(&member.id);
         if let Some(instance) = &member.instance {
             self.by_instance.remove(instance);
@@ -277,7 +292,10 @@ impl Group {
     /// assignment.
     pub(super) fn rename(&mut self, cx: &mut Context, number: MemberNumber, new_id: &Arc<str>) {
         self.refuse_waiting(cx, number, ErrorCode::FencedInstanceId);
-        let Some(member) = self.members.get_mut(&number) else { return };
+
+        let Some(member) = self.members.get_mut(&number) else {
+            return self.missing_member(number);
+        };
         let old = std::mem::replace(&mut member.id, Arc::clone(new_id));
         self.by_id.remove(&old);
         self.by_id.insert(Arc::clone(new_id), number);
@@ -285,7 +303,10 @@ impl Group {
 
     /// Changes a member's protocols and timeouts.
     pub(super) fn update(&mut self, number: MemberNumber, change: impl FnOnce(&mut Member)) {
-        let Some(mut member) = self.members.remove(&number) else { return };
+        let Some(mut member) = self.members.remove(&number) else {
+            return self.missing_member(number);
+        };
+
         self.uncount_protocols(&member);
         change(&mut member);
         self.count_protocols(&member);
@@ -294,10 +315,10 @@ impl Group {
 
     /// Records a newly issued member id, which must be used to join within the timeout.
     pub(super) fn expect_member(&mut self, cx: &mut Context, id: &Arc<str>, timeout_ms: i32) {
-        let place = self.pending.entry(Arc::clone(id)).or_default();
+        let pending = self.pending.entry(Arc::clone(id)).or_default();
         let timer = Timer::Pending(Arc::clone(&self.name), Arc::clone(id));
         let at = cx.in_ms(timeout_ms);
-        cx.set_timer(&mut place.deadline, Some(at), timer);
+        cx.set_timer(&mut pending.deadline, Some(at), timer);
     }
 
     /// Removes a pending member id. Returns whether the id was pending.
@@ -312,16 +333,25 @@ impl Group {
 
     /// Sets or cancels the expiry of a member's session.
     fn set_session(&mut self, cx: &mut Context, number: MemberNumber, at: Option<Mono>) {
-        let Some(member) = self.members.get_mut(&number) else { return };
+        let Some(member) = self.members.get_mut(&number) else {
+            return self.missing_member(number);
+        };
         let timer = Timer::Session(Arc::clone(&self.name), number);
         cx.set_timer(&mut member.deadline, at, timer);
     }
 
     /// Restarts a member's session timeout.
     pub(super) fn renew_session(&mut self, cx: &mut Context, number: MemberNumber) {
-        let Some(member) = self.members.get(&number) else { return };
+        let Some(member) = self.members.get(&number) else { return self.missing_member(number) };
         let at = cx.in_ms(member.session_timeout_ms);
         self.set_session(cx, number, Some(at));
+    }
+
+    pub(super) fn renew_all_sessions(&mut self, cx: &mut Context) {
+        let numbers: Vec<MemberNumber> = self.members.keys().copied().collect();
+        for number in numbers {
+            self.renew_session(cx, number);
+        }
     }
 
     /// Starts a session of `ms` for a new member, which cannot heartbeat while its first join is
@@ -345,10 +375,12 @@ impl Group {
     pub(super) fn cancel_timers(&mut self, cx: &mut Context) {
         self.set_join_deadline(cx, None);
         self.set_sync_deadline(cx, None);
+
         let numbers: Vec<MemberNumber> = self.members.keys().copied().collect();
         for number in numbers {
             self.set_session(cx, number, None);
         }
+
         let pending: Vec<Arc<str>> = self.pending.keys().cloned().collect();
         for id in pending {
             self.forget_pending(cx, &id);
@@ -364,12 +396,7 @@ impl Group {
 
     /// Parks a member's JoinGroup until the join phase ends. Any earlier pending request of the
     /// member fails.
-    pub(super) fn await_join(
-        &mut self,
-        cx: &mut Context,
-        number: MemberNumber,
-        ticket: millrace_io::ticket::Ticket,
-    ) {
+    pub(super) fn await_join(&mut self, cx: &mut Context, number: MemberNumber, ticket: Ticket) {
         self.refuse_waiting(cx, number, ErrorCode::RebalanceInProgress);
         if let Some(member) = self.members.get_mut(&number) {
             member.awaiting_join = Some(ticket);
@@ -378,10 +405,7 @@ impl Group {
     }
 
     /// Removes a member's pending JoinGroup and returns its ticket.
-    pub(super) fn take_join(
-        &mut self,
-        number: MemberNumber,
-    ) -> Option<millrace_io::ticket::Ticket> {
+    pub(super) fn take_join(&mut self, number: MemberNumber) -> Option<Ticket> {
         let ticket = self.members.get_mut(&number)?.awaiting_join.take()?;
         self.awaiting_join -= 1;
         Some(ticket)
@@ -404,7 +428,8 @@ impl Group {
             let response = refuse_join(id.as_deref().unwrap_or_default(), error);
             cx.reply(ticket, GroupResponse::Joined(response));
         }
-        let ticket = self.members.get_mut(&number).and_then(|it| it.awaiting_sync.take());
+
+        let ticket = self.members.get_mut(&number).and_then(|member| member.awaiting_sync.take());
         if let Some(ticket) = ticket {
             cx.reply(ticket, GroupResponse::Synced(refuse_sync(error)));
         }
@@ -437,7 +462,7 @@ impl Group {
         }
     }
 
-    fn is_spoken_by_all(&self, protocol: &str) -> bool {
+    fn is_supported_by_all(&self, protocol: &str) -> bool {
         self.protocol_counts.get(protocol).is_some_and(|count| *count == self.members.len())
     }
 
@@ -451,7 +476,7 @@ impl Group {
             return !protocol_type.is_empty() && !protocols.is_empty();
         }
         self.protocol_type.as_deref() == Some(protocol_type)
-            && protocols.iter().any(|protocol| self.is_spoken_by_all(&protocol.name))
+            && protocols.iter().any(|protocol| self.is_supported_by_all(&protocol.name))
     }
 
     /// Selects the protocol with the most votes. Each member votes for its most preferred protocol
@@ -459,17 +484,18 @@ impl Group {
     pub(super) fn select_protocol(&self) -> Option<String> {
         let mut votes: BTreeMap<&str, usize> = BTreeMap::new();
         for member in self.members.values() {
-            let vote = member.protocols.iter().find(|(name, _)| self.is_spoken_by_all(name));
+            let vote = member.protocols.iter().find(|(name, _)| self.is_supported_by_all(name));
             if let Some((name, _)) = vote {
                 *votes.entry(name).or_default() += 1;
             }
         }
+
         let most = votes.values().copied().max()?;
         votes.into_iter().find(|(_, count)| *count == most).map(|(name, _)| name.to_owned())
     }
 
     /// Computes the members' subscribed topics, which stay fixed for the generation.
-    pub(super) fn note_subscriptions(&mut self) {
+    pub(super) fn update_subscriptions(&mut self) {
         self.subscribed = self.subscriptions();
     }
 
@@ -478,6 +504,7 @@ impl Group {
             return None;
         }
         let protocol = self.protocol_name.as_deref()?;
+
         let mut topics = BTreeSet::new();
         for member in self.members.values() {
             topics.extend(subscription::topics(&member.metadata(protocol))?);
@@ -501,6 +528,7 @@ impl Group {
             };
             member.to_record(protocol.unwrap_or_default(), assignment)
         });
+
         let value = GroupValue {
             protocol_type: self.protocol_type.clone().unwrap_or_default(),
             generation: self.generation,
@@ -513,19 +541,21 @@ impl Group {
     }
 
     /// Checks the group's invariants. A violation is a bug and panics.
-    pub(super) fn verify(&self) {
+    pub(super) fn check_invariants(&self) {
         let name = &self.name;
         if let Some(consumer) = &self.consumer {
             assert!(self.members.is_empty(), "{name}: classic members in a consumer group");
-            consumer.verify(name);
+            consumer.check_invariants(name);
         }
         if let Some(streams) = &self.streams {
-            streams.verify(name);
+            streams.check_invariants(name);
         }
+
         for id in self.member_timers.members() {
             assert!(self.has_member(id), "{name}: {id} has a timer but is not a member");
         }
-        let waiting = self.members.values().filter(|it| it.awaiting_join.is_some()).count();
+
+        let waiting = self.members.values().filter(|member| member.awaiting_join.is_some()).count();
         assert_eq!(waiting, self.awaiting_join, "{name}: joins counted wrongly");
         assert_eq!(self.by_id.len(), self.members.len(), "{name}: member ids");
         match self.state {
@@ -537,24 +567,32 @@ impl Group {
                 assert_eq!(waiting, 0, "{name}: a join waits in {:?}", self.state);
             }
         }
+
         if self.state != GroupState::CompletingRebalance {
-            let syncs = self.members.values().filter(|it| it.awaiting_sync.is_some()).count();
+            let syncs =
+                self.members.values().filter(|member| member.awaiting_sync.is_some()).count();
             assert_eq!(syncs, 0, "{name}: a sync waits in {:?}", self.state);
         }
+
         let is_member = self.leader.is_none_or(|leader| self.members.contains_key(&leader));
         assert!(is_member, "{name}: the leader is no member");
         assert_eq!(self.leader.is_none(), self.members.is_empty(), "{name}: leader");
+
+        let are_members = self.pending_sync.iter().all(|number| self.members.contains_key(number));
+        assert!(are_members, "{name}: a removed member is expected to sync");
         for (instance, number) in &self.by_instance {
-            let found = self.members.get(number).and_then(|member| member.instance.as_ref());
-            assert_eq!(found, Some(instance), "{name}: instance map");
+            let member_instance =
+                self.members.get(number).and_then(|member| member.instance.as_ref());
+            assert_eq!(member_instance, Some(instance), "{name}: instance map");
         }
     }
 }
 
 /// Removes duplicate protocol names, so that a member counts once for each protocol.
 fn distinct(protocols: &[(String, Bytes)]) -> impl Iterator<Item = &(String, Bytes)> {
-    protocols.iter().enumerate().filter_map(|(index, protocol)| {
-        let before = &protocols[..index];
-        (!before.iter().any(|(name, _)| *name == protocol.0)).then_some(protocol)
-    })
+    protocols
+        .iter()
+        .enumerate()
+        .filter(|(index, (name, _))| protocols[..*index].iter().all(|(earlier, _)| earlier != name))
+        .map(|(_, protocol)| protocol)
 }

@@ -1,4 +1,5 @@
-//! What depends on a group's type. Classic, consumer, share and streams groups have one namespace.
+//! The operations that depend on a group's type. Classic, consumer, share and streams groups have
+//! one namespace.
 
 use std::sync::Arc;
 
@@ -8,9 +9,9 @@ use millrace_net::messages::list_groups::ListedGroup;
 
 use crate::group::{Group, GroupState};
 use crate::membership::{Refusal, refusal};
-use crate::queue::{After, Outcome};
+use crate::queue::{FollowUp, Outcome};
 use crate::stored::StoredRecord::{Metadata, Topics};
-use crate::stored::named;
+use crate::stored::with_group_id;
 use crate::{GroupCoordinator, GroupRecord, GroupRequest, consumer, share, streams};
 
 /// What ListGroups and the metrics report about a group, with Kafka's names.
@@ -23,16 +24,20 @@ pub(crate) struct Summary<'a> {
 
 impl Summary<'_> {
     /// Returns the group's ListGroups entry if it matches the filters.
-    pub(crate) fn listed(
+    pub(crate) fn list_entry(
         &self,
         name: &str,
         states: &[String],
         types: &[String],
     ) -> Option<ListedGroup> {
         let passes = |filter: &[String], value: &str| {
-            filter.is_empty() || filter.iter().any(|it| it.eq_ignore_ascii_case(value))
+            filter.is_empty() || filter.iter().any(|allowed| allowed.eq_ignore_ascii_case(value))
         };
-        (passes(states, self.state) && passes(types, self.kind)).then(|| ListedGroup {
+        if !passes(states, self.state) || !passes(types, self.kind) {
+            return None;
+        }
+
+        Some(ListedGroup {
             group_id: name.to_owned(),
             protocol_type: self.protocol_type.to_owned(),
             group_state: self.state.to_owned(),
@@ -47,16 +52,16 @@ impl Group {
     }
 
     pub(crate) fn summary(&self) -> Summary<'_> {
-        let of = |kind, state, members| Summary { kind, protocol_type: kind, state, members };
-        if let Some(it) = &self.consumer {
-            of(consumer::TYPE, it.state().name(), it.members.len())
-        } else if let Some(it) = &self.share {
-            of(share::TYPE, it.state(), it.stored.members.len())
-        } else if let Some(it) = &self.streams {
-            of(streams::TYPE, it.state(), it.stored.members.len())
+        let summary = |kind, state, members| Summary { kind, protocol_type: kind, state, members };
+        if let Some(consumer) = &self.consumer {
+            summary(consumer::TYPE, consumer.state().name(), consumer.members.len())
+        } else if let Some(share) = &self.share {
+            summary(share::TYPE, share.state(), share.stored.members.len())
+        } else if let Some(streams) = &self.streams {
+            summary(streams::TYPE, streams.state(), streams.stored.members.len())
         } else {
             let protocol_type = self.protocol_type.as_deref().unwrap_or_default();
-            Summary { protocol_type, ..of("classic", self.state().name(), self.members.len()) }
+            Summary { protocol_type, ..summary("classic", self.state().name(), self.members.len()) }
         }
     }
 
@@ -66,33 +71,37 @@ impl Group {
 
     /// Whether a consumer, share or streams group has this member.
     pub(crate) fn has_member(&self, id: &str) -> bool {
-        self.consumer.as_ref().is_some_and(|it| it.members.contains_key(id))
-            || self.share.as_ref().is_some_and(|it| it.stored.members.contains_key(id))
-            || self.streams.as_ref().is_some_and(|it| it.stored.members.contains_key(id))
+        self.consumer.as_ref().is_some_and(|consumer| consumer.members.contains_key(id))
+            || self.share.as_ref().is_some_and(|share| share.stored.members.contains_key(id))
+            || self.streams.as_ref().is_some_and(|streams| streams.stored.members.contains_key(id))
     }
 
     /// Returns the records of a consumer, share or streams group, without its offsets.
     pub(crate) fn membership_records(&self) -> impl Iterator<Item = GroupRecord> {
-        let consumer = self.consumer.iter().flat_map(|it| it.snapshot_records());
-        consumer
-            .map(|it| GroupRecord::Consumer(self.name.to_string(), it))
-            .chain(
-                self.share.iter().flat_map(|it| named(&self.name, it.stored.records().collect())),
-            )
-            .chain(
-                self.streams.iter().flat_map(|it| named(&self.name, it.stored.records().collect())),
-            )
+        let name = &self.name;
+        let consumer = self.consumer.iter().flat_map(|consumer| consumer.snapshot_records());
+        let consumer = consumer.map(|record| GroupRecord::Consumer(name.to_string(), record));
+        let share = self
+            .share
+            .iter()
+            .flat_map(|share| with_group_id(name, share.stored.records().collect()));
+        let streams = self
+            .streams
+            .iter()
+            .flat_map(|streams| with_group_id(name, streams.stored.records().collect()));
+
+        consumer.chain(share).chain(streams)
     }
 
     /// Returns the tombstones for the same records of an empty group, in Kafka's order.
     pub(crate) fn membership_tombstones(&self) -> Vec<GroupRecord> {
-        if let Some(it) = &self.share {
-            named(&self.name, it.stored.tombstones([Topics(None), Metadata(None)]))
-        } else if let Some(it) = &self.streams {
-            named(&self.name, it.stored.tombstones([Metadata(None), Topics(None)]))
+        if let Some(share) = &self.share {
+            with_group_id(&self.name, share.stored.tombstones([Topics(None), Metadata(None)]))
+        } else if let Some(streams) = &self.streams {
+            with_group_id(&self.name, streams.stored.tombstones([Metadata(None), Topics(None)]))
         } else {
-            let records = self.consumer.iter().flat_map(|it| it.tombstones());
-            records.map(|it| GroupRecord::Consumer(self.name.to_string(), it)).collect()
+            let records = self.consumer.iter().flat_map(|consumer| consumer.tombstones());
+            records.map(|record| GroupRecord::Consumer(self.name.to_string(), record)).collect()
         }
     }
 }
@@ -127,13 +136,17 @@ impl GroupCoordinator {
         ticket: Ticket,
         request: GroupRequest,
     ) {
-        let Some(group) = self.groups.get(name) else { return };
+        let Some(group) = self.groups.get(name) else {
+            debug_assert!(false, "{name} does not exist");
+            return;
+        };
+
         if group.share.is_none() && group.has_no_members() {
-            let (records, after) =
-                (group.membership_tombstones(), Some(After::Again(ticket, request)));
-            self.finish(name, Outcome { records, after, ..Outcome::default() });
-        } else if let (Some(_), GroupRequest::Join(request, requester)) =
-            (&group.consumer, &request)
+            let records = group.membership_tombstones();
+            let follow_up = Some(FollowUp::Retry(ticket, request));
+            self.submit(name, Outcome { records, follow_up, ..Outcome::default() });
+        } else if group.consumer.is_some()
+            && let GroupRequest::Join(request, requester) = &request
         {
             self.join_consumer(ticket, request, requester);
         } else {

@@ -11,10 +11,10 @@ use millrace_net::messages::join_group::{JoinGroupRequest, JoinGroupResponse};
 
 use super::config::NEW_MEMBER_JOIN_TIMEOUT_MS;
 use super::context::Context;
+use super::continuation::Continuation;
 use super::group::{Group, GroupState};
 use super::member::{Member, MemberNumber};
 use super::request::{GroupResponse, Requester, refuse_join};
-use super::then::Then;
 
 /// The first JoinGroup version in which a dynamic member must get its id before it joins.
 pub(super) const MEMBER_ID_REQUIRED_FROM: i16 = 4;
@@ -33,10 +33,11 @@ impl Group {
         let refuse = |cx: &mut Context, member_id: &str, error| {
             cx.reply(ticket, GroupResponse::Joined(refuse_join(member_id, error)));
         };
+
         if !self.has_room_for(cx, &request.member_id) {
             if let Some(number) = self.number_of(&request.member_id) {
                 self.remove(cx, number);
-                self.on_members_gone(cx);
+                self.on_members_removed(cx);
             }
             refuse(cx, "", ErrorCode::GroupMaxSizeReached);
         } else if !self.supports(&request.protocol_type, &request.protocols) {
@@ -78,8 +79,9 @@ impl Group {
     ) {
         let instance = request.group_instance_id.as_deref();
         let id = cx.member_id(instance.unwrap_or(&requester.client_id));
+
         if let Some(number) = instance.and_then(|instance| self.number_of_instance(instance)) {
-            self.replace(cx, ticket, number, (&id, request, requester));
+            self.replace(cx, ticket, number, &id, request, requester);
         } else if instance.is_none() && requester.version >= MEMBER_ID_REQUIRED_FROM {
             self.expect_member(cx, &id, request.session_timeout_ms);
             let response = refuse_join(&id, ErrorCode::MemberIdRequired);
@@ -103,6 +105,7 @@ impl Group {
         if let Some(delay) = &mut self.initial_delay {
             delay.joined = true;
         }
+
         let number = self.insert(member);
         self.begin_session(cx, number, NEW_MEMBER_JOIN_TIMEOUT_MS);
         self.await_join(cx, number, ticket);
@@ -118,19 +121,20 @@ impl Group {
         number: MemberNumber,
         request: &JoinGroupRequest,
     ) {
-        let is_same = self.members.get(&number).is_some_and(|member| member.matches(request));
-        let goes_on = match self.state() {
+        let is_unchanged = self.members.get(&number).is_some_and(|member| member.matches(request));
+        let keeps_generation = match self.state() {
             GroupState::Empty | GroupState::PreparingRebalance => false,
-            GroupState::CompletingRebalance => is_same,
+            GroupState::CompletingRebalance => is_unchanged,
             // A rejoining leader triggers a rebalance, because its assignment inputs may have
             // changed.
-            GroupState::Stable => is_same && self.leader != Some(number),
+            GroupState::Stable => is_unchanged && self.leader != Some(number),
         };
-        if goes_on {
-            let response = self.joined(number);
+        if keeps_generation {
+            let response = self.join_response(number);
             cx.reply(ticket, GroupResponse::Joined(response));
             return;
         }
+
         self.update(number, |member| member.set_protocols_of(request));
         self.await_join(cx, number, ticket);
         self.maybe_prepare_rebalance(cx);
@@ -142,12 +146,15 @@ impl Group {
         cx: &mut Context,
         ticket: Ticket,
         number: MemberNumber,
-        (id, request, requester): (&Arc<str>, &JoinGroupRequest, &Requester),
+        id: &Arc<str>,
+        request: &JoinGroupRequest,
+        requester: &Requester,
     ) {
         let leader_before = self
             .leader
             .and_then(|leader| self.members.get(&leader))
             .map(|leader| leader.id.to_string());
+
         self.rename(cx, number, id);
         self.update(number, |member| {
             member.set_protocols_of(request);
@@ -155,25 +162,28 @@ impl Group {
             member.client_host.clone_from(&requester.client_host);
         });
         self.renew_session(cx, number);
+
         let keeps_protocol = self.select_protocol() == self.protocol_name;
         if self.state() != GroupState::Stable || !keeps_protocol {
             self.await_join(cx, number, ticket);
             self.maybe_prepare_rebalance(cx);
             return;
         }
-        let leads = self.leader == Some(number);
+
+        let is_leader = self.leader == Some(number);
         let response = if requester.version >= SKIP_ASSIGNMENT_FROM {
-            JoinGroupResponse { skip_assignment: leads, ..self.joined(number) }
+            JoinGroupResponse { skip_assignment: is_leader, ..self.join_response(number) }
         } else {
             // An old client would reassign if it were the leader, so name its previous id as the
             // leader.
             JoinGroupResponse {
                 leader: leader_before.unwrap_or_default(),
                 members: Vec::new(),
-                ..self.joined(number)
+                ..self.join_response(number)
             }
         };
+
         let record = self.record(None);
-        cx.append(vec![record], Then::StaticJoin { ticket, response });
+        cx.append(vec![record], Continuation::StaticJoin { ticket, response });
     }
 }

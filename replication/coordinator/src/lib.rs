@@ -17,7 +17,8 @@
 //!   stable generation, and the members of a lost generation rejoin.
 //! - Until [`GroupCoordinator::loaded`] is called, every request gets a retriable error.
 //! - Appends commit or fail in the order in which they were requested, because they go to one log.
-//! - Offsets committed in a transaction take effect when its marker is in the log (`undecided.rs`).
+//! - Offsets committed in a transaction take effect when its marker is in the log
+//!   (`txn_offsets.rs`).
 //!
 //! The caller routes groups to partitions with [`partition_of`] and verifies that a producer may
 //! commit in a transaction. This crate depends on the protocol messages, the metadata image and,
@@ -28,6 +29,7 @@
 mod config;
 mod consumer;
 mod context;
+mod continuation;
 mod describe;
 mod foreign;
 mod group;
@@ -51,8 +53,7 @@ mod stored;
 mod streams;
 pub mod subscription;
 mod sync;
-mod then;
-mod undecided;
+mod txn_offsets;
 
 #[cfg(test)]
 mod tests;
@@ -66,6 +67,7 @@ use millrace_io::{Mono, Now};
 use millrace_net::ErrorCode;
 use millrace_net::messages::join_group::JoinGroupRequest;
 use millrace_net::messages::offset_commit::OffsetCommitRequest;
+use millrace_net::messages::offset_delete::OffsetDeleteRequest;
 use millrace_net::messages::offset_fetch::OffsetFetchRequestGroup;
 use millrace_replication::Image;
 use millrace_wire::{Uuid, WireError};
@@ -87,16 +89,16 @@ pub use share::state::StateChange;
 pub use snapshot::SnapshotWalk;
 pub use streams::{StreamsRequest, StreamsStatus};
 
-use context::{Appending, Context, Timer};
-use foreign::Foreign;
+use context::{Context, InFlightAppend, Timer};
+use continuation::{Continuation, append_error};
+use foreign::ForeignGroups;
 use group::{Group, GroupState};
 use millrace_io::ticket::Ticket;
 use offsets::{Committer, Offsets};
-use queue::{After, Work};
+use queue::{FollowUp, Work};
 use record::{OffsetKeyRef, decode_offset};
-use request::{leave_response, refuse_join};
-use then::{Then, append_error};
-use undecided::Undecided;
+use request::{leave_response, refuse_join, refuse_offset_delete};
+use txn_offsets::{EndedOffset, TxnOffsets};
 
 /// Returns the partition of `__consumer_offsets` that coordinates a group.
 ///
@@ -118,13 +120,13 @@ pub struct GroupCoordinator {
     cx: Context,
     is_loaded: bool,
     /// The topics that were deleted while the partition was loading.
-    deleted_early: Vec<(String, Uuid)>,
+    deleted_while_loading: Vec<(String, Uuid)>,
     /// The delete requests that wait for an in-flight deletion of the same group to commit or fail.
-    behind_deletions: Vec<(Ticket, GroupRequest)>,
+    awaiting_deletion: Vec<(Ticket, GroupRequest)>,
     /// The groups of unsupported types.
-    foreign: Foreign,
+    foreign: ForeignGroups,
     /// The offsets that were committed in open transactions.
-    undecided: Undecided,
+    txn_offsets: TxnOffsets,
 }
 
 impl GroupCoordinator {
@@ -134,10 +136,10 @@ impl GroupCoordinator {
             groups: BTreeMap::new(),
             cx: Context::new(config, seed),
             is_loaded: false,
-            deleted_early: Vec::new(),
-            behind_deletions: Vec::new(),
-            foreign: Foreign::default(),
-            undecided: Undecided::default(),
+            deleted_while_loading: Vec::new(),
+            awaiting_deletion: Vec::new(),
+            foreign: ForeignGroups::default(),
+            txn_offsets: TxnOffsets::default(),
         }
     }
 
@@ -163,6 +165,7 @@ impl GroupCoordinator {
     /// verbatim.
     pub fn replay_bytes(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), WireError> {
         assert!(!self.is_loaded, "replay is for loading; what is appended replays itself");
+
         // Nearly all records are offset commits, so they are applied without copying their keys.
         if let Some(key) = OffsetKeyRef::decode(key)? {
             let value = value.map(decode_offset).transpose()?;
@@ -188,24 +191,26 @@ impl GroupCoordinator {
         value: Option<&[u8]>,
     ) -> Result<(), WireError> {
         assert!(!self.is_loaded, "replay is for loading; what is appended replays itself");
+
         if let Some(GroupRecord::Offset(key, Some(value))) = GroupRecord::decode(key, value)? {
             self.group_mut(&key.group).offsets.begin(&key);
-            self.hold(producer_id, &key, value);
+            self.add_txn_offset(producer_id, &key, value);
         }
         Ok(())
     }
 
     /// Stores a transactional offset from the log. It counts as in flight until the transaction
     /// ends.
-    fn hold(&mut self, producer_id: i64, key: &OffsetKey, value: OffsetValue) {
-        if self.undecided.add(producer_id, key, value) {
-            self.let_go(key, 1);
+    fn add_txn_offset(&mut self, producer_id: i64, key: &OffsetKey, value: OffsetValue) {
+        let has_replaced = self.txn_offsets.add(producer_id, key, value);
+        if has_replaced {
+            self.end_commits(key, 1);
         }
     }
 
     /// Marks `count` in-flight commits for a partition as finished, whether or not they took
     /// effect.
-    fn let_go(&mut self, key: &OffsetKey, count: usize) {
+    fn end_commits(&mut self, key: &OffsetKey, count: usize) {
         if let Some(group) = self.groups.get_mut(key.group.as_str()) {
             for _ in 0..count {
                 group.offsets.end(key);
@@ -217,8 +222,10 @@ impl GroupCoordinator {
     /// loading, call it in log order.
     pub fn on_transaction_ended(&mut self, now: Now, producer_id: i64, is_committed: bool) {
         self.cx.now = now;
-        for (key, value, older) in self.undecided.end(producer_id, is_committed) {
-            self.let_go(&key, 1 + older);
+        for EndedOffset { key, value, superseded } in
+            self.txn_offsets.end(producer_id, is_committed)
+        {
+            self.end_commits(&key, 1 + superseded);
             if is_committed {
                 self.group_mut(&key.group).offsets.replay(&key, Some(&value));
             } else {
@@ -233,14 +240,14 @@ impl GroupCoordinator {
             GroupRecord::Group(name, Some(value)) => {
                 let group = self.group_mut(name);
                 group.load(value);
-                group.logged = logged(record);
+                group.logged = encoded_value(record);
             }
             GroupRecord::Group(name, None) => {
                 let Self { groups, cx, .. } = self;
                 if let Some(group) = groups.get_mut(name.as_str()) {
                     group.logged = None;
                     group.cancel_timers(cx);
-                    group.blank(cx.now.wall);
+                    group.reset_classic(cx.now.wall);
                 }
                 self.drop_if_vacant(name);
             }
@@ -251,32 +258,35 @@ impl GroupCoordinator {
     }
 
     fn apply_consumer(&mut self, name: &str, record: &ConsumerRecord) {
-        if record.is_tombstone() {
-            let Self { groups, cx, .. } = self;
-            let Some(group) = groups.get_mut(name) else { return };
-            let Some(consumer) = group.consumer.as_deref_mut() else { return };
-            consumer.replay(record);
-            match record {
-                ConsumerRecord::Member(id, _) => {
-                    group.member_timers.cancel(cx, &group.name, &Arc::from(id.as_str()));
-                }
-                ConsumerRecord::Epoch(_) => {
-                    for id in consumer.members.keys() {
-                        group.member_timers.cancel(cx, &group.name, id);
-                    }
-                    group.consumer = None;
-                    group.state_since = cx.now.wall;
-                    self.drop_if_vacant(name);
-                }
-                ConsumerRecord::Topics(_)
-                | ConsumerRecord::TargetEpoch(_)
-                | ConsumerRecord::Target(..)
-                | ConsumerRecord::Current(..)
-                | ConsumerRecord::Regex(..) => {}
-            }
+        if !record.is_tombstone() {
+            self.group_mut(name).consumer.get_or_insert_default().replay(record);
             return;
         }
-        self.group_mut(name).consumer.get_or_insert_default().replay(record);
+
+        // In a compacted log, a tombstone may belong to a group that was never loaded.
+        let Self { groups, cx, .. } = self;
+        let Some(group) = groups.get_mut(name) else { return };
+        let Some(consumer) = group.consumer.as_deref_mut() else { return };
+        consumer.replay(record);
+
+        match record {
+            ConsumerRecord::Member(id, _) => {
+                group.member_timers.cancel(cx, &group.name, &Arc::from(id.as_str()));
+            }
+            ConsumerRecord::Epoch(_) => {
+                for id in consumer.members.keys() {
+                    group.member_timers.cancel(cx, &group.name, id);
+                }
+                group.consumer = None;
+                group.state_since = cx.now.wall;
+                self.drop_if_vacant(name);
+            }
+            ConsumerRecord::Topics(_)
+            | ConsumerRecord::TargetEpoch(_)
+            | ConsumerRecord::Target(..)
+            | ConsumerRecord::Current(..)
+            | ConsumerRecord::Regex(..) => {}
+        }
     }
 
     /// Finishes loading and starts accepting requests. Members from the log get a full session
@@ -284,21 +294,21 @@ impl GroupCoordinator {
     pub fn loaded(&mut self, now: Now) {
         self.cx.now = now;
         self.is_loaded = true;
+
         for group in self.groups.values_mut() {
-            let numbers: Vec<_> = group.members.keys().copied().collect();
-            for number in numbers {
-                group.renew_session(&mut self.cx, number);
-            }
+            group.renew_all_sessions(&mut self.cx);
             if group.is_loaded_unassigned || group.members.len() > self.cx.config.size_max {
                 group.maybe_prepare_rebalance(&mut self.cx);
             }
         }
+
         let names: Vec<Arc<str>> = self.groups.keys().cloned().collect();
         for name in names {
             self.begin_sessions(&name);
         }
         self.set_expiry_timer();
-        let deleted = std::mem::take(&mut self.deleted_early);
+
+        let deleted = std::mem::take(&mut self.deleted_while_loading);
         let deleted: Vec<_> = deleted.iter().map(|(name, id)| (name.as_str(), *id)).collect();
         self.on_topics_deleted(now, &deleted);
     }
@@ -331,6 +341,7 @@ impl GroupCoordinator {
     /// Handles a request. Exactly one [`Output::Reply`] follows, now or later.
     pub fn on_request(&mut self, now: Now, ticket: Ticket, request: GroupRequest) {
         self.cx.now = now;
+
         if let Err(error) = self.check(&request) {
             self.cx.reply(ticket, request.refuse(error));
             return;
@@ -339,96 +350,91 @@ impl GroupCoordinator {
             self.cx.reply(ticket, response);
             return;
         }
-        self.take_up(ticket, request);
+
+        self.dispatch(ticket, request);
     }
 
-    fn take_up(&mut self, ticket: Ticket, request: GroupRequest) {
+    /// Runs a valid request, or queues it after the work that it must not overtake.
+    fn dispatch(&mut self, ticket: Ticket, request: GroupRequest) {
         let deletes =
             matches!(request, GroupRequest::Delete { .. } | GroupRequest::DeleteOffsets(_));
+
         if deletes && request.group_id().is_some_and(|name| self.deleting(name).next().is_some()) {
             // It is too early to report the group as gone: fetches still see it, and a crash
             // restores it.
-            self.behind_deletions.push((ticket, request));
+            self.awaiting_deletion.push((ticket, request));
         } else if request.is_ordered() {
-            self.in_line(ticket, request);
+            self.run_or_queue_request(ticket, request);
         } else {
             self.run_request(ticket, request);
         }
     }
 
     /// Retries the requests that waited for a group deletion, after it has committed or failed.
-    fn take_up_behind_deletions(&mut self) {
-        for (ticket, request) in std::mem::take(&mut self.behind_deletions) {
-            self.take_up(ticket, request);
+    fn retry_after_deletion(&mut self) {
+        for (ticket, request) in std::mem::take(&mut self.awaiting_deletion) {
+            self.dispatch(ticket, request);
         }
     }
 
     /// Returns the offsets of deleted groups with this id whose tombstones are still in flight.
     fn deleting(&self, group_id: &str) -> impl Iterator<Item = &Offsets> {
         self.cx.appends.values().filter_map(move |append| {
-            let Then::DeleteGroup { group, .. } = &append.then else { return None };
+            let Continuation::DeleteGroup { group, .. } = &append.continuation else { return None };
             (*group.name == *group_id).then_some(&group.offsets)
         })
     }
 
     /// Executes a request that does not have to wait in the group's queue any longer.
-    fn run_request(&mut self, ticket: Ticket, query: GroupRequest) {
-        let group = query.group_id().and_then(|name| self.groups.get(name));
-        let group = group.filter(|it| !it.is_classic());
-        let (is_consumer, is_share) =
-            group.map_or((false, false), |it| (it.consumer.is_some(), it.share.is_some()));
-        match (query, group.map(|it| Arc::clone(&it.name))) {
-            (query @ GroupRequest::Join(..), Some(name)) => {
-                self.join_other_type(&name, ticket, query);
+    fn run_request(&mut self, ticket: Ticket, request: GroupRequest) {
+        let group = request.group_id().and_then(|name| self.groups.get(name));
+        let non_classic = group.filter(|group| !group.is_classic());
+        let is_consumer = non_classic.is_some_and(|group| group.consumer.is_some());
+        let is_share = non_classic.is_some_and(|group| group.share.is_some());
+        let non_classic_name = non_classic.map(|group| Arc::clone(&group.name));
+
+        match (request, non_classic_name) {
+            (request @ GroupRequest::Join(..), Some(name)) => {
+                self.join_other_type(&name, ticket, request);
             }
             (GroupRequest::Join(request, requester), None) => {
                 self.join(ticket, &request, &requester);
             }
             (
-                query @ (GroupRequest::Sync(_)
+                request @ (GroupRequest::Sync(_)
                 | GroupRequest::Heartbeat(_)
                 | GroupRequest::Leave(_)),
                 name,
-            ) => match name.filter(|_| is_consumer) {
-                Some(name) => self.request_consumer(&name, ticket, &query),
-                None => self.request_classic(ticket, query),
+            ) => match name {
+                Some(name) if is_consumer => {
+                    self.serve_member_of_consumer_group(&name, ticket, &request);
+                }
+                Some(_) | None => self.serve_classic_member(ticket, request),
             },
             (GroupRequest::Describe { group_id, version }, _) => {
-                let described = match self.groups.get(group_id.as_str()) {
-                    Some(group) if group.is_classic() => group.describe(),
-                    Some(_) | None => {
-                        let message = self.not_found(&group_id, "classic").message;
-                        describe::describe_unknown(&group_id, version, message)
-                    }
-                };
-                self.cx.reply(ticket, GroupResponse::Described(described));
+                self.describe_classic(ticket, &group_id, version);
             }
-            (GroupRequest::List { states, types }, _) => {
-                let own = self
-                    .groups
-                    .values()
-                    .filter(|it| !self.foreign.contains(&it.name) && !it.has_no_state());
-                let own = own.filter_map(|it| it.summary().listed(&it.name, &states, &types));
-                let listed = own.chain(self.foreign.list(&states, &types)).collect();
-                self.cx.reply(ticket, GroupResponse::Listed(Ok(listed)));
-            }
+            (GroupRequest::List { states, types }, _) => self.list_groups(ticket, &states, &types),
             (GroupRequest::Delete { .. }, Some(name)) if is_share => {
                 self.delete_share(&name, ticket);
             }
-            (GroupRequest::Delete { .. }, Some(name)) => self.delete_in_line(&name, Some(ticket)),
+            (GroupRequest::Delete { .. }, Some(name)) => {
+                self.delete_non_classic(&name, Some(ticket));
+            }
             (GroupRequest::Delete { group_id }, None) => self.delete(ticket, &group_id),
             (GroupRequest::Commit(request, requester), _) => {
-                let known = offsets::check_unknown_group(&request, &requester);
-                self.commit(ticket, &request, known, Committer::Client(&requester));
+                let if_missing = offsets::check_unknown_group(&request, &requester);
+                self.commit(ticket, &request, if_missing, Committer::Client(&requester));
             }
             (GroupRequest::CommitInTransaction { producer, request }, _) => {
-                let is_nobodys = request.generation_id_or_member_epoch < 0;
-                let known = if is_nobodys { Ok(()) } else { Err(ErrorCode::IllegalGeneration) };
-                self.commit(ticket, &request, known, Committer::Transaction(producer));
+                let has_generation = request.generation_id_or_member_epoch >= 0;
+                let if_missing =
+                    if has_generation { Err(ErrorCode::IllegalGeneration) } else { Ok(()) };
+                self.commit(ticket, &request, if_missing, Committer::Transaction(producer));
             }
             (GroupRequest::Fetch(request), _) => self.fetch_offsets(ticket, &request, false),
             (GroupRequest::FetchStable(request), _) => self.fetch_offsets(ticket, &request, true),
-            (query @ GroupRequest::DeleteOffsets(_), _) => self.delete_offsets(ticket, &query),
+            (GroupRequest::DeleteOffsets(request), _) => self.delete_offsets(ticket, &request),
             (GroupRequest::ConsumerHeartbeat(request, requester), _) => {
                 self.consumer_heartbeat(ticket, &request, &requester);
             }
@@ -439,6 +445,28 @@ impl GroupCoordinator {
                 self.cx.reply(ticket, reply);
             }
         }
+    }
+
+    fn describe_classic(&mut self, ticket: Ticket, group_id: &str, version: i16) {
+        let described = match self.groups.get(group_id) {
+            Some(group) if group.is_classic() => group.describe(),
+            Some(_) | None => {
+                let message = self.not_found(group_id, "classic").message;
+                describe::describe_unknown(group_id, version, message)
+            }
+        };
+        self.cx.reply(ticket, GroupResponse::Described(described));
+    }
+
+    fn list_groups(&mut self, ticket: Ticket, states: &[String], types: &[String]) {
+        let listed = self
+            .groups
+            .values()
+            .filter(|group| !self.foreign.contains(&group.name) && !group.has_no_state())
+            .filter_map(|group| group.summary().list_entry(&group.name, states, types))
+            .chain(self.foreign.list(states, types))
+            .collect();
+        self.cx.reply(ticket, GroupResponse::Listed(Ok(listed)));
     }
 
     /// Serves OffsetFetch. With `needs_stable`, an offset in an open transaction is an error.
@@ -453,7 +481,7 @@ impl GroupCoordinator {
         let response = match group.map_or(Ok(()), |group| group.check_fetch(request)) {
             Ok(()) => {
                 let is_unstable = |topic: &str, partition| {
-                    needs_stable && self.undecided.has(name, topic, partition)
+                    needs_stable && self.txn_offsets.has(name, topic, partition)
                 };
                 let offsets = self.committed_offsets(name);
                 offsets::fetch(&self.cx.image, offsets.as_deref(), request, is_unstable)
@@ -464,17 +492,18 @@ impl GroupCoordinator {
     }
 
     /// Handles SyncGroup, Heartbeat and LeaveGroup for a classic or unknown group.
-    fn request_classic(&mut self, ticket: Ticket, query: GroupRequest) {
-        let Some(group) = query.group_id().and_then(|name| self.groups.get_mut(name)) else {
-            let reply = if let GroupRequest::Leave(request) = &query {
+    fn serve_classic_member(&mut self, ticket: Ticket, request: GroupRequest) {
+        let Some(group) = request.group_id().and_then(|name| self.groups.get_mut(name)) else {
+            let reply = if let GroupRequest::Leave(request) = &request {
                 GroupResponse::Left(leave_response(request, ErrorCode::UnknownMemberId))
             } else {
-                query.refuse(ErrorCode::UnknownMemberId)
+                request.refuse(ErrorCode::UnknownMemberId)
             };
             self.cx.reply(ticket, reply);
             return;
         };
-        match query {
+
+        match request {
             GroupRequest::Sync(request) => group.sync(&mut self.cx, ticket, &request),
             GroupRequest::Heartbeat(request) => {
                 let response = group.heartbeat(&mut self.cx, &request);
@@ -496,43 +525,48 @@ impl GroupCoordinator {
             | GroupRequest::Share(_)
             | GroupRequest::Streams(_)
             | GroupRequest::ConsumerHeartbeat(..)
-            | GroupRequest::ConsumerDescribe { .. } => {}
+            | GroupRequest::ConsumerDescribe { .. } => {
+                debug_assert!(false, "not a request of a classic member");
+            }
         }
     }
 
-    /// Handles an offset commit. `unknown` is `Ok` if the commit may create the group, and
+    /// Handles an offset commit. `if_missing` is `Ok` if the commit may create the group, and
     /// otherwise holds the error for a missing group.
     fn commit(
         &mut self,
         ticket: Ticket,
         request: &OffsetCommitRequest,
-        unknown: Result<(), ErrorCode>,
-        by: Committer<'_>,
+        if_missing: Result<(), ErrorCode>,
+        committer: Committer<'_>,
     ) {
         if !self.groups.contains_key(request.group_id.as_str())
-            && let Err(error) = unknown
+            && let Err(error) = if_missing
         {
             let response = commit_response(request, error);
             self.cx.reply(ticket, GroupResponse::Committed(response));
             return;
         }
-        let name = self.ensure(&request.group_id);
-        let Some(group) = self.groups.get_mut(&name) else { return };
-        group.commit(&mut self.cx, ticket, request, by);
+
+        let name = self.ensure_group(&request.group_id);
+        let Some(group) = self.groups.get_mut(&name) else {
+            debug_assert!(false, "{name} was just created");
+            return;
+        };
+        group.commit(&mut self.cx, ticket, request, committer);
         self.drop_if_vacant(&name);
     }
 
-    fn delete_offsets(&mut self, ticket: Ticket, query: &GroupRequest) {
-        let GroupRequest::DeleteOffsets(request) = query else { return };
-        match self.groups.get_mut(request.group_id.as_str()).filter(|it| it.share.is_none()) {
+    fn delete_offsets(&mut self, ticket: Ticket, request: &OffsetDeleteRequest) {
+        match self.groups.get_mut(request.group_id.as_str()).filter(|group| group.share.is_none()) {
             Some(group) => group.delete_offsets(&mut self.cx, ticket, request),
-            None => self.cx.reply(ticket, query.refuse(ErrorCode::GroupIdNotFound)),
+            None => self.cx.reply(ticket, refuse_offset_delete(ErrorCode::GroupIdNotFound)),
         }
     }
 
     /// Performs the checks that do not depend on the group's state.
-    fn check(&self, query: &GroupRequest) -> Result<(), ErrorCode> {
-        let needs_name = match query {
+    fn check(&self, request: &GroupRequest) -> Result<(), ErrorCode> {
+        let needs_name = match request {
             GroupRequest::Join(..)
             | GroupRequest::Sync(_)
             | GroupRequest::Heartbeat(_)
@@ -552,15 +586,17 @@ impl GroupCoordinator {
             | GroupRequest::ConsumerHeartbeat(..)
             | GroupRequest::ConsumerDescribe { .. } => false,
         };
-        if needs_name && query.group_id().is_some_and(str::is_empty) {
+
+        if needs_name && request.group_id().is_some_and(str::is_empty) {
             return Err(ErrorCode::InvalidGroupId);
         }
         if !self.is_loaded {
             return Err(ErrorCode::CoordinatorLoadInProgress);
         }
+
         let config = &self.cx.config;
         let allowed = config.session_timeout_ms_min..=config.session_timeout_ms_max;
-        if let GroupRequest::Join(request, _) = query
+        if let GroupRequest::Join(request, _) = request
             && !allowed.contains(&request.session_timeout_ms)
         {
             return Err(ErrorCode::InvalidSessionTimeout);
@@ -569,13 +605,14 @@ impl GroupCoordinator {
     }
 
     fn join(&mut self, ticket: Ticket, request: &JoinGroupRequest, requester: &Requester) {
-        let is_known = self.groups.contains_key(request.group_id.as_str());
-        if !is_known && !request.member_id.is_empty() {
+        let exists = self.groups.contains_key(request.group_id.as_str());
+        if !exists && !request.member_id.is_empty() {
             let response = refuse_join(&request.member_id, ErrorCode::UnknownMemberId);
             self.cx.reply(ticket, GroupResponse::Joined(response));
             return;
         }
-        let name = self.ensure(&request.group_id);
+
+        let name = self.ensure_group(&request.group_id);
         if let Some(group) = self.groups.get_mut(&name) {
             group.join(&mut self.cx, ticket, request, requester);
         }
@@ -583,7 +620,8 @@ impl GroupCoordinator {
     }
 
     fn delete(&mut self, ticket: Ticket, group_id: &str) {
-        let state = self.groups.get(group_id).filter(|it| !it.has_no_state()).map(Group::state);
+        let state =
+            self.groups.get(group_id).filter(|group| !group.has_no_state()).map(Group::state);
         match state {
             None => {
                 let response = GroupResponse::Deleted(ErrorCode::GroupIdNotFound);
@@ -603,12 +641,12 @@ impl GroupCoordinator {
     /// Returns a group's committed offsets. A group that is being deleted keeps them until its
     /// tombstones are committed, including commits that were in flight when the deletion began.
     fn committed_offsets(&self, group_id: &str) -> Option<Cow<'_, Offsets>> {
-        let known = self.groups.get(group_id).map(|group| &group.offsets);
-        match (known, self.deleting(group_id).next()) {
-            (known, None) => known.map(Cow::Borrowed),
+        let current = self.groups.get(group_id).map(|group| &group.offsets);
+        match (current, self.deleting(group_id).next()) {
+            (current, None) => current.map(Cow::Borrowed),
             (None, Some(deleting)) => Some(Cow::Borrowed(deleting)),
-            (Some(known), Some(deleting)) => {
-                let mut both = known.clone();
+            (Some(current), Some(deleting)) => {
+                let mut both = current.clone();
                 both.take_missing(deleting.clone());
                 Some(Cow::Owned(both))
             }
@@ -617,14 +655,19 @@ impl GroupCoordinator {
 
     /// Removes an empty classic group from memory and appends its tombstones.
     fn delete_empty(&mut self, group_id: &str, ticket: Option<Ticket>) {
-        let Some(mut group) = self.groups.remove(group_id) else { return };
+        let Some(mut group) = self.groups.remove(group_id) else {
+            debug_assert!(false, "{group_id} does not exist");
+            return;
+        };
+
         group.pending.clear();
-        if !group.line.is_idle() {
-            // The requests behind the deletion must still be answered.
-            self.group_mut(group_id).line = std::mem::take(&mut group.line);
+        if !group.queue.is_idle() {
+            // The requests that are queued after the deletion still need their responses.
+            self.group_mut(group_id).queue = std::mem::take(&mut group.queue);
         }
+
         let records = group.tombstones();
-        self.cx.append(records, Then::DeleteGroup { ticket, group: Box::new(group) });
+        self.cx.append(records, Continuation::DeleteGroup { ticket, group: Box::new(group) });
     }
 
     /// Deletes all groups' offsets for deleted topics.
@@ -635,77 +678,89 @@ impl GroupCoordinator {
     pub fn on_topics_deleted(&mut self, now: Now, topics: &[(&str, Uuid)]) {
         if !self.is_loaded {
             let topics = topics.iter().map(|(name, id)| ((*name).to_owned(), *id));
-            self.deleted_early.extend(topics);
+            self.deleted_while_loading.extend(topics);
             return;
         }
+
         self.cx.now = now;
         if !topics.is_empty() {
             self.forget_deleted_share_topics();
         }
+
         for group in self.groups.values() {
-            let of = |topic: &(&str, Uuid)| group.topic_tombstones(&self.cx, *topic);
-            let records: Vec<_> = topics.iter().flat_map(of).collect();
+            let tombstones =
+                |&(topic, id): &(&str, Uuid)| group.topic_tombstones(&self.cx, topic, id);
+            let records: Vec<_> = topics.iter().flat_map(tombstones).collect();
             if !records.is_empty() {
-                self.cx.append(records, Then::Nothing);
+                self.cx.append(records, Continuation::Nothing);
             }
         }
     }
 
     /// Reports that an append is committed, and returns its record count. Results must be reported
-    /// in append order.
+    /// in append order. An append that is not in flight is ignored.
     pub fn on_committed(&mut self, now: Now, id: AppendId) -> usize {
         self.cx.now = now;
-        let Some(Appending { records, then }) = self.cx.appends.remove(&id) else { return 0 };
-        let count = records.len();
-        for record in records.iter() {
-            match (record, &then) {
-                (
-                    GroupRecord::Offset(key, Some(value)),
-                    Then::CommitUndecided { producer_id, .. },
-                ) => self.hold(*producer_id, key, value.clone()),
-                (GroupRecord::Offset(key, value), _) => {
-                    self.end_commit(key, value.as_ref());
-                    self.replay_offset(key, value.as_ref());
-                }
-                // The in-memory group is already at or beyond the state in this record.
-                (GroupRecord::Group(name, _), _) => {
-                    if let Some(group) = self.groups.get_mut(name.as_str()) {
-                        group.logged = logged(record);
-                    }
-                }
-                (
-                    GroupRecord::Consumer(..) | GroupRecord::Share(..) | GroupRecord::Streams(..),
-                    _,
-                ) => {}
-            }
-        }
-        match then {
-            Then::Nothing => {}
-            Then::Commit { ticket, response } | Then::CommitUndecided { ticket, response, .. } => {
+        let Some(InFlightAppend { records, continuation }) = self.cx.appends.remove(&id) else {
+            return 0;
+        };
+
+        self.apply_committed(&records, &continuation);
+
+        match continuation {
+            Continuation::Nothing => {}
+            Continuation::Commit { ticket, response }
+            | Continuation::CommitInTransaction { ticket, response, .. } => {
                 self.cx.reply(ticket, GroupResponse::Committed(response));
             }
-            Then::DeleteOffsets { ticket, response } => {
+            Continuation::DeleteOffsets { ticket, response } => {
                 self.cx.reply(ticket, GroupResponse::DeletedOffsets(response));
             }
-            Then::DeleteGroup { ticket, group: _ } => {
+            Continuation::DeleteGroup { ticket, group: _ } => {
                 if let Some(ticket) = ticket {
                     self.cx.reply(ticket, GroupResponse::Deleted(ErrorCode::None));
                 }
-                self.take_up_behind_deletions();
+                self.retry_after_deletion();
             }
-            Then::Sync { group, assignments } => {
+            Continuation::Sync { group, assignments } => {
                 if let Some(group) = self.groups.get_mut(&group) {
                     group.on_assigned(&mut self.cx, id, assignments);
                 }
             }
-            Then::StaticJoin { ticket, response } => {
+            Continuation::StaticJoin { ticket, response } => {
                 self.cx.reply(ticket, GroupResponse::Joined(response));
             }
-            Then::Change { group, outcome } => {
+            Continuation::Change { group, outcome } => {
                 self.on_change_committed(&group, &records, *outcome);
             }
         }
-        count
+
+        records.len()
+    }
+
+    /// Applies the offsets and classic group records of a committed append.
+    fn apply_committed(&mut self, records: &[GroupRecord], continuation: &Continuation) {
+        for record in records {
+            match record {
+                GroupRecord::Offset(key, Some(value))
+                    if let Continuation::CommitInTransaction { producer_id, .. } = continuation =>
+                {
+                    self.add_txn_offset(*producer_id, key, value.clone());
+                }
+                GroupRecord::Offset(key, value) => {
+                    self.end_commit(key, value.as_ref());
+                    self.replay_offset(key, value.as_ref());
+                }
+                // The in-memory group is already at or beyond the state in this record.
+                GroupRecord::Group(name, _) => {
+                    if let Some(group) = self.groups.get_mut(name.as_str()) {
+                        group.logged = encoded_value(record);
+                    }
+                }
+                // `on_change_committed` replays these.
+                GroupRecord::Consumer(..) | GroupRecord::Share(..) | GroupRecord::Streams(..) => {}
+            }
+        }
     }
 
     /// Reports that an append has failed and its records will never be in the log.
@@ -715,16 +770,20 @@ impl GroupCoordinator {
         self.cx.now = now;
         let error = append_error(error);
         self.cx.appends_failed += 1;
-        let Some(Appending { records, then }) = self.cx.appends.remove(&id) else { return };
+        let Some(InFlightAppend { records, continuation }) = self.cx.appends.remove(&id) else {
+            return;
+        };
+
         for record in records.iter() {
             if let GroupRecord::Offset(key, value) = record {
                 self.end_commit(key, value.as_ref());
             }
         }
-        match then {
-            Then::Nothing => {}
-            Then::Commit { ticket, mut response }
-            | Then::CommitUndecided { ticket, mut response, .. } => {
+
+        match continuation {
+            Continuation::Nothing => {}
+            Continuation::Commit { ticket, mut response }
+            | Continuation::CommitInTransaction { ticket, mut response, .. } => {
                 let topics = response.topics.iter_mut();
                 for partition in topics.flat_map(|topic| &mut topic.partitions) {
                     if partition.error_code == ErrorCode::None.code() {
@@ -733,27 +792,29 @@ impl GroupCoordinator {
                 }
                 self.cx.reply(ticket, GroupResponse::Committed(response));
             }
-            Then::DeleteOffsets { ticket, mut response } => {
+            Continuation::DeleteOffsets { ticket, mut response } => {
                 response.topics.clear();
                 response.error_code = error.code();
                 self.cx.reply(ticket, GroupResponse::DeletedOffsets(response));
             }
-            Then::DeleteGroup { ticket, group } => {
-                self.put_back(*group);
+            Continuation::DeleteGroup { ticket, group } => {
+                self.restore_group(*group);
                 if let Some(ticket) = ticket {
                     self.cx.reply(ticket, GroupResponse::Deleted(error));
                 }
-                self.take_up_behind_deletions();
+                self.retry_after_deletion();
             }
-            Then::Sync { group, .. } => {
+            Continuation::Sync { group, .. } => {
                 if let Some(group) = self.groups.get_mut(&group) {
                     group.on_assign_failed(&mut self.cx, id, error);
                 }
             }
-            Then::Change { group, outcome } => self.on_change_failed(&group, *outcome, error),
+            Continuation::Change { group, outcome } => {
+                self.on_change_failed(&group, *outcome, error);
+            }
             // The new member id exists only in memory, where the member finds it when it rejoins.
-            Then::StaticJoin { ticket, mut response } => {
-                response = refuse_join(&response.member_id, error);
+            Continuation::StaticJoin { ticket, response } => {
+                let response = refuse_join(&response.member_id, error);
                 self.cx.reply(ticket, GroupResponse::Joined(response));
             }
         }
@@ -762,22 +823,22 @@ impl GroupCoordinator {
     /// Restores a group whose deletion failed. If a group with the same id was created in the
     /// meantime and has members, it keeps its own membership. Otherwise it continues as the old
     /// group.
-    fn put_back(&mut self, mut group: Group) {
+    fn restore_group(&mut self, mut group: Group) {
         match self.groups.entry(Arc::clone(&group.name)) {
-            Entry::Vacant(place) => {
-                place.insert(group);
+            Entry::Vacant(entry) => {
+                entry.insert(group);
             }
-            Entry::Occupied(mut place) => {
-                let begun = place.get_mut();
-                if begun.is_blank() {
-                    std::mem::swap(begun, &mut group);
-                    std::mem::swap(&mut begun.line, &mut group.line);
+            Entry::Occupied(mut entry) => {
+                let current = entry.get_mut();
+                if current.is_blank() {
+                    std::mem::swap(current, &mut group);
+                    std::mem::swap(&mut current.queue, &mut group.queue);
                     // Offsets that were committed since the deletion began are newer and take
                     // precedence.
-                    std::mem::swap(&mut begun.offsets, &mut group.offsets);
+                    std::mem::swap(&mut current.offsets, &mut group.offsets);
                 }
-                begun.offsets.take_missing(group.offsets);
-                begun.logged = begun.logged.take().or(group.logged);
+                current.offsets.take_missing(group.offsets);
+                current.logged = current.logged.take().or(group.logged);
             }
         }
     }
@@ -799,7 +860,7 @@ impl GroupCoordinator {
                     continue;
                 }
             };
-            self.timer_in_line(&name, timer);
+            self.run_or_queue_timer(&name, timer);
         }
     }
 
@@ -812,17 +873,19 @@ impl GroupCoordinator {
             if self.foreign.contains(&name) || group.share.is_some() {
                 continue;
             }
+
             let records = group.expired(&self.cx);
-            let is_over = group.has_no_members()
+            let is_expired = group.has_no_members()
                 && group.pending.is_empty()
-                && group.line.is_idle()
+                && group.queue.is_idle()
                 && records.len() == group.offsets.len();
-            if is_over && !group.is_classic() {
-                self.delete_in_line(&name, None);
-            } else if is_over {
+
+            if is_expired && !group.is_classic() {
+                self.delete_non_classic(&name, None);
+            } else if is_expired {
                 self.delete_empty(&name, None);
             } else if !records.is_empty() {
-                self.cx.append(records, Then::Nothing);
+                self.cx.append(records, Continuation::Nothing);
             }
         }
     }
@@ -836,20 +899,25 @@ impl GroupCoordinator {
     /// new one.
     pub fn resign(&mut self, now: Now) {
         self.cx.now = now;
-        for (ticket, request) in std::mem::take(&mut self.behind_deletions) {
+        for (ticket, request) in std::mem::take(&mut self.awaiting_deletion) {
             self.cx.reply(ticket, request.refuse(ErrorCode::NotCoordinator));
         }
+
         for group in self.groups.values_mut() {
             group.refuse_all_waiting(&mut self.cx, ErrorCode::NotCoordinator);
-            let task = group.share.as_mut().and_then(|it| it.task.take());
-            group.line.is_busy &= !task.as_ref().is_some_and(|it| it.blocks);
-            let waiting = std::mem::take(&mut group.line.waiting).into_iter();
+
+            let task = group.share.as_mut().and_then(|share| share.task.take());
+            if task.as_ref().is_some_and(|task| task.blocks) {
+                group.queue.is_busy = false;
+            }
+
+            let waiting = std::mem::take(&mut group.queue.waiting).into_iter();
             let steps = waiting.filter_map(|work| match work {
-                Work::Request(ticket, request) => Some(After::Again(ticket, request)),
-                Work::After(after) => Some(after),
+                Work::Request(ticket, request) => Some(FollowUp::Retry(ticket, request)),
+                Work::FollowUp(follow_up) => Some(follow_up),
                 Work::Timer(_) => None,
             });
-            for step in steps.chain(task.map(After::EndStateTask)) {
+            for step in steps.chain(task.map(FollowUp::EndStateTask)) {
                 if let Some((ticket, response)) = step.abandon(ErrorCode::NotCoordinator) {
                     self.cx.reply(ticket, response);
                 }
@@ -858,12 +926,13 @@ impl GroupCoordinator {
     }
 
     /// Checks the invariants of every group. A violation is a bug and panics.
-    pub fn verify(&self) {
+    pub fn check_invariants(&self) {
         for group in self.groups.values() {
-            group.verify();
+            group.check_invariants();
         }
     }
 
+    /// Marks the commit in a finished append as no longer in flight. Tombstones are not counted.
     fn end_commit(&mut self, key: &OffsetKey, value: Option<&OffsetValue>) {
         if value.is_some()
             && let Some(group) = self.groups.get_mut(key.group.as_str())
@@ -874,17 +943,19 @@ impl GroupCoordinator {
 
     /// Discards a partition's pending transactional offsets after a non-transactional write.
     fn supersede(&mut self, key: OffsetKeyRef<'_>) {
-        if self.undecided.is_empty() {
+        if self.txn_offsets.is_empty() {
             return;
         }
+
         let key = key.to_owned();
-        let count = self.undecided.supersede(&key);
-        self.let_go(&key, count);
+        let count = self.txn_offsets.supersede(&key);
+        self.end_commits(&key, count);
     }
 
     fn replay_offset(&mut self, key: &OffsetKey, value: Option<&OffsetValue>) {
-        let count = self.undecided.supersede(key);
-        self.let_go(key, count);
+        let count = self.txn_offsets.supersede(key);
+        self.end_commits(key, count);
+
         if value.is_some() {
             self.group_mut(&key.group).offsets.replay(key, value);
         } else if let Some(group) = self.groups.get_mut(key.group.as_str()) {
@@ -893,10 +964,12 @@ impl GroupCoordinator {
         }
     }
 
-    fn ensure(&mut self, group_id: &str) -> Arc<str> {
+    /// Creates a group if it is missing, and returns its shared name.
+    fn ensure_group(&mut self, group_id: &str) -> Arc<str> {
         Arc::clone(&self.group_mut(group_id).name)
     }
 
+    /// Returns a group, which is created if it is missing.
     fn group_mut(&mut self, group_id: &str) -> &mut Group {
         let wall = self.cx.now.wall;
         let name: Arc<str> = match self.groups.get_key_value(group_id) {
@@ -915,6 +988,6 @@ impl GroupCoordinator {
 }
 
 /// Returns the encoded value of a classic group record.
-fn logged(record: &GroupRecord) -> Option<Box<[u8]>> {
+fn encoded_value(record: &GroupRecord) -> Option<Box<[u8]>> {
     record.encode_value().map(Vec::into_boxed_slice)
 }

@@ -95,6 +95,7 @@ impl Member {
     pub(super) fn set_protocols_of(&mut self, request: &JoinGroupRequest) {
         self.protocols = protocols_of(request);
         self.session_timeout_ms = request.session_timeout_ms;
+
         // Version 0 has no rebalance timeout and uses the session timeout instead.
         self.rebalance_timeout_ms = if request.rebalance_timeout_ms < 0 {
             request.session_timeout_ms
@@ -105,8 +106,8 @@ impl Member {
 
     /// Returns the member's metadata for a protocol, or empty bytes if it does not support it.
     pub(super) fn metadata(&self, protocol: &str) -> Bytes {
-        let found = self.protocols.iter().find(|(name, _)| name == protocol);
-        found.map(|(_, metadata)| metadata.clone()).unwrap_or_default()
+        let supported = self.protocols.iter().find(|(name, _)| name == protocol);
+        supported.map(|(_, metadata)| metadata.clone()).unwrap_or_default()
     }
 
     /// Whether a JoinGroup request has the same protocols and metadata as the member.
@@ -128,5 +129,5 @@ impl Member {
 /// Returns the protocols of a JoinGroup request as names and metadata.
 fn protocols_of(request: &JoinGroupRequest) -> Vec<(String, Bytes)> {
     let protocols = request.protocols.iter();
-    protocols.map(|it| (it.name.clone(), it.metadata.clone())).collect()
+    protocols.map(|protocol| (protocol.name.clone(), protocol.metadata.clone())).collect()
 }

@@ -30,7 +30,7 @@ pub(crate) fn unknown_member(id: &str, group: &str) -> Refusal {
 
 /// Rejects the first of the named fields that is present but blank.
 pub(crate) fn check_not_blank(fields: &[(&str, Option<&str>)]) -> Result<(), Refusal> {
-    let blank = fields.iter().find(|(_, value)| value.is_some_and(|it| it.trim().is_empty()));
+    let blank = fields.iter().find(|(_, value)| value.is_some_and(|value| value.trim().is_empty()));
     blank.map_or(Ok(()), |(name, _)| Err(invalid(format!("{name} can't be empty."))))
 }
 
@@ -54,16 +54,17 @@ pub(crate) fn check_room<M>(
 pub(crate) fn check_epoch(
     kind: &str,
     sent: i32,
-    known: i32,
+    current: i32,
     is_lost_response: bool,
 ) -> Result<(), Refusal> {
-    if sent == 0 || sent == known || (sent < known && is_lost_response) {
+    if sent == 0 || sent == current || (sent < current && is_lost_response) {
         return Ok(());
     }
-    let than = if sent > known { "greater" } else { "smaller" };
+
+    let than = if sent > current { "greater" } else { "smaller" };
     let message = format!(
         "The {kind} group member has a {than} member epoch ({sent}) than the one known by the \
-         group coordinator ({known}). The member must abandon all its partitions and rejoin."
+         group coordinator ({current}). The member must abandon all its partitions and rejoin."
     );
     Err(refusal(ErrorCode::FencedMemberEpoch, message))
 }
@@ -83,7 +84,7 @@ pub(crate) fn check_instance(
     joins: bool,
     owner: Option<InstanceOwner<'_>>,
 ) -> Result<bool, Refusal> {
-    let (error, what) = match owner {
+    let (error, reason) = match owner {
         None if joins => return Ok(false),
         None => {
             let message = format!("Instance id {instance} is unknown.");
@@ -99,7 +100,8 @@ pub(crate) fn check_instance(
             format!("cannot join the group because the instance id is owned by {id} member"),
         ),
     };
-    Err(refusal(error, format!("Static member {id} with instance id {instance} {what}.")))
+
+    Err(refusal(error, format!("Static member {id} with instance id {instance} {reason}.")))
 }
 
 /// The timeouts that remove a member from the group.
@@ -115,53 +117,75 @@ pub(crate) enum MemberTimer {
     Sync,
 }
 
-/// A change to one of a member's timers.
+impl MemberTimer {
+    /// Sets a member's timer to fire after `ms`.
+    pub(crate) fn set(self, member: &Arc<str>, ms: u64) -> TimerUpdate {
+        TimerUpdate { member: Arc::clone(member), timer: self, change: TimerChange::Set(ms) }
+    }
+
+    /// Like `set`, but leaves a running timer unchanged.
+    pub(crate) fn set_once(self, member: &Arc<str>, ms: u64) -> TimerUpdate {
+        TimerUpdate { member: Arc::clone(member), timer: self, change: TimerChange::SetOnce(ms) }
+    }
+
+    pub(crate) fn cancel(self, member: &Arc<str>) -> TimerUpdate {
+        TimerUpdate { member: Arc::clone(member), timer: self, change: TimerChange::Cancel }
+    }
+}
+
+/// A planned change to one of a member's timers.
+#[derive(Clone, Debug)]
+pub(crate) struct TimerUpdate {
+    pub member: Arc<str>,
+    timer: MemberTimer,
+    change: TimerChange,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum TimerChange {
-    /// Sets the timer to fire after this many ms.
+enum TimerChange {
     Set(u64),
-    /// Like `Set`, but leaves a running timer unchanged.
     SetOnce(u64),
-    /// Cancels the timer.
     Cancel,
 }
 
-/// Changes to the timers of members, each with its member id.
-pub(crate) type Timers = Vec<(Arc<str>, MemberTimer, TimerChange)>;
+pub(crate) type Timers = Vec<TimerUpdate>;
 
 /// The deadlines of one group's members.
 #[derive(Debug, Default)]
 pub(crate) struct MemberTimers(BTreeMap<(Arc<str>, MemberTimer), Mono>);
 
 impl MemberTimers {
-    pub(crate) fn change(
-        &mut self,
-        cx: &mut Context,
-        group: &Arc<str>,
-        (id, timer, change): (Arc<str>, MemberTimer, TimerChange),
-    ) {
-        let named = Timer::Member(Arc::clone(group), timer, Arc::clone(&id));
-        let key = (id, timer);
-        let at = match change {
+    pub(crate) fn apply(&mut self, cx: &mut Context, group: &Arc<str>, update: TimerUpdate) {
+        let timer = Timer::Member(Arc::clone(group), update.timer, Arc::clone(&update.member));
+        let key = (update.member, update.timer);
+        let deadline = match update.change {
             TimerChange::SetOnce(_) if self.0.contains_key(&key) => return,
             TimerChange::Set(ms) | TimerChange::SetOnce(ms) => Some(cx.now.mono.plus_ms(ms)),
             TimerChange::Cancel => None,
         };
-        cx.set_timer(&mut self.0.remove(&key), at, named);
-        self.0.extend(at.map(|at| (key, at)));
+
+        let mut old_deadline = self.0.remove(&key);
+        cx.set_timer(&mut old_deadline, deadline, timer);
+        if let Some(deadline) = deadline {
+            self.0.insert(key, deadline);
+        }
     }
 
     /// Forgets a timer that has fired. Returns `false` if it was reset while it was queued.
     pub(crate) fn take_due(&mut self, id: &Arc<str>, timer: MemberTimer, now: Mono) -> bool {
         let key = (Arc::clone(id), timer);
-        self.0.get(&key).is_some_and(|at| *at <= now) && self.0.remove(&key).is_some()
+        let is_due = self.0.get(&key).is_some_and(|deadline| *deadline <= now);
+        if is_due {
+            self.0.remove(&key);
+        }
+        is_due
     }
 
     /// Cancels all timers of a member.
     pub(crate) fn cancel(&mut self, cx: &mut Context, group: &Arc<str>, id: &Arc<str>) {
         use MemberTimer::{Join, Rebalance, Session, Sync};
         for timer in [Session, Rebalance, Join, Sync] {
-            self.change(cx, group, (Arc::clone(id), timer, TimerChange::Cancel));
+            self.apply(cx, group, timer.cancel(id));
         }
     }
 

@@ -83,9 +83,9 @@ impl GroupCoordinator {
     }
 
     fn queued_bytes(&self, group: &Group) -> usize {
-        let sizes = group.line.waiting.iter().map(|work| match work {
+        let sizes = group.queue.waiting.iter().map(|work| match work {
             Work::Request(_, request) => self.growth(request).bytes,
-            Work::Timer(_) | Work::After(_) => 0,
+            Work::Timer(_) | Work::FollowUp(_) => 0,
         });
         sizes.sum()
     }

@@ -5,7 +5,7 @@
 //! KIP-1160 (topic ids).
 
 use std::cmp::Ordering;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -28,20 +28,21 @@ use millrace_wire::Uuid;
 
 use super::consumer::{ConsumerGroup, ConsumerMember};
 use super::context::Context;
+use super::continuation::Continuation;
 use super::group::{Group, GroupState};
 use super::record::{GroupRecord, NEVER, OffsetKey, OffsetKeyRef, OffsetValue};
-use super::request::{GroupResponse, Requester, commit_response};
+use super::request::{GroupResponse, Requester, commit_response, refuse_offset_delete};
 use super::streams::StreamsGroup;
 use super::subscription;
-use super::then::Then;
 
 /// The first OffsetCommit version in which the generation may be a member epoch.
 const MEMBER_EPOCHS_FROM: i16 = 9;
 
-/// The leader epoch with which a mirror commits the offsets that it copies from another cluster. It is
-/// stored, and clients see it as -1.
+/// The leader epoch with which a mirror commits the offsets that it copies from another cluster. It
+/// is stored, and clients see it as -1.
 pub const COPIED_EPOCH: i32 = -10_000;
-/// An unchanged copy is stored again at this age, so that it does not expire before its consumers arrive.
+/// An unchanged copy is stored again at this age, so that it does not expire before its consumers
+/// arrive.
 const COPY_RENEWAL_MS: i64 = 3_600_000;
 
 /// A group's offset state for one partition.
@@ -99,16 +100,18 @@ impl Offsets {
         if !self.topics.contains_key(topic) {
             self.topics.insert(Arc::from(topic), BTreeMap::new());
         }
-        let partitions = self.topics.get_mut(topic).expect("it was put in a line ago");
+        let partitions = self.topics.get_mut(topic).expect("the topic was just inserted");
         partitions.entry(partition).or_default()
     }
 
+    /// Changes a partition's slot, and removes it if it is then empty.
     fn change(&mut self, topic: &str, partition: i32, change: impl FnOnce(&mut Slot)) {
         let slot = self.slot(topic, partition);
         change(slot);
         if slot.committed.is_some() || slot.in_flight > 0 {
             return;
         }
+
         if let Some(partitions) = self.topics.get_mut(topic) {
             partitions.remove(&partition);
             if partitions.is_empty() {
@@ -130,10 +133,10 @@ impl Offsets {
     /// Adds the offsets from `other` for partitions that have none here.
     pub(super) fn take_missing(&mut self, other: Self) {
         for (topic, partitions) in other.topics {
-            let mine = self.topics.entry(topic).or_default();
+            let own_partitions = self.topics.entry(topic).or_default();
             for (partition, slot) in partitions {
-                let place = mine.entry(partition).or_default();
-                place.committed = place.committed.take().or(slot.committed);
+                let own_slot = own_partitions.entry(partition).or_default();
+                own_slot.committed = own_slot.committed.take().or(slot.committed);
             }
         }
     }
@@ -144,26 +147,18 @@ impl Offsets {
         &'a self,
         after: Option<(&str, i32)>,
     ) -> impl Iterator<Item = (&'a Arc<str>, i32, &'a OffsetValue)> {
-        let (topic, first) = match after {
-            // If the partition index overflows, the topic has no more partitions.
-            Some((topic, partition)) => (topic, partition.checked_add(1)),
-            None => ("", Some(i32::MIN)),
-        };
-        let is_begun = after.is_some();
-        let topics = self.topics.range::<str, _>((Bound::Included(topic), Bound::Unbounded));
-        let begun = if is_begun { self.topics.get(topic) } else { None };
-        let rest = begun.zip(first).map(|(partitions, first)| partitions.range(first..));
-        let name = if is_begun { self.topics.get_key_value(topic).map(|it| it.0) } else { None };
-        let rest = rest
-            .into_iter()
-            .flatten()
-            .filter_map(move |(index, slot)| Some((name?, *index, slot.committed.as_ref()?)));
-        let others = topics.skip(usize::from(begun.is_some())).flat_map(|(topic, partitions)| {
+        let first_topic = after.map_or(Bound::Unbounded, |(topic, _)| Bound::Included(topic));
+        let topics = self.topics.range::<str, _>((first_topic, Bound::Unbounded));
+
+        topics.flat_map(move |(topic, partitions)| {
+            let first_partition = match after {
+                Some((last_topic, index)) if *last_topic == **topic => Bound::Excluded(index),
+                Some(_) | None => Bound::Unbounded,
+            };
             partitions
-                .iter()
+                .range((first_partition, Bound::Unbounded))
                 .filter_map(move |(index, slot)| Some((topic, *index, slot.committed.as_ref()?)))
-        });
-        rest.chain(others)
+        })
     }
 
     /// Counts a commit as in flight: its record is being appended or belongs to an open
@@ -175,6 +170,7 @@ impl Offsets {
     /// Marks an in-flight commit as finished, whether or not it took effect.
     pub(super) fn end(&mut self, key: &OffsetKey) {
         self.change(&key.topic, key.partition, |slot| {
+            // The count is zero if the group was deleted and recreated since the commit began.
             slot.in_flight = slot.in_flight.saturating_sub(1);
         });
     }
@@ -198,10 +194,9 @@ impl Offsets {
     /// Returns the committed offsets of the partitions that have no commit in flight.
     fn settled(&self) -> impl Iterator<Item = (&Arc<str>, i32, &OffsetValue)> {
         self.topics.iter().flat_map(|(topic, partitions)| {
-            partitions.iter().filter_map(move |(partition, slot)| {
-                let value = slot.committed.as_ref().filter(|_| slot.in_flight == 0)?;
-                Some((topic, *partition, value))
-            })
+            partitions.iter().filter(|(_, slot)| slot.in_flight == 0).filter_map(
+                move |(partition, slot)| Some((topic, *partition, slot.committed.as_ref()?)),
+            )
         })
     }
 }
@@ -231,32 +226,37 @@ impl Group {
     pub(super) fn topic_tombstones(
         &self,
         cx: &Context,
-        (topic, id): (&str, Uuid),
+        topic: &str,
+        topic_id: Uuid,
     ) -> Vec<GroupRecord> {
-        let partitions = self.offsets.topics.get(topic);
-        let is_of_it = |(index, slot): &(&i32, &Slot)| {
-            let in_flight = self.last_in_flight(cx, topic, **index).filter(|_| slot.in_flight > 0);
-            let last = in_flight.or_else(|| slot.committed.as_ref().map(|value| value.topic_id));
-            last.is_none_or(|last| may_be(last, id))
-        };
-        let partitions = partitions.into_iter().flatten().filter(is_of_it);
-        partitions.map(|(index, _)| self.tombstone(topic, *index)).collect()
+        let mut tombstones = Vec::new();
+        for (&index, slot) in self.offsets.topics.get(topic).into_iter().flatten() {
+            let in_flight_id =
+                if slot.in_flight > 0 { self.last_in_flight(cx, topic, index) } else { None };
+            let committed_id = slot.committed.as_ref().map(|value| value.topic_id);
+            if in_flight_id
+                .or(committed_id)
+                .is_none_or(|latest_id| topic_ids_match(latest_id, topic_id))
+            {
+                tombstones.push(self.tombstone(topic, index));
+            }
+        }
+        tombstones
     }
 
     /// Returns the topic id of the last commit for a partition that is being appended.
     fn last_in_flight(&self, cx: &Context, topic: &str, partition: i32) -> Option<Uuid> {
         let records = cx.appends.values().rev().flat_map(|append| append.records.iter().rev());
-        records.into_iter().find_map(|record| match record {
-            GroupRecord::Offset(key, Some(value)) => {
-                let is_it = *key.group == *self.name && key.topic == topic;
-                (is_it && key.partition == partition).then_some(value.topic_id)
+        for record in records {
+            if let GroupRecord::Offset(key, Some(value)) = record
+                && *key.group == *self.name
+                && key.topic == topic
+                && key.partition == partition
+            {
+                return Some(value.topic_id);
             }
-            GroupRecord::Offset(_, None)
-            | GroupRecord::Group(..)
-            | GroupRecord::Consumer(..)
-            | GroupRecord::Share(..)
-            | GroupRecord::Streams(..) => None,
-        })
+        }
+        None
     }
 
     /// Appends offset records and responds when they are committed.
@@ -265,12 +265,12 @@ impl Group {
         cx: &mut Context,
         ticket: Ticket,
         request: &OffsetCommitRequest,
-        by: Committer<'_>,
+        committer: Committer<'_>,
     ) {
-        let checked = match (&self.consumer, by) {
+        let checked = match (&self.consumer, committer) {
             _ if self.share.is_some() => Err(ErrorCode::GroupIdNotFound),
             _ if let Some(streams) = &self.streams => {
-                check_streams_commit(streams, request, by).map(|()| None)
+                check_streams_commit(streams, request, committer).map(|()| None)
             }
             (Some(consumer), Committer::Client(requester)) => {
                 check_consumer_commit(consumer, request, requester)
@@ -278,34 +278,38 @@ impl Group {
             (None, Committer::Client(_)) => self.check_commit(cx, request).map(|()| None),
             (_, Committer::Transaction(_)) => self.check_txn_commit(cx, request),
         };
-        let member = match checked {
+        // A member with an older epoch may commit only for some of its partitions.
+        let stale_member = match checked {
             Ok(member) => member.cloned(),
             Err(error) => {
                 cx.reply(ticket, GroupResponse::Committed(commit_response(request, error)));
                 return;
             }
         };
+
         let mut response = commit_response(request, ErrorCode::None);
         let mut records = Vec::new();
-        for (topic, reply) in request.topics.iter().zip(&mut response.topics) {
-            for (partition, reply) in topic.partitions.iter().zip(&mut reply.partitions) {
-                let place = (topic.topic_id, partition.partition_index);
+        for (topic, result) in request.topics.iter().zip(&mut response.topics) {
+            for (partition, result) in topic.partitions.iter().zip(&mut result.partitions) {
                 let epoch = request.generation_id_or_member_epoch;
-                if let Some(error) = member.as_ref().and_then(|it| stale(it, place, epoch)) {
-                    reply.error_code = by.reported(error).code();
+                if let Some(member) = &stale_member
+                    && !held_in_epoch(member, topic.topic_id, partition.partition_index, epoch)
+                {
+                    result.error_code = committer.map_error(wrong_epoch(member)).code();
                     continue;
                 }
                 if partition.committed_leader_epoch == COPIED_EPOCH
-                    && let Some(result) = self.offsets.skip_copy(cx, &topic.name, partition)
+                    && let Some(error) = self.offsets.skip_copy(cx, &topic.name, partition)
                 {
-                    reply.error_code = result.code();
+                    result.error_code = error.code();
                     continue;
                 }
                 let metadata = partition.committed_metadata.as_deref().unwrap_or_default();
                 if metadata.encode_utf16().count() > cx.config.offset_metadata_max {
-                    reply.error_code = ErrorCode::OffsetMetadataTooLarge.code();
+                    result.error_code = ErrorCode::OffsetMetadataTooLarge.code();
                     continue;
                 }
+
                 let record = self.offset_record(cx, request.retention_time_ms, topic, partition);
                 if let GroupRecord::Offset(key, _) = &record {
                     self.offsets.begin(key);
@@ -313,18 +317,21 @@ impl Group {
                 records.push(record);
             }
         }
-        match by {
+
+        match committer {
             _ if records.is_empty() => cx.reply(ticket, GroupResponse::Committed(response)),
-            Committer::Client(_) => cx.append(records, Then::Commit { ticket, response }),
+            Committer::Client(_) => cx.append(records, Continuation::Commit { ticket, response }),
             Committer::Transaction(producer) => {
-                let then = Then::CommitUndecided { ticket, response, producer_id: producer.0 };
-                cx.append_as(Some(producer), records, then);
+                let continuation =
+                    Continuation::CommitInTransaction { ticket, response, producer_id: producer.0 };
+                cx.append_as(Some(producer), records, continuation);
             }
         }
     }
 
     /// Validates a transactional commit. It must come from a member of the current generation or
-    /// name no member at all, and is allowed during a rebalance. Source: KIP-447.
+    /// name no member at all, and is allowed during a rebalance. A consumer group's member is
+    /// returned if the request's epoch is stale. Source: KIP-447.
     fn check_txn_commit(
         &mut self,
         cx: &mut Context,
@@ -335,6 +342,7 @@ impl Group {
         if epoch < 0 && request.member_id.is_empty() && instance.is_none() {
             return Ok(None);
         }
+
         if self.consumer.is_none() {
             let number = self.check_member(&request.member_id, instance)?;
             if epoch != self.generation {
@@ -342,6 +350,7 @@ impl Group {
             }
             self.renew_session(cx, number);
         }
+
         let Some(consumer) = &self.consumer else { return Ok(None) };
         let member = consumer.members.get(request.member_id.as_str());
         let member = member.ok_or(ErrorCode::UnknownMemberId)?;
@@ -352,6 +361,7 @@ impl Group {
         }
     }
 
+    /// Validates a client's commit to a classic group, and renews the member's session.
     fn check_commit(
         &mut self,
         cx: &mut Context,
@@ -366,10 +376,12 @@ impl Group {
         if generation < 0 && request.member_id.is_empty() && instance.is_none() {
             return Err(ErrorCode::UnknownMemberId);
         }
+
         let number = self.check_member(&request.member_id, instance)?;
         if generation != self.generation {
             return Err(ErrorCode::IllegalGeneration);
         }
+
         match self.state() {
             GroupState::Empty => Err(ErrorCode::UnknownMemberId),
             GroupState::CompletingRebalance => Err(ErrorCode::RebalanceInProgress),
@@ -391,11 +403,13 @@ impl Group {
         let now = cx.now.wall.0;
         let expire_timestamp =
             if retention_time_ms < 0 { NEVER } else { now.saturating_add(retention_time_ms) };
+
         let key = OffsetKey {
             group: self.name.to_string(),
             topic: topic.name.clone(),
             partition: partition.partition_index,
         };
+
         let topic_id =
             if topic.topic_id.is_zero() { id_of(&cx.image, &topic.name) } else { topic.topic_id };
         let value = OffsetValue {
@@ -419,11 +433,10 @@ impl Group {
         let is_consumer = self.consumer.is_some()
             || self.protocol_type.as_deref() == Some(subscription::CONSUMER);
         if self.state() != GroupState::Empty && !is_consumer {
-            let error = ErrorCode::NonEmptyGroup;
-            let query = super::GroupRequest::DeleteOffsets(request.clone());
-            cx.reply(ticket, query.refuse(error));
+            cx.reply(ticket, refuse_offset_delete(ErrorCode::NonEmptyGroup));
             return;
         }
+
         let mut response = OffsetDeleteResponse::default();
         let mut records = Vec::new();
         for topic in &request.topics {
@@ -432,11 +445,12 @@ impl Group {
             } else {
                 ErrorCode::None
             };
+
             let mut partitions = Vec::with_capacity(topic.partitions.len());
             for partition in &topic.partitions {
                 let index = partition.partition_index;
-                let is_there = self.offsets.get(&topic.name, index).is_some();
-                if error == ErrorCode::None && is_there {
+                let exists = self.offsets.get(&topic.name, index).is_some();
+                if error == ErrorCode::None && exists {
                     records.push(self.tombstone(&topic.name, index));
                 }
                 partitions.push(OffsetDeleteResponsePartition {
@@ -447,10 +461,11 @@ impl Group {
             let name = topic.name.clone();
             response.topics.push(OffsetDeleteResponseTopic { name, partitions });
         }
+
         if records.is_empty() {
             cx.reply(ticket, GroupResponse::DeletedOffsets(response));
         } else {
-            cx.append(records, Then::DeleteOffsets { ticket, response });
+            cx.append(records, Continuation::DeleteOffsets { ticket, response });
         }
     }
 
@@ -463,49 +478,54 @@ impl Group {
         if let Some(streams) = &self.streams {
             return streams.subscribes_to(topic);
         }
-        let is_known = |topics: &std::collections::BTreeSet<String>| topics.contains(topic);
-        self.state() != GroupState::Empty && self.subscribed.as_ref().is_none_or(is_known)
+
+        let has_topic = |topics: &BTreeSet<String>| topics.contains(topic);
+        self.state() != GroupState::Empty && self.subscribed.as_ref().is_none_or(has_topic)
     }
 
     /// Returns tombstones for the expired offsets, skipping partitions with a commit in flight.
-    ///
-    /// The retention period starts as follows:
-    ///
-    /// - In an empty classic group that had members, it starts when the last member left.
-    /// - In a consumer group, a streams group or a stable classic group of consumers, it starts at
-    ///   the commit, but only for topics that no member subscribes to.
-    /// - In a group that never had members, it starts at the commit.
     pub(super) fn expired(&self, cx: &Context) -> Vec<GroupRecord> {
-        let had_members = self.protocol_type.is_some();
         let is_expired = |topic: &str, value: &OffsetValue| {
-            let base = match self.state() {
-                _ if !self.is_classic() => {
-                    if self.subscribes_to(topic) {
-                        return false;
-                    }
-                    value.commit_timestamp
-                }
-                GroupState::Empty if !had_members => value.commit_timestamp,
-                // Group records from old versions have no state timestamp.
-                GroupState::Empty if self.state_since.0 < 0 => value.commit_timestamp,
-                GroupState::Empty => self.state_since.0,
-                GroupState::Stable if self.subscribed.is_some() && !self.subscribes_to(topic) => {
-                    value.commit_timestamp
-                }
-                GroupState::Stable
-                | GroupState::PreparingRebalance
-                | GroupState::CompletingRebalance => return false,
+            let Some(start) = self.retention_start(topic, value) else { return false };
+            let expires_at = if value.expire_timestamp == NEVER {
+                start.saturating_add(cx.config.offsets_retention_ms)
+            } else {
+                value.expire_timestamp
             };
-            let expires = base.saturating_add(cx.config.offsets_retention_ms);
-            let expires =
-                if value.expire_timestamp == NEVER { expires } else { value.expire_timestamp };
-            cx.now.wall.0 >= expires
+            cx.now.wall.0 >= expires_at
         };
+
         self.offsets
             .settled()
             .filter(|(topic, _, value)| is_expired(topic, value))
             .map(|(topic, partition, _)| self.tombstone(topic, partition))
             .collect()
+    }
+
+    /// Returns when an offset's retention period starts, or `None` while the offset is in use.
+    ///
+    /// - In an empty classic group that had members, it starts when the last member left.
+    /// - In a consumer group, a streams group or a stable classic group of consumers, it starts at
+    ///   the commit, but only for topics that no member subscribes to.
+    /// - In a group that never had members, it starts at the commit.
+    fn retention_start(&self, topic: &str, value: &OffsetValue) -> Option<i64> {
+        if !self.is_classic() {
+            return if self.subscribes_to(topic) { None } else { Some(value.commit_timestamp) };
+        }
+
+        let had_members = self.protocol_type.is_some();
+        match self.state() {
+            GroupState::Empty if !had_members => Some(value.commit_timestamp),
+            // Group records from old versions have no state timestamp.
+            GroupState::Empty if self.state_since.0 < 0 => Some(value.commit_timestamp),
+            GroupState::Empty => Some(self.state_since.0),
+            GroupState::Stable if self.subscribed.is_some() && !self.subscribes_to(topic) => {
+                Some(value.commit_timestamp)
+            }
+            GroupState::Stable
+            | GroupState::PreparingRebalance
+            | GroupState::CompletingRebalance => None,
+        }
     }
 }
 
@@ -520,7 +540,7 @@ pub(super) enum Committer<'a> {
 
 impl Committer<'_> {
     /// Maps an error for the sender. Producers get ILLEGAL_GENERATION for every wrong epoch.
-    const fn reported(self, error: ErrorCode) -> ErrorCode {
+    const fn map_error(self, error: ErrorCode) -> ErrorCode {
         match (self, error) {
             (Self::Transaction(_), ErrorCode::StaleMemberEpoch) => ErrorCode::IllegalGeneration,
             (Self::Client(_) | Self::Transaction(_), error) => error,
@@ -535,7 +555,7 @@ pub(super) fn check_unknown_group(
 ) -> Result<(), ErrorCode> {
     if request.generation_id_or_member_epoch < 0 {
         Ok(())
-    } else if requester.version >= 9 {
+    } else if requester.version >= MEMBER_EPOCHS_FROM {
         Err(ErrorCode::GroupIdNotFound)
     } else {
         Err(ErrorCode::IllegalGeneration)
@@ -555,11 +575,13 @@ fn check_consumer_commit<'a>(
         // The commit is from an administrator or a consumer with manually assigned partitions.
         return Ok(None);
     }
+
     let member = group.members.get(request.member_id.as_str());
     let member = member.ok_or(ErrorCode::UnknownMemberId)?;
     if member.classic.is_none() && requester.version < MEMBER_EPOCHS_FROM {
         return Err(ErrorCode::UnsupportedVersion);
     }
+
     match epoch.cmp(&member.epoch) {
         Ordering::Equal => Ok(None),
         Ordering::Less => Ok(Some(member)),
@@ -571,35 +593,33 @@ fn check_consumer_commit<'a>(
 fn check_streams_commit(
     group: &StreamsGroup,
     request: &OffsetCommitRequest,
-    by: Committer<'_>,
+    committer: Committer<'_>,
 ) -> Result<(), ErrorCode> {
-    let (members, id) = (&group.stored.members, request.member_id.as_str());
+    let members = &group.stored.members;
+    let id = request.member_id.as_str();
     let has_epoch = request.generation_id_or_member_epoch >= 0;
-    match by {
+
+    match committer {
         _ if !has_epoch && members.is_empty() => Ok(()),
         Committer::Transaction(_)
             if !has_epoch && id.is_empty() && request.group_instance_id.is_none() =>
         {
             Ok(())
         }
-        Committer::Client(it) if it.version < MEMBER_EPOCHS_FROM && members.contains_key(id) => {
+        Committer::Client(requester)
+            if requester.version < MEMBER_EPOCHS_FROM && members.contains_key(id) =>
+        {
             Err(ErrorCode::UnsupportedVersion)
         }
         Committer::Client(_) | Committer::Transaction(_) => {
-            group.check_commit(request).map_err(|error| by.reported(error))
+            group.check_commit(request).map_err(|error| committer.map_error(error))
         }
     }
 }
 
-/// Returns the error for a commit with a stale epoch, unless the member already owned the partition
-/// in that epoch.
-fn stale(
-    member: &ConsumerMember,
-    (topic, partition): (Uuid, i32),
-    epoch: i32,
-) -> Option<ErrorCode> {
-    let since = member.held_since(topic, partition);
-    since.is_none_or(|since| epoch < since).then(|| wrong_epoch(member))
+/// Whether a member owns a partition and already owned it in `epoch`.
+fn held_in_epoch(member: &ConsumerMember, topic: Uuid, partition: i32, epoch: i32) -> bool {
+    member.held_since(topic, partition).is_some_and(|since| since <= epoch)
 }
 
 /// Returns the error for a wrong member epoch, which depends on the member's protocol.
@@ -621,13 +641,15 @@ impl Group {
         let Some(id) = &request.member_id else {
             return if request.member_epoch < 0 { Ok(()) } else { Err(ErrorCode::UnknownMemberId) };
         };
+
         if let Some(current) =
-            self.streams.as_ref().and_then(|it| it.stored.currents.get(id.as_str()))
+            self.streams.as_ref().and_then(|streams| streams.stored.currents.get(id.as_str()))
         {
             let is_current = current.member_epoch == request.member_epoch;
             return if is_current { Ok(()) } else { Err(ErrorCode::StaleMemberEpoch) };
         }
-        let member = self.consumer.as_ref().and_then(|it| it.members.get(id.as_str()));
+
+        let member = self.consumer.as_ref().and_then(|consumer| consumer.members.get(id.as_str()));
         let member = member.ok_or(ErrorCode::UnknownMemberId)?;
         if member.epoch == request.member_epoch { Ok(()) } else { Err(wrong_epoch(member)) }
     }
@@ -644,18 +666,18 @@ pub(super) fn refuse_fetch(
 
 /// Whether an offset belongs to the requested topic and not to an earlier topic with the same name.
 /// A zero id, from an old record or a request by name, matches any topic.
-fn may_be(committed: Uuid, meant: Uuid) -> bool {
-    committed == meant || committed.is_zero() || meant.is_zero()
+fn topic_ids_match(committed: Uuid, requested: Uuid) -> bool {
+    committed == requested || committed.is_zero() || requested.is_zero()
 }
 
 fn id_of(image: &Image, topic: &str) -> Uuid {
-    image.topic(topic).map_or(Uuid::ZERO, |known| known.id)
+    image.topic(topic).map_or(Uuid::ZERO, |topic| topic.id)
 }
 
 /// Whether a commit belongs to the topic that has this name now. A restore or a recovery can lose a
 /// topic without deleting its offsets.
 pub(super) fn is_current(image: &Image, topic: &str, commit: &OffsetValue) -> bool {
-    may_be(commit.topic_id, id_of(image, topic))
+    topic_ids_match(commit.topic_id, id_of(image, topic))
 }
 
 /// Returns where a group continues: at its commit, unless the log has since lost records below it.
@@ -685,23 +707,33 @@ pub(super) fn fetch(
                 error_code: ErrorCode::UnstableOffsetCommit.code(),
             };
         }
+
         let value = offsets.and_then(|offsets| offsets.get(topic, partition_index));
         let value = value.filter(|value| {
-            if id.is_zero() { is_current(image, topic, value) } else { may_be(value.topic_id, id) }
+            if id.is_zero() {
+                is_current(image, topic, value)
+            } else {
+                topic_ids_match(value.topic_id, id)
+            }
         });
         let offset = value.map_or(-1, |value| position(image, topic, partition_index, value));
+        // The leader epoch belongs to the committed offset, and not to one that a loss has limited.
+        let leader_epoch = match value {
+            Some(value) if value.offset == offset && value.leader_epoch != COPIED_EPOCH => {
+                value.leader_epoch
+            }
+            Some(_) | None => -1,
+        };
+
         OffsetFetchResponsePartitions {
             partition_index,
             committed_offset: offset,
-            committed_leader_epoch: value
-                .filter(|it| it.offset == offset)
-                .map(|it| it.leader_epoch)
-                .filter(|it| *it != COPIED_EPOCH)
-                .unwrap_or(-1),
+            committed_leader_epoch: leader_epoch,
             metadata: Some(value.map(|value| value.metadata.clone()).unwrap_or_default()),
             error_code: ErrorCode::None.code(),
         }
     };
+
     let topics = match &request.topics {
         Some(topics) => topics
             .iter()
@@ -720,6 +752,8 @@ pub(super) fn fetch(
     OffsetFetchResponseGroup { group_id: request.group_id.clone(), topics, error_code: 0 }
 }
 
+/// Calls `read` for each partition that the group has an offset for, and groups the results by
+/// topic.
 fn fetch_all(
     image: &Image,
     offsets: Option<&Offsets>,
@@ -732,10 +766,11 @@ fn fetch_all(
         // unstable.
         let value = offsets.and_then(|offsets| offsets.get(topic, index));
         let value = value.filter(|value| is_current(image, topic, value));
-        let reported = read(topic, Uuid::ZERO, index);
-        if value.is_none() && reported.error_code == ErrorCode::None.code() {
+        let partition = read(topic, Uuid::ZERO, index);
+        if value.is_none() && partition.error_code == ErrorCode::None.code() {
             continue;
         }
+
         if topics.last().is_none_or(|last| last.name != **topic) {
             topics.push(OffsetFetchResponseTopics {
                 name: topic.to_string(),
@@ -744,7 +779,7 @@ fn fetch_all(
             });
         }
         if let Some(last) = topics.last_mut() {
-            last.partitions.push(reported);
+            last.partitions.push(partition);
         }
     }
     topics

@@ -11,11 +11,11 @@ use std::sync::Arc;
 use millrace_net::ErrorCode;
 use millrace_net::messages::join_group::{JoinGroupResponse, JoinGroupResponseMember};
 
-use super::context::{AppendId, Context};
+use super::context::{AppendId, Context, non_negative_ms};
+use super::continuation::Continuation;
 use super::group::{Group, GroupState, InitialDelay};
 use super::member::{Member, MemberNumber};
 use super::request::{GroupResponse, refuse_sync};
-use super::then::Then;
 
 impl Group {
     /// Starts a rebalance, or completes the current join phase if all members have joined.
@@ -34,9 +34,11 @@ impl Group {
         }
         self.pending_sync.clear();
         self.set_sync_deadline(cx, None);
+
         let is_initial = self.state() == GroupState::Empty;
         self.enter(GroupState::PreparingRebalance, cx.now.wall);
-        let timeout_ms = u64::try_from(self.rebalance_timeout_ms()).unwrap_or(0);
+
+        let timeout_ms = non_negative_ms(self.rebalance_timeout_ms());
         if is_initial {
             let delay_ms = cx.config.initial_rebalance_delay_ms;
             let left_ms = timeout_ms.saturating_sub(delay_ms);
@@ -67,6 +69,7 @@ impl Group {
         if self.state() != GroupState::PreparingRebalance {
             return;
         }
+
         if let Some(delay) = &mut self.initial_delay
             && delay.joined
             && delay.left_ms > 0
@@ -78,12 +81,15 @@ impl Group {
             self.set_join_deadline(cx, Some(at));
             return;
         }
+
         self.complete_join(cx);
     }
 
     fn complete_join(&mut self, cx: &mut Context) {
         self.set_join_deadline(cx, None);
         self.initial_delay = None;
+
+        // Dynamic members that have not rejoined are removed. Static members stay.
         let missing: Vec<MemberNumber> = self
             .members
             .iter()
@@ -93,6 +99,7 @@ impl Group {
         for number in missing {
             self.remove(cx, number);
         }
+
         if !self.members.is_empty() && !self.elect_leader() {
             // Only static members remain and none has rejoined. Wait until one does or their
             // sessions expire.
@@ -100,6 +107,7 @@ impl Group {
             self.set_join_deadline(cx, Some(at));
             return;
         }
+
         self.begin_generation(cx);
     }
 
@@ -111,6 +119,7 @@ impl Group {
         if self.leader.as_ref().is_some_and(has_joined) {
             return true;
         }
+
         let Some(leader) = self.members.keys().find(|number| has_joined(number)).copied() else {
             return false;
         };
@@ -118,25 +127,29 @@ impl Group {
         true
     }
 
+    /// Starts the next generation and responds to the pending JoinGroup requests.
     fn begin_generation(&mut self, cx: &mut Context) {
         self.generation = self.generation.checked_add(1).unwrap_or(1);
         self.first_append = AppendId(cx.appends_begun());
         self.pending_sync.clear();
+
         if self.members.is_empty() {
             self.protocol_name = None;
             self.subscribed = None;
             self.enter(GroupState::Empty, cx.now.wall);
             // Persist the empty group. No request waits for this append.
-            cx.append(vec![self.record(None)], Then::Nothing);
+            cx.append(vec![self.record(None)], Continuation::Nothing);
             return;
         }
+
         self.protocol_name = self.select_protocol();
-        self.note_subscriptions();
+        self.update_subscriptions();
         self.enter(GroupState::CompletingRebalance, cx.now.wall);
+
         let numbers: Vec<MemberNumber> = self.members.keys().copied().collect();
         for number in numbers {
             if let Some(ticket) = self.take_join(number) {
-                let response = self.joined(number);
+                let response = self.join_response(number);
                 cx.reply(ticket, GroupResponse::Joined(response));
             }
             if let Some(member) = self.members.get_mut(&number) {
@@ -145,13 +158,14 @@ impl Group {
             self.renew_session(cx, number);
             self.pending_sync.insert(number);
         }
+
         let at = cx.in_ms(self.rebalance_timeout_ms());
         self.set_sync_deadline(cx, Some(at));
     }
 
     /// Builds the JoinGroup response for the current generation. Only the leader gets the member
     /// list.
-    pub(super) fn joined(&self, number: MemberNumber) -> JoinGroupResponse {
+    pub(super) fn join_response(&self, number: MemberNumber) -> JoinGroupResponse {
         let member = self.members.get(&number);
         let leader = self.leader.and_then(|leader| self.members.get(&leader));
         JoinGroupResponse {
@@ -160,7 +174,7 @@ impl Group {
             protocol_name: self.protocol_name.clone(),
             leader: leader.map(|leader| leader.id.to_string()).unwrap_or_default(),
             member_id: member.map(|member| member.id.to_string()).unwrap_or_default(),
-            members: if self.leader == Some(number) { self.described() } else { Vec::new() },
+            members: if self.leader == Some(number) { self.member_list() } else { Vec::new() },
             ..JoinGroupResponse::default()
         }
     }
@@ -171,7 +185,7 @@ impl Group {
     /// The protocol does not define an order, and Kafka uses that of a hash map. Static members are
     /// listed first here, because the range assignor of kafka-python 3.0 skips members when static
     /// and dynamic ones alternate.
-    pub(super) fn described(&self) -> Vec<JoinGroupResponseMember> {
+    pub(super) fn member_list(&self) -> Vec<JoinGroupResponseMember> {
         let protocol = self.protocol_name.as_deref().unwrap_or_default();
         let is_static = |member: &&Member| member.instance.is_some();
         let statics = self.members.values().filter(is_static);
@@ -195,6 +209,7 @@ impl Group {
                 waiting.push((*number, ticket));
             }
         }
+
         for (number, ticket) in waiting {
             cx.reply(ticket, GroupResponse::Synced(refuse_sync(error)));
             self.renew_session(cx, number);
@@ -221,15 +236,19 @@ impl Group {
 
     /// Handles the expiry of a member's session.
     pub(super) fn on_session_due(&mut self, cx: &mut Context, number: MemberNumber) {
-        let Some(member) = self.members.get_mut(&number) else { return };
+        let Some(member) = self.members.get_mut(&number) else {
+            return self.missing_member(number);
+        };
         member.deadline = None;
+
         // A waiting member's session restarts when it gets its response. A new member has a longer
         // timeout instead, and does expire.
         if member.is_waiting() && !member.is_new {
             return;
         }
+
         self.remove(cx, number);
-        self.on_members_gone(cx);
+        self.on_members_removed(cx);
     }
 
     /// Expires a member id that was issued but never used to join.
@@ -240,7 +259,7 @@ impl Group {
     }
 
     /// Starts or advances a rebalance after members were removed.
-    pub(super) fn on_members_gone(&mut self, cx: &mut Context) {
+    pub(super) fn on_members_removed(&mut self, cx: &mut Context) {
         match self.state() {
             GroupState::Empty => {}
             GroupState::PreparingRebalance => self.maybe_complete_join(cx),

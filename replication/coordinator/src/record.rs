@@ -56,7 +56,8 @@ impl GroupRecord {
         self.write_key().into_vec()
     }
 
-    /// Encodes the value of a record that has been stored before, or returns `None` for a tombstone.
+    /// Encodes the value of a record that has been stored before, or returns `None` for a
+    /// tombstone.
     pub fn encode_value(&self) -> Option<Vec<u8>> {
         self.write_value().map(Writer::into_vec)
     }
@@ -104,10 +105,10 @@ impl GroupRecord {
                 let key = GroupMetadataKey::decode(&mut reader, KEY_VERSION)?;
                 Ok(Some(Self::Group(key.group, value.map(decode_group).transpose()?)))
             }
-            kind if Share::TYPES.contains(&kind) => {
+            kind if Share::TYPES.contains(kind) => {
                 StoredRecord::<Share>::decode(kind, &mut reader, value).map(Some)
             }
-            kind if Streams::TYPES.contains(&kind) => {
+            kind if Streams::TYPES.contains(kind) => {
                 StoredRecord::<Streams>::decode(kind, &mut reader, value).map(Some)
             }
             kind => {
@@ -133,13 +134,15 @@ impl<'a> OffsetKeyRef<'a> {
         if !matches!(reader.i16()?, OFFSET_TYPE_OLD | OffsetKey::TYPE) {
             return Ok(None);
         }
+
         let group = field::not_null(reader.nullable_string()?)?;
         let topic = field::not_null(reader.nullable_string()?)?;
         Ok(Some(Self { group, topic, partition: reader.i32()? }))
     }
 
     pub(super) fn to_owned(self) -> OffsetKey {
-        let (group, topic) = (self.group.to_owned(), self.topic.to_owned());
+        let group = self.group.to_owned();
+        let topic = self.topic.to_owned();
         OffsetKey { group, topic, partition: self.partition }
     }
 }
@@ -173,6 +176,7 @@ fn decode_group(bytes: &[u8]) -> Result<GroupValue, WireError> {
     let mut reader = Reader::new(bytes);
     let version = reader.i16()?;
     let mut group = GroupValue::decode(&mut reader, version)?;
+
     if version == 0 {
         // Version 0 has no rebalance timeout and uses the session timeout instead.
         for member in &mut group.members {
@@ -190,8 +194,8 @@ mod tests {
     const GOLDEN: &str = include_str!("../testdata/kafka_records.txt");
 
     fn from_hex(text: &str) -> Vec<u8> {
-        let digit = |at: usize| u8::from_str_radix(&text[at..at + 2], 16).expect("hex");
-        (0..text.len()).step_by(2).map(digit).collect()
+        let byte = |at: usize| u8::from_str_radix(&text[at..at + 2], 16).expect("hex");
+        (0..text.len()).step_by(2).map(byte).collect()
     }
 
     fn golden() -> Vec<(Vec<u8>, Option<Vec<u8>>)> {
@@ -208,6 +212,7 @@ mod tests {
     fn kafkas_own_records_are_read_and_written_to_the_byte() {
         let golden = golden();
         assert_eq!(golden.len(), 9, "the fixture has lost records");
+
         for (key, value) in golden {
             let record = GroupRecord::decode(&key, value.as_deref()).expect("reads");
             let record = record.expect("a known kind");
@@ -217,15 +222,17 @@ mod tests {
     }
 
     #[test]
-    fn kafkas_records_mean_what_the_client_did() {
+    fn kafkas_records_decode_to_the_clients_values() {
         let records: Vec<_> = golden()
             .iter()
             .filter_map(|(key, value)| GroupRecord::decode(key, value.as_deref()).expect("reads"))
             .collect();
+
         let GroupRecord::Group(_, Some(group)) = &records[2] else { panic!("{:?}", records[2]) };
         assert_eq!((group.generation, group.members.len()), (2, 1));
         assert_eq!(group.members[0].group_instance_id.as_deref(), Some("gold-static"));
         assert_eq!(group.members[0].client_host, "/127.0.0.1");
+
         let GroupRecord::Offset(key, Some(value)) = &records[3] else { panic!("{:?}", records[3]) };
         assert_eq!((key.topic.as_str(), key.partition, value.offset), ("gold-topic", 0, 20));
         assert_eq!(value.metadata, "méta");
@@ -243,12 +250,13 @@ mod tests {
             ..OffsetValue::default()
         };
         let record = GroupRecord::Offset(key, Some(value));
+
         let read = GroupRecord::decode(&record.encode_key(), record.encode_value().as_deref());
         assert_eq!(read, Ok(Some(record)));
     }
 
     #[test]
-    fn unknown_kinds_are_passed_over_and_damage_is_told() {
+    fn unknown_types_are_skipped_and_corrupt_records_are_errors() {
         assert_eq!(GroupRecord::decode(&[0, 99], None), Ok(None));
         assert!(GroupRecord::decode(&[0, 2, 0, 9], None).is_err());
         let key = GroupRecord::Group("g".to_owned(), None).encode_key();

@@ -37,24 +37,33 @@ impl GroupCoordinator {
         reports: &mut Vec<GroupReport>,
         mut share_offset: impl FnMut(&Arc<str>, Uuid, i32) -> Option<i64>,
     ) -> usize {
-        let mut left_out = 0;
+        let mut omitted = 0;
         for group in self.groups.values() {
-            let shared = || group.share.iter().flat_map(|it| it.initialized(&self.cx.image));
-            let wanted = 1 + group.offsets.committed().count() + shared().count();
+            let share_partitions =
+                || group.share.iter().flat_map(|share| share.initialized(&self.cx.image));
+            let needed = 1 + group.offsets.committed().count() + share_partitions().count();
             if *series_left == 0 {
-                left_out += wanted;
+                omitted += needed;
                 continue;
             }
-            let given = wanted.min(*series_left);
-            *series_left -= given;
-            left_out += wanted - given;
-            let mut report = group.report(&self.cx.image, given - 1);
-            report.offsets.extend(shared().take(given - 1).filter_map(|(topic, index)| {
-                Some((Arc::clone(&topic.name), index, share_offset(&group.name, topic.id, index)?))
-            }));
+
+            let granted = needed.min(*series_left);
+            *series_left -= granted;
+            omitted += needed - granted;
+
+            let mut report = group.report(&self.cx.image, granted - 1);
+            report.offsets.extend(share_partitions().take(granted - 1).filter_map(
+                |(topic, index)| {
+                    Some((
+                        Arc::clone(&topic.name),
+                        index,
+                        share_offset(&group.name, topic.id, index)?,
+                    ))
+                },
+            ));
             reports.push(report);
         }
-        left_out
+        omitted
     }
 }
 
@@ -65,6 +74,7 @@ impl Group {
         let offsets = current.take(offsets_max).map(|(topic, index, commit)| {
             (Arc::clone(topic), index, position(image, topic, index, commit))
         });
+
         let Summary { state, members, .. } = self.summary();
         GroupReport { name: Arc::clone(&self.name), state, members, offsets: offsets.collect() }
     }

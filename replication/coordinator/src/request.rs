@@ -29,6 +29,7 @@ use millrace_net::messages::{share_group_describe, streams_group_describe};
 use millrace_replication::controller::NewTopic;
 
 use crate::consumer::Target;
+use crate::offsets::refuse_fetch;
 use crate::{ShareRequest, StreamsRequest};
 
 /// The client that sent a request.
@@ -254,16 +255,9 @@ impl GroupRequest {
                 GroupResponse::Committed(commit_response(request, error))
             }
             Self::Fetch(request) | Self::FetchStable(request) => {
-                GroupResponse::Fetched(OffsetFetchResponseGroup {
-                    group_id: request.group_id.clone(),
-                    topics: Vec::new(),
-                    error_code: error.code(),
-                })
+                GroupResponse::Fetched(refuse_fetch(request, error))
             }
-            Self::DeleteOffsets(_) => GroupResponse::DeletedOffsets(OffsetDeleteResponse {
-                error_code: error.code(),
-                ..OffsetDeleteResponse::default()
-            }),
+            Self::DeleteOffsets(_) => refuse_offset_delete(error),
             Self::ConsumerHeartbeat(..) => {
                 GroupResponse::ConsumerHeartbeat(refuse_consumer_heartbeat(error, None))
             }
@@ -363,6 +357,13 @@ pub(super) fn refuse_sync(error: ErrorCode) -> SyncGroupResponse {
         assignment: Bytes::new(),
         ..SyncGroupResponse::default()
     }
+}
+
+pub(super) fn refuse_offset_delete(error: ErrorCode) -> GroupResponse {
+    GroupResponse::DeletedOffsets(OffsetDeleteResponse {
+        error_code: error.code(),
+        ..OffsetDeleteResponse::default()
+    })
 }
 
 /// Builds an OffsetCommit response with the same error code for all partitions.

@@ -37,7 +37,7 @@ pub(crate) use crate::records::share_group_state_partition_metadata_value::Share
 use crate::consumer::record::TargetValue;
 use crate::membership::{Refusal, refusal};
 use crate::queue::Outcome;
-use crate::stored::{Schema, Stored, StoredRecord};
+use crate::stored::{RecordTypes, Schema, Stored, StoredRecord};
 use crate::{GroupCoordinator, GroupRecord, GroupRequest, GroupResponse, Requester};
 use state::{StatePartitions, StateTask};
 
@@ -52,7 +52,14 @@ pub(crate) type Record = StoredRecord<Share>;
 
 impl Schema for Share {
     // Types 12 and 13 have the same values as in a consumer group.
-    const TYPES: [i16; 6] = [Metadata::TYPE, Topics::TYPE, 12, Member::TYPE, 13, Current::TYPE];
+    const TYPES: RecordTypes = RecordTypes {
+        metadata: Metadata::TYPE,
+        topics: Topics::TYPE,
+        target_epoch: 12,
+        member: Member::TYPE,
+        target: 13,
+        current: Current::TYPE,
+    };
     type Metadata = Metadata;
     type Topics = Topics;
     type Member = Member;
@@ -63,7 +70,7 @@ impl Schema for Share {
         metadata.epoch
     }
 
-    fn named(group: String, record: Record) -> GroupRecord {
+    fn with_group_id(group: String, record: Record) -> GroupRecord {
         GroupRecord::Share(group, Box::new(record))
     }
 }
@@ -105,7 +112,7 @@ impl ShareRequest {
     }
 
     pub(crate) fn refuse(&self, error: ErrorCode, message: Option<String>) -> GroupResponse {
-        let blank = match self {
+        let response = match self {
             Self::Heartbeat(..) => {
                 GroupResponse::ShareHeartbeat(ShareGroupHeartbeatResponse::default())
             }
@@ -123,7 +130,7 @@ impl ShareRequest {
                 GroupResponse::ShareOffsetsDeleted(DeleteShareGroupOffsetsResponse::default())
             }
         };
-        blank.failed(error, message)
+        response.failed(error, message)
     }
 }
 
@@ -151,22 +158,23 @@ impl ShareGroup {
         &'a self,
         image: &'a Image,
     ) -> impl Iterator<Item = (&'a Arc<Topic>, i32)> {
-        let topics = self.stored.topics.iter().flat_map(|it| &it.initialized_topics);
-        let topics =
-            topics.filter_map(|it| Some((image.topic_by_id(it.topic_id)?, &it.partitions)));
+        let topics = self.stored.topics.iter().flat_map(|topics| &topics.initialized_topics);
+        let topics = topics
+            .filter_map(|topic| Some((image.topic_by_id(topic.topic_id)?, &topic.partitions)));
         topics.flat_map(|(topic, indexes)| indexes.iter().map(move |index| (topic, *index)))
     }
 
     fn describe(&self, name: &str, image: &Image) -> describe::DescribedGroup {
         let members = self.stored.members.iter().map(|(id, member)| {
             let current = self.stored.currents.get(id).cloned().unwrap_or_default();
-            let topics = current.assigned_partitions.into_iter().filter_map(|it| {
+            let topics = current.assigned_partitions.into_iter().filter_map(|topic| {
                 Some(describe::TopicPartitions {
-                    topic_id: it.topic_id,
-                    topic_name: image.topic_by_id(it.topic_id)?.name.to_string(),
-                    partitions: it.partitions,
+                    topic_id: topic.topic_id,
+                    topic_name: image.topic_by_id(topic.topic_id)?.name.to_string(),
+                    partitions: topic.partitions,
                 })
             });
+
             let Member { rack_id, client_id, client_host, subscribed_topic_names } = member.clone();
             describe::Member {
                 member_id: id.to_string(),
@@ -178,6 +186,7 @@ impl ShareGroup {
                 assignment: describe::Assignment { topic_partitions: topics.collect() },
             }
         });
+
         describe::DescribedGroup {
             group_id: name.to_owned(),
             group_state: self.state().to_owned(),
@@ -194,7 +203,10 @@ impl GroupCoordinator {
     pub(crate) fn apply_share(&mut self, name: &str, record: &Record) {
         let group = self.group_mut(name);
         group.share.get_or_insert_default().stored.replay(record.clone());
-        group.share.take_if(|it| it.stored.is_deleted());
+        if group.share.as_ref().is_some_and(|share| share.stored.is_deleted()) {
+            group.share = None;
+        }
+
         if let Record::Member(id, None) = record {
             self.cancel_member_timers(name, id);
         }
@@ -202,7 +214,7 @@ impl GroupCoordinator {
     }
 
     fn share_group(&self, name: &str) -> Result<&ShareGroup, Refusal> {
-        let share = self.groups.get(name).and_then(|it| it.share.as_deref());
+        let share = self.groups.get(name).and_then(|group| group.share.as_deref());
         share.ok_or_else(|| self.not_found(name, TYPE))
     }
 
@@ -213,10 +225,12 @@ impl GroupCoordinator {
         {
             return;
         }
+
         let planned = self.plan_share(&name, ticket, &request);
-        let refused =
-            |it: Refusal| Outcome::reply(ticket, request.refuse(it.error, Some(it.message)));
-        self.finish(&name, planned.unwrap_or_else(refused));
+        let refused = |refusal: Refusal| {
+            Outcome::reply(ticket, request.refuse(refusal.error, Some(refusal.message)))
+        };
+        self.submit(&name, planned.unwrap_or_else(refused));
     }
 
     fn plan_share(
@@ -225,29 +239,36 @@ impl GroupCoordinator {
         ticket: Ticket,
         request: &ShareRequest,
     ) -> Result<Outcome, Refusal> {
-        let (cx, new) = (&self.cx, ShareGroup::default());
-        let is_free = self.groups.get(name).is_none_or(crate::Group::has_no_state);
-        let or_new =
-            |creates: bool| if creates && is_free { Ok(&new) } else { self.share_group(name) };
+        let cx = &self.cx;
+        let empty_group = ShareGroup::default();
+        let is_name_free = self.groups.get(name).is_none_or(crate::Group::has_no_state);
+        let find_group = |may_create: bool| {
+            if may_create && is_name_free { Ok(&empty_group) } else { self.share_group(name) }
+        };
+
         match request {
             ShareRequest::Heartbeat(request, requester) => {
                 heartbeat::check(request)?;
                 self.check_exists(name, "Share", request.member_epoch)?;
-                or_new(request.member_epoch == 0)?.heartbeat(cx, ticket, request, requester)
+                find_group(request.member_epoch == 0)?.heartbeat(cx, ticket, request, requester)
             }
             ShareRequest::Describe(_) => {
                 let described = self.share_group(name)?.describe(name, &cx.image);
                 Ok(Outcome::reply(ticket, GroupResponse::ShareDescribed(described)))
             }
             ShareRequest::Partitions(_) => {
-                let all = self.share_group(name).unwrap_or(&new).partitions(&cx.image).initialized;
-                Ok(Outcome::reply(ticket, GroupResponse::SharePartitions(Ok(all))))
+                let initialized = self
+                    .share_group(name)
+                    .unwrap_or(&empty_group)
+                    .partitions(&cx.image)
+                    .initialized;
+                Ok(Outcome::reply(ticket, GroupResponse::SharePartitions(Ok(initialized))))
             }
             _ if name.is_empty() => {
                 Err(refusal(ErrorCode::InvalidGroupId, "The group id is invalid."))
             }
             ShareRequest::AlterOffsets(request) => {
-                or_new(true)?.alter_offsets(&cx.image, ticket, request)
+                find_group(true)?.alter_offsets(&cx.image, ticket, request)
             }
             ShareRequest::DeleteOffsets(request) => {
                 self.share_group(name)?.delete_offsets(&cx.image, ticket, request)

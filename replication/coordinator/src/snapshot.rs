@@ -26,8 +26,7 @@ use std::sync::Arc;
 
 use super::GroupCoordinator;
 use super::group::Group;
-use super::record::{GroupRecord, OffsetKey, OffsetValue, encode_offset_key, encode_offset_value};
-use super::records::group_metadata_key::GroupMetadataKey;
+use super::record::{GroupRecord, OffsetKey, encode_offset_key, encode_offset_value};
 
 /// The position of a snapshot walk. The default value is the start.
 #[derive(Clone, Debug, Default)]
@@ -44,7 +43,7 @@ pub struct SnapshotWalk {
 }
 
 impl GroupCoordinator {
-    /// Passes the next records of a walk to `take` as keys and values. Returns `false` when the
+    /// Passes the next records of a walk to `write` as keys and values. Returns `false` when the
     /// walk is complete.
     ///
     /// A piece has about `records_max` records, but a group's membership is never split.
@@ -52,7 +51,7 @@ impl GroupCoordinator {
         &self,
         walk: &mut SnapshotWalk,
         records_max: usize,
-        mut take: impl FnMut(&[u8], &[u8]),
+        mut write: impl FnMut(&[u8], &[u8]),
     ) -> bool {
         let mut left = records_max.max(1);
         while left > 0 {
@@ -61,33 +60,36 @@ impl GroupCoordinator {
                     return false;
                 };
                 for (key, value) in records {
-                    take(key, value);
+                    write(key, value);
                 }
                 left = left.saturating_sub(records.len());
                 walk.foreign = Some(Arc::clone(name));
                 continue;
             }
+
             let group = walk.group.as_ref().and_then(|name| self.groups.get(name));
             if walk.has_more_offsets
                 && let Some(group) = group
             {
-                report_offsets(group, walk, &mut left, &mut take);
+                write_offsets(group, walk, &mut left, &mut write);
                 continue;
             }
-            let behind = walk.group.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
+
+            let start = walk.group.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
             let Some((name, group)) =
-                self.groups.range::<Arc<str>, _>((behind, Bound::Unbounded)).next()
+                self.groups.range::<Arc<str>, _>((start, Bound::Unbounded)).next()
             else {
                 walk.is_at_foreign = true;
                 continue;
             };
+
             *walk = SnapshotWalk {
                 group: Some(Arc::clone(name)),
                 offset: None,
                 has_more_offsets: true,
                 ..SnapshotWalk::default()
             };
-            left = left.saturating_sub(notify_group(group, &mut take));
+            left = left.saturating_sub(write_membership(group, &mut write));
         }
         true
     }
@@ -109,16 +111,16 @@ impl GroupCoordinator {
 }
 
 /// Writes a group's records other than its offsets, and returns their count.
-fn notify_group(group: &Group, take: &mut impl FnMut(&[u8], &[u8])) -> usize {
+fn write_membership(group: &Group, write: &mut impl FnMut(&[u8], &[u8])) -> usize {
     let mut count = 0;
     if let Some(value) = &group.logged {
-        let key = GroupMetadataKey { group: group.name.to_string() };
-        take(&GroupRecord::Group(key.group, None).encode_key(), value);
+        write(&GroupRecord::Group(group.name.to_string(), None).encode_key(), value);
         count += 1;
     }
+
     for record in group.membership_records() {
         if let Some(value) = record.encode_value() {
-            take(&record.encode_key(), &value);
+            write(&record.encode_key(), &value);
             count += 1;
         }
     }
@@ -126,30 +128,30 @@ fn notify_group(group: &Group, take: &mut impl FnMut(&[u8], &[u8])) -> usize {
 }
 
 /// Writes the group's next offsets, at most `left` of them.
-fn report_offsets(
+fn write_offsets(
     group: &Group,
     walk: &mut SnapshotWalk,
     left: &mut usize,
-    take: &mut impl FnMut(&[u8], &[u8]),
+    write: &mut impl FnMut(&[u8], &[u8]),
 ) {
     let after = walk.offset.take();
     let after = after.as_ref().map(|(topic, partition)| (&**topic, *partition));
     let mut key = OffsetKey { group: group.name.to_string(), ..OffsetKey::default() };
+
     for (topic, partition, value) in group.offsets.committed_after(after) {
         if *left == 0 {
             return;
         }
+
         if key.topic != **topic {
             topic.as_ref().clone_into(&mut key.topic);
         }
         key.partition = partition;
-        report_offset(&key, value, take);
+        write(encode_offset_key(&key).as_slice(), encode_offset_value(value).as_slice());
+
         walk.offset = Some((Arc::clone(topic), partition));
         *left -= 1;
     }
-    walk.has_more_offsets = false;
-}
 
-fn report_offset(key: &OffsetKey, value: &OffsetValue, take: &mut impl FnMut(&[u8], &[u8])) {
-    take(encode_offset_key(key).as_slice(), encode_offset_value(value).as_slice());
+    walk.has_more_offsets = false;
 }

@@ -68,6 +68,7 @@ impl Trailer {
         writer.i64(self.at.0);
         writer.i64(i64::try_from(self.records).unwrap_or(i64::MAX));
         writer.u32(0);
+
         let crc = crc32c(writer.as_slice());
         writer.u32(crc);
         Bytes::from(writer.into_vec())
@@ -84,8 +85,9 @@ impl Trailer {
         if crc32c(front) != u32::from_be_bytes(*crc) {
             return Err("the trailer has a wrong CRC");
         }
+
         let mut reader = Reader::new(&front[MAGIC.len()..]);
-        let mut read = || -> Result<(u32, Self), WireError> {
+        let mut read_fields = || -> Result<(u32, Self), WireError> {
             let version = reader.u32()?;
             reader.u32()?;
             let trailer = Self {
@@ -97,7 +99,8 @@ impl Trailer {
             };
             Ok((version, trailer))
         };
-        match read() {
+
+        match read_fields() {
             Ok((VERSION, trailer)) => Ok(trailer),
             Ok(_) => Err("the format version is not supported"),
             Err(_) => Err("the file is too short"),
@@ -147,12 +150,12 @@ pub struct Read {
     pub wanted: Option<usize>,
 }
 
-/// Passes the records of all complete batches to `take`. `next` is the expected number of the first
-/// record. The error describes what is invalid.
+/// Passes the records of all complete batches to `on_record`. `next` is the expected number of the
+/// first record. The error describes what is invalid.
 pub fn read_piece(
     bytes: &[u8],
     mut next: u64,
-    mut take: impl FnMut(&[u8], &[u8]) -> Result<(), WireError>,
+    mut on_record: impl FnMut(&[u8], &[u8]) -> Result<(), WireError>,
 ) -> Result<Read, &'static str> {
     let mut batches = BatchIter::new(bytes);
     for batch in batches.by_ref() {
@@ -166,15 +169,17 @@ pub fn read_piece(
         if !is_plain || batch.header.is_control() {
             return Err("a batch is compressed or is a control batch");
         }
+
         for record in RecordIter::new(batch.records(), batch.header.record_count) {
             let Ok(record) = record else { return Err("a record cannot be read") };
             let (Some(key), Some(value)) = (record.key, record.value) else {
                 return Err("a record has no key, or no value");
             };
-            take(key, value).map_err(|_| "a record cannot be read")?;
+            on_record(key, value).map_err(|_| "a record cannot be read")?;
             next += 1;
         }
     }
+
     let wanted = match batches.end() {
         Some(BatchEnd::Torn { batch_bytes, .. }) => batch_bytes,
         Some(BatchEnd::Clean) | None => None,
@@ -202,11 +207,11 @@ mod tests {
     #[test]
     fn a_trailer_that_is_changed_anywhere_is_refused() {
         let bytes = TRAILER.encode();
-        for at in 0..bytes.len() {
-            let mut other = bytes.to_vec();
-            other[at] ^= 1;
-            assert!(Trailer::decode(&other).is_err(), "byte {at}");
-            assert!(Trailer::decode(&bytes[..at]).is_err(), "cut at {at}");
+        for position in 0..bytes.len() {
+            let mut corrupted = bytes.to_vec();
+            corrupted[position] ^= 1;
+            assert!(Trailer::decode(&corrupted).is_err(), "byte {position}");
+            assert!(Trailer::decode(&bytes[..position]).is_err(), "cut at {position}");
         }
     }
 
@@ -216,6 +221,7 @@ mod tests {
         first.add(WallMs(1), b"b", b"2");
         let mut second = Piece::new(2);
         second.add(WallMs(1), b"c", b"3");
+
         let first = first.finish().expect("two records").0;
         let second = second.finish().expect("a record").0;
         (Bytes::from([&first[..], &second[..]].concat()), first.len())
@@ -236,17 +242,20 @@ mod tests {
         let (bytes, first) = two_batches();
         let whole = Read { used: bytes.len(), next: 3, wanted: None };
         assert_eq!(read(&bytes, 0), Ok((whole, "a1b2c3".to_owned())));
-        let cut = Read { used: first, next: 2, wanted: Some(bytes.len() - first) };
-        assert_eq!(read(&bytes[..bytes.len() - 1], 0), Ok((cut, "a1b2".to_owned())));
+
+        let truncated = Read { used: first, next: 2, wanted: Some(bytes.len() - first) };
+        assert_eq!(read(&bytes[..bytes.len() - 1], 0), Ok((truncated, "a1b2".to_owned())));
+
         let short = Read { used: first, next: 2, wanted: None };
         assert_eq!(read(&bytes[..first + 5], 0), Ok((short, "a1b2".to_owned())));
     }
 
     #[test]
-    fn a_batch_that_is_missing_or_spoiled_is_told() {
+    fn missing_or_corrupt_batch_is_reported() {
         let (bytes, first) = two_batches();
         assert_eq!(read(&bytes[first..], 0), Err("a batch is missing"));
         assert_eq!(read(&bytes, 1), Err("a batch is missing"));
+
         let mut corrupted = bytes.to_vec();
         let last = corrupted.len() - 3;
         corrupted[last] ^= 1;

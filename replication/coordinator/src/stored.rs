@@ -41,10 +41,28 @@ values!(TargetEpochValue, TargetValue);
 values!(share::Metadata, share::Topics, share::Member, share::Current);
 values!(streams::Metadata, streams::Topology, streams::Member, streams::Target, streams::Current);
 
+/// The numbers that start the keys of each variant of [`StoredRecord`].
+#[derive(Clone, Copy, Debug)]
+pub struct RecordTypes {
+    pub(crate) metadata: i16,
+    pub(crate) topics: i16,
+    pub(crate) target_epoch: i16,
+    pub(crate) member: i16,
+    pub(crate) target: i16,
+    pub(crate) current: i16,
+}
+
+impl RecordTypes {
+    pub(crate) fn contains(self, kind: i16) -> bool {
+        let Self { metadata, topics, target_epoch, member, target, current } = self;
+        [metadata, topics, target_epoch, member, target, current].contains(&kind)
+    }
+}
+
 /// The records of a group type.
 pub trait Schema: Clone + Debug + PartialEq {
-    /// The record types, in the order of the variants of [`StoredRecord`].
-    const TYPES: [i16; 6];
+    /// The record types.
+    const TYPES: RecordTypes;
     /// The group epoch.
     type Metadata: Value;
     /// The group's topics: the partitions with share state, or the topology.
@@ -59,7 +77,7 @@ pub trait Schema: Clone + Debug + PartialEq {
     /// Returns the group epoch.
     fn epoch(metadata: &Self::Metadata) -> i32;
     /// Adds the group id to a record.
-    fn named(group: String, record: StoredRecord<Self>) -> GroupRecord;
+    fn with_group_id(group: String, record: StoredRecord<Self>) -> GroupRecord;
 }
 
 /// A record of a share group or a streams group. A value of `None` is a tombstone.
@@ -81,16 +99,18 @@ pub enum StoredRecord<S: Schema> {
 
 impl<S: Schema> StoredRecord<S> {
     pub(crate) fn encode_key(&self, group: &str) -> Writer {
-        let (variant, member) = match self {
-            Self::Metadata(_) => (0, None),
-            Self::Topics(_) => (1, None),
-            Self::TargetEpoch(_) => (2, None),
-            Self::Member(id, _) => (3, Some(id)),
-            Self::Target(id, _) => (4, Some(id)),
-            Self::Current(id, _) => (5, Some(id)),
+        let (kind, member) = match self {
+            Self::Metadata(_) => (S::TYPES.metadata, None),
+            Self::Topics(_) => (S::TYPES.topics, None),
+            Self::TargetEpoch(_) => (S::TYPES.target_epoch, None),
+            Self::Member(id, _) => (S::TYPES.member, Some(id)),
+            Self::Target(id, _) => (S::TYPES.target, Some(id)),
+            Self::Current(id, _) => (S::TYPES.current, Some(id)),
         };
-        let (mut writer, group_id) = (Writer::new(), group.to_owned());
-        writer.i16(S::TYPES[variant]);
+
+        let mut writer = Writer::new();
+        let group_id = group.to_owned();
+        writer.i16(kind);
         match member.map(ToString::to_string) {
             Some(member_id) => MemberKey { group_id, member_id }.encode(&mut writer, VERSION),
             None => GroupKey { group_id }.encode(&mut writer, VERSION),
@@ -120,15 +140,22 @@ impl<S: Schema> StoredRecord<S> {
     ) -> Result<GroupRecord, WireError> {
         let group = GroupKey::decode(key, VERSION)?.group_id;
         let mut member = || key.nullable_string().map(|id| Arc::from(id.unwrap_or_default()));
-        let record = match S::TYPES.iter().position(|it| *it == kind) {
-            Some(0) => Self::Metadata(decode_value(value, Value::read)?),
-            Some(1) => Self::Topics(decode_value(value, Value::read)?),
-            Some(2) => Self::TargetEpoch(decode_value(value, Value::read)?),
-            Some(3) => Self::Member(member()?, decode_value(value, Value::read)?),
-            Some(4) => Self::Target(member()?, decode_value(value, Value::read)?),
-            _ => Self::Current(member()?, decode_value(value, Value::read)?),
+
+        let record = if kind == S::TYPES.metadata {
+            Self::Metadata(decode_value(value, Value::read)?)
+        } else if kind == S::TYPES.topics {
+            Self::Topics(decode_value(value, Value::read)?)
+        } else if kind == S::TYPES.target_epoch {
+            Self::TargetEpoch(decode_value(value, Value::read)?)
+        } else if kind == S::TYPES.member {
+            Self::Member(member()?, decode_value(value, Value::read)?)
+        } else if kind == S::TYPES.target {
+            Self::Target(member()?, decode_value(value, Value::read)?)
+        } else {
+            debug_assert_eq!(kind, S::TYPES.current);
+            Self::Current(member()?, decode_value(value, Value::read)?)
         };
-        Ok(S::named(group, record))
+        Ok(S::with_group_id(group, record))
     }
 
     fn target_epoch(assignment_epoch: i32, assignment_timestamp: i64) -> Self {
@@ -143,8 +170,11 @@ impl<S: Schema> StoredRecord<S> {
 }
 
 /// Adds the group id to records.
-pub(crate) fn named<S: Schema>(group: &str, records: Vec<StoredRecord<S>>) -> Vec<GroupRecord> {
-    records.into_iter().map(|record| S::named(group.to_owned(), record)).collect()
+pub(crate) fn with_group_id<S: Schema>(
+    group: &str,
+    records: Vec<StoredRecord<S>>,
+) -> Vec<GroupRecord> {
+    records.into_iter().map(|record| S::with_group_id(group.to_owned(), record)).collect()
 }
 
 /// The latest value of each of a group's keys.
@@ -160,8 +190,14 @@ pub(crate) struct Stored<S: Schema> {
 
 impl<S: Schema> Default for Stored<S> {
     fn default() -> Self {
-        let (members, targets, currents) = Default::default();
-        Self { metadata: None, topics: None, target_epoch: None, members, targets, currents }
+        Self {
+            metadata: None,
+            topics: None,
+            target_epoch: None,
+            members: BTreeMap::new(),
+            targets: BTreeMap::new(),
+            currents: BTreeMap::new(),
+        }
     }
 }
 
@@ -173,6 +209,7 @@ impl<S: Schema> Stored<S> {
                 None => map.remove(&id),
             };
         }
+
         match record {
             StoredRecord::Metadata(value) => self.metadata = value,
             StoredRecord::Topics(value) => self.topics = value,
@@ -197,12 +234,12 @@ impl<S: Schema> Stored<S> {
     }
 
     pub(crate) fn target_epoch(&self) -> i32 {
-        self.target_epoch.as_ref().map_or(EPOCH_FIRST, |it| it.assignment_epoch)
+        self.target_epoch.as_ref().map_or(EPOCH_FIRST, |value| value.assignment_epoch)
     }
 
     /// When the target assignment was computed, in ms since the Unix epoch, or 0.
     pub(crate) fn target_at(&self) -> i64 {
-        self.target_epoch.as_ref().map_or(0, |it| it.assignment_timestamp)
+        self.target_epoch.as_ref().map_or(0, |value| value.assignment_timestamp)
     }
 
     /// Returns all members except one.
@@ -215,12 +252,12 @@ impl<S: Schema> Stored<S> {
         &self,
         targets: &BTreeMap<Arc<str>, S::Target>,
         epoch: i32,
-        at: i64,
+        timestamp: i64,
     ) -> Vec<StoredRecord<S>> {
-        let changed = targets.iter().filter(|(id, it)| self.targets.get(*id) != Some(it));
+        let changed = targets.iter().filter(|(id, target)| self.targets.get(*id) != Some(target));
         let changed =
-            changed.map(|(id, it)| StoredRecord::Target(Arc::clone(id), Some(it.clone())));
-        changed.chain([StoredRecord::target_epoch(epoch, at)]).collect()
+            changed.map(|(id, target)| StoredRecord::Target(Arc::clone(id), Some(target.clone())));
+        changed.chain([StoredRecord::target_epoch(epoch, timestamp)]).collect()
     }
 
     /// Returns the records that remove a member. `metadata` has the next group epoch.
@@ -236,18 +273,19 @@ impl<S: Schema> Stored<S> {
 
     /// Returns the whole state as records.
     pub(crate) fn records(&self) -> impl Iterator<Item = StoredRecord<S>> {
-        fn each<V: Clone, R>(
+        fn member_records<V: Clone, R>(
             map: &BTreeMap<Arc<str>, V>,
             record: fn(Arc<str>, Option<V>) -> R,
         ) -> impl Iterator<Item = R> {
             map.iter().map(move |(id, value)| record(Arc::clone(id), Some(value.clone())))
         }
-        each(&self.members, StoredRecord::Member)
+
+        member_records(&self.members, StoredRecord::Member)
             .chain(self.topics.iter().cloned().map(Some).map(StoredRecord::Topics))
             .chain(self.metadata.iter().cloned().map(Some).map(StoredRecord::Metadata))
-            .chain(each(&self.targets, StoredRecord::Target))
+            .chain(member_records(&self.targets, StoredRecord::Target))
             .chain(self.target_epoch.iter().cloned().map(Some).map(StoredRecord::TargetEpoch))
-            .chain(each(&self.currents, StoredRecord::Current))
+            .chain(member_records(&self.currents, StoredRecord::Current))
     }
 
     /// Returns the tombstones of a group without members. `last` has those of the metadata and the

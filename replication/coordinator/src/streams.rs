@@ -6,7 +6,7 @@
 //! - `tasks.rs` moves one member a step towards its target, and `holders.rs` finds its conflicts.
 //! - `describe.rs` describes the group and the endpoints of its members.
 //!
-//! Invariant (checked by `verify`): a task is active on at most one member.
+//! Invariant (checked by `check_invariants`): a task is active on at most one member.
 
 pub(crate) mod assignor;
 mod describe;
@@ -33,10 +33,10 @@ pub(crate) use crate::records::streams_group_metadata_value::StreamsGroupMetadat
 pub(crate) use crate::records::streams_group_target_assignment_member_value::StreamsGroupTargetAssignmentMemberValue as Target;
 pub(crate) use crate::records::streams_group_topology_value::StreamsGroupTopologyValue as Topology;
 
-use crate::context::Timer;
-use crate::membership::{MemberTimer, Refusal, TimerChange, Timers};
+use crate::context::{Timer, non_negative_ms};
+use crate::membership::{MemberTimer, Refusal, Timers};
 use crate::queue::Outcome;
-use crate::stored::{Schema, Stored, StoredRecord, named};
+use crate::stored::{RecordTypes, Schema, Stored, StoredRecord, with_group_id};
 use crate::{GroupCoordinator, GroupRecord, GroupRequest, GroupResponse, Requester};
 use holders::Holders;
 use tasks::Role;
@@ -72,8 +72,14 @@ pub(crate) type Record = StoredRecord<Streams>;
 
 impl Schema for Streams {
     // Type 20 has the same value as in a consumer group.
-    const TYPES: [i16; 6] =
-        [Metadata::TYPE, Topology::TYPE, 20, Member::TYPE, Target::TYPE, Current::TYPE];
+    const TYPES: RecordTypes = RecordTypes {
+        metadata: Metadata::TYPE,
+        topics: Topology::TYPE,
+        target_epoch: 20,
+        member: Member::TYPE,
+        target: Target::TYPE,
+        current: Current::TYPE,
+    };
     type Metadata = Metadata;
     type Topics = Topology;
     type Member = Member;
@@ -84,7 +90,7 @@ impl Schema for Streams {
         metadata.epoch
     }
 
-    fn named(group: String, record: Record) -> GroupRecord {
+    fn with_group_id(group: String, record: Record) -> GroupRecord {
         GroupRecord::Streams(group, Box::new(record))
     }
 }
@@ -159,14 +165,19 @@ pub(crate) struct StreamsGroup {
 impl StreamsGroup {
     pub(crate) fn state(&self) -> &'static str {
         let stored = &self.stored;
-        let validated = stored.metadata.as_ref().map(|it| it.validated_topology_epoch);
+        let validated = stored.metadata.as_ref().map(|metadata| metadata.validated_topology_epoch);
+
         if stored.members.is_empty() {
             "Empty"
-        } else if stored.topics.as_ref().is_none_or(|it| Some(it.epoch) != validated) {
+        } else if stored.topics.as_ref().is_none_or(|topology| Some(topology.epoch) != validated) {
             "NotReady"
         } else if stored.epoch() > stored.target_epoch() {
             "Assigning"
-        } else if stored.currents.values().all(|it| it.is_reconciled_to(stored.target_epoch())) {
+        } else if stored
+            .currents
+            .values()
+            .all(|current| current.is_reconciled_to(stored.target_epoch()))
+        {
             "Stable"
         } else {
             "Reconciling"
@@ -175,19 +186,25 @@ impl StreamsGroup {
 
     /// Returns the id of the subtopology that reads a topic.
     fn reader_of(&self, topic: &str) -> Option<&str> {
-        let mut all = self.stored.topics.iter().flat_map(|it| &it.subtopologies);
-        all.find(|it| it.inputs().any(|it| it == topic)).map(|it| it.subtopology_id.as_str())
+        self.stored
+            .topics
+            .as_ref()?
+            .subtopologies
+            .iter()
+            .find(|subtopology| subtopology.inputs().any(|input| input == topic))
+            .map(|subtopology| subtopology.subtopology_id.as_str())
     }
 
     pub(crate) fn subscribes_to(&self, topic: &str) -> bool {
         !self.stored.members.is_empty() && self.reader_of(topic).is_some()
     }
 
-    /// Validates a member's commit. With an older epoch, it may commit only for the active tasks that
-    /// it already had in that epoch. Source: KIP-1251.
+    /// Validates a member's commit. With an older epoch, it may commit only for the active tasks
+    /// that it already had in that epoch. Source: KIP-1251.
     pub(crate) fn check_commit(&self, request: &OffsetCommitRequest) -> Result<(), ErrorCode> {
         let current = self.stored.currents.get(request.member_id.as_str());
         let current = current.ok_or(ErrorCode::UnknownMemberId)?;
+
         let epoch = request.generation_id_or_member_epoch;
         let is_valid = match epoch.cmp(&current.member_epoch) {
             Ordering::Equal => true,
@@ -195,9 +212,10 @@ impl StreamsGroup {
             Ordering::Less => {
                 let held: tasks::Tasks<'_> = current.held().collect();
                 request.topics.iter().all(|topic| {
-                    let id = self.reader_of(&topic.name);
-                    let since = |index| held.get(&(Role::Active, (id?, index)));
-                    let mut indexes = topic.partitions.iter().map(|it| it.partition_index);
+                    let subtopology = self.reader_of(&topic.name);
+                    let since = |index| held.get(&(Role::Active, (subtopology?, index)));
+                    let mut indexes =
+                        topic.partitions.iter().map(|partition| partition.partition_index);
                     indexes.all(|index| since(index).is_some_and(|since| *since <= epoch))
                 })
             }
@@ -215,23 +233,23 @@ impl StreamsGroup {
     pub(crate) fn sessions(&self, timeout_ms: u64) -> Timers {
         let members = self.stored.members.iter();
         members
-            .flat_map(|(id, it)| timers(id, it, self.stored.currents.get(id), timeout_ms))
+            .flat_map(|(id, member)| timers(id, member, self.stored.currents.get(id), timeout_ms))
             .collect()
     }
 
     /// Checks the group's invariant. A violation is a bug and panics.
-    pub(crate) fn verify(&self, name: &str) {
+    pub(crate) fn check_invariants(&self, name: &str) {
         let mut holders = Holders::default();
         for (id, current) in &self.stored.currents {
             holders.replace(id, None, Some(current));
         }
         assert_eq!(self.holders, holders, "{name}: the index of tasks is outdated");
+
         let mut active = BTreeSet::new();
         for ((role, task), _) in self.stored.currents.values().flat_map(Current::held) {
-            assert!(
-                role != Role::Active || active.insert(task),
-                "{name}: {task:?} is active twice"
-            );
+            if role == Role::Active {
+                assert!(active.insert(task), "{name}: {task:?} is active twice");
+            }
         }
     }
 }
@@ -239,50 +257,55 @@ impl StreamsGroup {
 /// Renews a member's session, and runs its rebalance timer while it has tasks to revoke.
 fn timers(id: &Arc<str>, member: &Member, current: Option<&Current>, session_ms: u64) -> Timers {
     let rebalance = if current.is_some_and(Current::is_revoking) {
-        TimerChange::SetOnce(u64::try_from(member.rebalance_timeout_ms).unwrap_or(0))
+        MemberTimer::Rebalance.set_once(id, non_negative_ms(member.rebalance_timeout_ms))
     } else {
-        TimerChange::Cancel
+        MemberTimer::Rebalance.cancel(id)
     };
-    vec![
-        (Arc::clone(id), MemberTimer::Session, TimerChange::Set(session_ms)),
-        (Arc::clone(id), MemberTimer::Rebalance, rebalance),
-    ]
+    vec![MemberTimer::Session.set(id, session_ms), rebalance]
 }
 
 impl GroupCoordinator {
     pub(crate) fn apply_streams(&mut self, name: &str, record: &Record) {
         if let Record::Member(id, None) = record
             && self.is_loaded
-            && let Some(streams) = self.groups.get_mut(name).and_then(|it| it.streams.as_mut())
+            && let Some(streams) =
+                self.groups.get_mut(name).and_then(|group| group.streams.as_mut())
         {
             streams.progress.remove(id);
             streams.volatile = streams.volatile_without(id);
             self.cancel_member_timers(name, id);
         }
+
         let group = self.group_mut(name);
         let streams = group.streams.get_or_insert_default();
         if let Record::Current(id, current) = record {
             streams.holders.replace(id, streams.stored.currents.get(id), current.as_ref());
         }
         streams.stored.replay(record.clone());
-        group.streams.take_if(|it| it.stored.is_deleted());
+
+        if streams.stored.is_deleted() {
+            group.streams = None;
+        }
         self.drop_if_vacant(name);
     }
 
     pub(crate) fn apply_volatile(&mut self, name: &Arc<str>, change: VolatileChange) {
-        let Some(group) = self.groups.get_mut(name).and_then(|it| it.streams.as_mut()) else {
+        let Some(group) = self.groups.get_mut(name).and_then(|group| group.streams.as_mut()) else {
             return;
         };
-        let (delay, until) = (&mut group.volatile.delayed_until, change.volatile.delayed_until);
-        if *delay != until {
-            self.cx.set_timer(delay, until, Timer::InitialDelay(Arc::clone(name)));
+
+        let deadline = &mut group.volatile.delayed_until;
+        let new_deadline = change.volatile.delayed_until;
+        if *deadline != new_deadline {
+            self.cx.set_timer(deadline, new_deadline, Timer::InitialDelay(Arc::clone(name)));
         }
+
         group.volatile = change.volatile;
         group.progress.extend(change.progress);
     }
 
     fn streams_group(&self, name: &str) -> Result<&StreamsGroup, Refusal> {
-        let streams = self.groups.get(name).and_then(|it| it.streams.as_deref());
+        let streams = self.groups.get(name).and_then(|group| group.streams.as_deref());
         streams.ok_or_else(|| self.not_found(name, TYPE))
     }
 
@@ -291,17 +314,18 @@ impl GroupCoordinator {
             StreamsRequest::Heartbeat(request, requester) => {
                 (&request.group_id, self.plan_streams(ticket, request, requester))
             }
-            StreamsRequest::Describe(name) => {
-                let described =
-                    self.streams_group(name).map(|it| it.describe(name, &self.cx.image));
-                let reply =
-                    |it| Outcome::reply(ticket, GroupResponse::StreamsDescribed(Box::new(it)));
-                (name, described.map(reply))
-            }
+            StreamsRequest::Describe(name) => (name, self.describe_streams(ticket, name)),
         };
-        let refused =
-            |it: Refusal| Outcome::reply(ticket, request.refuse(it.error, Some(it.message)));
-        self.finish(&Arc::from(name.as_str()), planned.unwrap_or_else(refused));
+
+        let refused = |refusal: Refusal| {
+            Outcome::reply(ticket, request.refuse(refusal.error, Some(refusal.message)))
+        };
+        self.submit(&Arc::from(name.as_str()), planned.unwrap_or_else(refused));
+    }
+
+    fn describe_streams(&self, ticket: Ticket, name: &str) -> Result<Outcome, Refusal> {
+        let described = self.streams_group(name)?.describe(name, &self.cx.image);
+        Ok(Outcome::reply(ticket, GroupResponse::StreamsDescribed(Box::new(described))))
     }
 
     fn plan_streams(
@@ -313,16 +337,18 @@ impl GroupCoordinator {
         validate::check(request)?;
         let name = &request.group_id;
         self.check_exists(name, "Streams", request.member_epoch)?;
-        let known = self.groups.get(name.as_str());
+
+        let existing = self.groups.get(name.as_str());
         if request.member_epoch != 0
-            || known.is_some_and(|it| !it.is_classic() || !it.has_no_members())
+            || existing.is_some_and(|group| !group.is_classic() || !group.has_no_members())
         {
             return self.streams_group(name)?.heartbeat(&self.cx, ticket, request, requester);
         }
+
         // The new group takes over the offsets of an empty classic group.
         let mut outcome =
             StreamsGroup::default().heartbeat(&self.cx, ticket, request, requester)?;
-        if known.is_some() {
+        if existing.is_some() {
             outcome.records.insert(0, GroupRecord::Group(name.clone(), None));
         }
         Ok(outcome)
@@ -331,8 +357,9 @@ impl GroupCoordinator {
     /// Computes the first assignment at the end of the initial delay. If it cannot be stored, the
     /// next heartbeat computes it again.
     pub(crate) fn end_initial_delay(&mut self, name: &Arc<str>) {
+        // The group may have been deleted or replaced during the delay.
         let Ok(group) = self.streams_group(name) else { return };
-        let records = named(name, group.delayed_assignment(&self.cx, name));
-        self.finish(name, Outcome { records, ..Outcome::default() });
+        let records = with_group_id(name, group.delayed_assignment(&self.cx, name));
+        self.submit(name, Outcome { records, ..Outcome::default() });
     }
 }

@@ -50,12 +50,13 @@ fn read(metadata: &[u8]) -> Result<Subscription, WireError> {
     let mut reader = Reader::new(metadata);
     let (version, topics) = read_topics(&mut reader)?;
     let mut subscription = Subscription { version, topics, ..Subscription::default() };
-    reader.nullable_bytes()?;
+    let _user_data = reader.nullable_bytes()?;
+
     if version >= OWNED_FROM {
-        subscription.owned = read_named(&mut reader)?;
+        subscription.owned = read_partitions(&mut reader)?;
     }
     if version >= GENERATION_FROM {
-        reader.i32()?;
+        let _generation = reader.i32()?;
     }
     if version >= RACK_FROM {
         subscription.rack = reader.nullable_string()?.map(str::to_owned);
@@ -68,6 +69,7 @@ fn read_topics(reader: &mut Reader<'_>) -> Result<(i16, Vec<String>), WireError>
     if version < 0 {
         return Err(WireError::Invalid("a negative version"));
     }
+
     let count = reader.array_count(2)?.ok_or(WireError::Invalid("no topics"))?;
     let mut topics = Vec::new();
     for _ in 0..count {
@@ -81,18 +83,18 @@ fn read_string(reader: &mut Reader<'_>) -> Result<String, WireError> {
     Ok(text.to_owned())
 }
 
-fn read_named(reader: &mut Reader<'_>) -> Result<Named, WireError> {
+fn read_partitions(reader: &mut Reader<'_>) -> Result<Named, WireError> {
     let count = reader.array_count(TOPIC_BYTES_MIN)?.unwrap_or(0);
-    let mut named = Named::new();
+    let mut topics = Named::new();
     for _ in 0..count {
         let topic = read_string(reader)?;
         let mut partitions = Vec::new();
         for _ in 0..reader.array_count(4)?.unwrap_or(0) {
             partitions.push(reader.i32()?);
         }
-        named.push((topic, partitions));
+        topics.push((topic, partitions));
     }
-    Ok(named)
+    Ok(topics)
 }
 
 /// Parses the partitions of an assignment. Empty input has no partitions.
@@ -100,14 +102,19 @@ fn read_named(reader: &mut Reader<'_>) -> Result<Named, WireError> {
 /// Returns `None` if the assignment is malformed or has assignor user data, which a group without
 /// that assignor would lose.
 pub fn assigned(assignment: &[u8]) -> Option<Named> {
-    let (named, mut rest) = read_assignment(assignment)?;
-    (assignment.is_empty() || rest.nullable_bytes().ok()?.is_none_or(<[u8]>::is_empty))
-        .then_some(named)
+    let (topics, mut rest) = read_assignment(assignment)?;
+
+    if assignment.is_empty() {
+        return Some(topics);
+    }
+
+    let user_data = rest.nullable_bytes().ok()?;
+    if user_data.is_none_or(<[u8]>::is_empty) { Some(topics) } else { None }
 }
 
 /// Like [`assigned`], but ignores the assignor's user data.
 pub fn assigned_partitions(assignment: &[u8]) -> Option<Named> {
-    read_assignment(assignment).map(|(named, _)| named)
+    read_assignment(assignment).map(|(topics, _)| topics)
 }
 
 /// Returns the partitions, and a reader of what follows them.
@@ -116,23 +123,27 @@ fn read_assignment(assignment: &[u8]) -> Option<(Named, Reader<'_>)> {
     if assignment.is_empty() {
         return Some((Named::new(), reader));
     }
-    reader.i16().ok().filter(|version| *version >= 0)?;
-    Some((read_named(&mut reader).ok()?, reader))
+
+    let version = reader.i16().ok()?;
+    if version < 0 {
+        return None;
+    }
+    Some((read_partitions(&mut reader).ok()?, reader))
 }
 
 /// Encodes an assignment. `version` should be one that the consumer itself has sent.
-pub fn write_assignment(version: i16, named: &[(&str, Vec<i32>)]) -> Bytes {
+pub fn write_assignment(version: i16, topics: &[(&str, Vec<i32>)]) -> Bytes {
     let mut writer = Writer::new();
     writer.i16(version);
-    writer.array_count(Some(named.len()));
-    for (topic, partitions) in named {
+    writer.array_count(Some(topics.len()));
+    for (topic, partitions) in topics {
         writer.nullable_string(Some(topic));
         writer.array_count(Some(partitions.len()));
         for partition in partitions {
             writer.i32(*partition);
         }
     }
-    // No user data.
+    // The assignment has no user data.
     writer.nullable_bytes(None);
     Bytes::from(writer.into_vec())
 }
@@ -154,27 +165,28 @@ mod tests {
     }
 
     #[test]
-    fn a_subscription_tells_what_is_owned_and_where_its_member_stands() {
+    fn subscription_has_owned_partitions_and_rack() {
         // Version 3, topics ["a"], user data [9], owned a: [0, 2], generation 7, rack "r".
         let bytes = [
             0, 3, 0, 0, 0, 1, 0, 1, b'a', 0, 0, 0, 1, 9, 0, 0, 0, 1, 0, 1, b'a', 0, 0, 0, 2, 0, 0,
             0, 0, 0, 0, 0, 2, 0, 0, 0, 7, 0, 1, b'r',
         ];
-        let wanted = Subscription {
+        let expected = Subscription {
             version: 3,
             topics: vec!["a".to_owned()],
             owned: vec![("a".to_owned(), vec![0, 2])],
             rack: Some("r".to_owned()),
         };
-        assert_eq!(parse(&bytes), Some(wanted));
+
+        assert_eq!(parse(&bytes), Some(expected));
         assert_eq!(parse(&bytes[..20]), None);
     }
 
     #[test]
     fn an_assignment_is_read_as_it_was_written() {
         let bytes = write_assignment(1, &[("t", vec![3, 4]), ("u", vec![0])]);
-        let wanted = vec![("t".to_owned(), vec![3, 4]), ("u".to_owned(), vec![0])];
-        assert_eq!(assigned(&bytes), Some(wanted));
+        let expected = vec![("t".to_owned(), vec![3, 4]), ("u".to_owned(), vec![0])];
+        assert_eq!(assigned(&bytes), Some(expected));
         assert_eq!(assigned(b""), Some(Vec::new()));
         assert_eq!(assigned(&bytes[..7]), None);
     }

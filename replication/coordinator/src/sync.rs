@@ -13,10 +13,10 @@ use millrace_net::messages::leave_group::{
 use millrace_net::messages::sync_group::{SyncGroupRequest, SyncGroupResponse};
 
 use super::context::{AppendId, Context};
+use super::continuation::Continuation;
 use super::group::{Group, GroupState};
 use super::member::MemberNumber;
 use super::request::{GroupResponse, refuse_sync};
-use super::then::Then;
 
 impl Group {
     /// Handles SyncGroup. It responds with the member's assignment, now or when the leader's
@@ -29,16 +29,19 @@ impl Group {
                 return;
             }
         };
+
         self.pending_sync.remove(&number);
         if self.pending_sync.is_empty() {
             self.set_sync_deadline(cx, None);
         }
+
         if self.state() == GroupState::Stable {
             self.renew_session(cx, number);
-            let response = self.synced(number);
+            let response = self.sync_response(number);
             cx.reply(ticket, GroupResponse::Synced(response));
             return;
         }
+
         // The client has abandoned any earlier SyncGroup that is still pending.
         self.refuse_waiting(cx, number, ErrorCode::RebalanceInProgress);
         if let Some(member) = self.members.get_mut(&number) {
@@ -52,7 +55,9 @@ impl Group {
     fn check_sync(&self, request: &SyncGroupRequest) -> Result<MemberNumber, ErrorCode> {
         let instance = request.group_instance_id.as_deref();
         let number = self.check_member(&request.member_id, instance)?;
-        let differs = |said: &Option<String>, is: &Option<String>| said.is_some() && said != is;
+        let differs =
+            |sent: &Option<String>, expected: &Option<String>| sent.is_some() && sent != expected;
+
         if request.generation_id != self.generation {
             return Err(ErrorCode::IllegalGeneration);
         }
@@ -61,6 +66,7 @@ impl Group {
         {
             return Err(ErrorCode::InconsistentGroupProtocol);
         }
+
         match self.state() {
             GroupState::Empty => Err(ErrorCode::UnknownMemberId),
             GroupState::PreparingRebalance => Err(ErrorCode::RebalanceInProgress),
@@ -73,14 +79,15 @@ impl Group {
         let assignments: BTreeMap<MemberNumber, Bytes> = request
             .assignments
             .iter()
-            .filter_map(|it| Some((self.number_of(&it.member_id)?, it.assignment.clone())))
+            .filter_map(|entry| Some((self.number_of(&entry.member_id)?, entry.assignment.clone())))
             .collect();
+
         let record = self.record(Some(&assignments));
-        let then = Then::Sync {
+        let continuation = Continuation::Sync {
             group: Arc::clone(&self.name),
             assignments: assignments.into_iter().collect(),
         };
-        cx.append(vec![record], then);
+        cx.append(vec![record], continuation);
     }
 
     /// Makes the generation stable once its assignments are committed.
@@ -94,17 +101,20 @@ impl Group {
             // A newer rebalance has started and has already failed the pending requests.
             return;
         }
+
         let mut assignments: BTreeMap<MemberNumber, Bytes> = assignments.into_iter().collect();
         for (number, member) in &mut self.members {
             // A member that is not listed loses its previous assignment.
             member.assignment = assignments.remove(number).unwrap_or_default();
         }
         self.enter(GroupState::Stable, cx.now.wall);
+
         let numbers: Vec<MemberNumber> = self.members.keys().copied().collect();
         for number in numbers {
-            let waiting = self.members.get_mut(&number).and_then(|it| it.awaiting_sync.take());
+            let waiting =
+                self.members.get_mut(&number).and_then(|member| member.awaiting_sync.take());
             if let Some(ticket) = waiting {
-                let response = self.synced(number);
+                let response = self.sync_response(number);
                 cx.reply(ticket, GroupResponse::Synced(response));
                 self.renew_session(cx, number);
             }
@@ -129,7 +139,7 @@ impl Group {
         }
     }
 
-    fn synced(&self, number: MemberNumber) -> SyncGroupResponse {
+    fn sync_response(&self, number: MemberNumber) -> SyncGroupResponse {
         let assignment = self.members.get(&number).map(|member| member.assignment.clone());
         SyncGroupResponse {
             protocol_type: self.protocol_type.clone(),
@@ -177,9 +187,10 @@ impl Group {
             error_code: self.leave_one(cx, member).code(),
         });
         let members: Vec<MemberResponse> = members.collect();
+
         // A leave request for an unknown member must not trigger a rebalance.
         if members.iter().any(|member| member.error_code == ErrorCode::None.code()) {
-            self.on_members_gone(cx);
+            self.on_members_removed(cx);
         }
         LeaveGroupResponse { members, ..LeaveGroupResponse::default() }
     }
@@ -189,14 +200,15 @@ impl Group {
         if self.forget_pending(cx, &member.member_id) {
             return ErrorCode::None;
         }
+
         // An administrator may remove a static member by its instance id alone.
-        let found = match instance {
+        let number = match instance {
             Some(instance) if member.member_id.is_empty() => {
                 self.number_of_instance(instance).ok_or(ErrorCode::UnknownMemberId)
             }
             _ => self.check_member(&member.member_id, instance),
         };
-        match found {
+        match number {
             Ok(number) => {
                 self.remove(cx, number);
                 ErrorCode::None

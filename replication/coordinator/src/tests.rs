@@ -3,7 +3,7 @@
 mod consumers;
 mod consumers_random;
 mod joins;
-mod kafkas;
+mod kafka_logs;
 mod migration;
 mod offsets;
 mod random;
@@ -11,7 +11,7 @@ mod shares;
 mod snapshots;
 mod statics;
 mod streams_groups;
-mod undecided;
+mod txn_offsets;
 
 use std::collections::BTreeMap;
 
@@ -41,21 +41,22 @@ pub(super) struct Bench {
     pub coordinator: GroupCoordinator,
     pub now_ms: u64,
     pub log: Vec<GroupRecord>,
-    /// What lay in the log before: keys and values, each key once.
+    /// The encoded keys and values that were in the log before the test, with each key once.
     pub loaded: Vec<(Vec<u8>, Vec<u8>)>,
+    /// The appends that have neither committed nor failed.
     pub held: Vec<(AppendId, Arc<[GroupRecord]>)>,
-    pub holds: bool,
+    pub holds_appends: bool,
     pub responses: BTreeMap<u32, GroupResponse>,
-    /// The unanswered requests to share coordinators.
+    /// The requests to share coordinators that have no response yet.
     state_changes: Vec<((Uuid, i32), StateChange)>,
     next_ticket: u32,
-    /// Processes so far; each has a seed of its own, as real ones have.
+    /// The number of processes so far. Each has its own seed, as real ones do.
     starts: u64,
     config: GroupConfig,
     /// The topics of the cluster with their partition counts.
     topics: BTreeMap<String, i32>,
     image: Arc<Image>,
-    taker: snapshots::Taker,
+    snapshotter: snapshots::Snapshotter,
 }
 
 pub(super) const WALL: i64 = 1_700_000_000_000;
@@ -68,7 +69,7 @@ impl Bench {
             log: Vec::new(),
             loaded: Vec::new(),
             held: Vec::new(),
-            holds: false,
+            holds_appends: false,
             responses: BTreeMap::new(),
             state_changes: Vec::new(),
             next_ticket: 0,
@@ -76,13 +77,13 @@ impl Bench {
             config,
             topics: BTreeMap::new(),
             image: Arc::new(Image::empty()),
-            taker: snapshots::Taker::default(),
+            snapshotter: snapshots::Snapshotter::default(),
         };
         bench.coordinator.loaded(bench.now());
         bench
     }
 
-    /// Groups that begin their first generation as soon as somebody joins.
+    /// Creates a fixture whose groups begin their first generation as soon as a member joins.
     pub(super) fn without_delay() -> Self {
         Self::new(GroupConfig { initial_rebalance_delay_ms: 0, ..GroupConfig::default() })
     }
@@ -92,26 +93,30 @@ impl Bench {
         Now { mono: Mono(0).plus_ms(self.now_ms), wall: WallMs(wall) }
     }
 
+    /// Sends a request and returns its key in `responses`.
     pub(super) fn request(&mut self, request: GroupRequest) -> u32 {
         let item = self.next_ticket;
         self.next_ticket += 1;
         let ticket = Ticket { origin: ShardId(0), request: Key { slot: 0, generation: 0 }, item };
+
         self.coordinator.on_request(self.now(), ticket, request);
         self.pump();
         item
     }
 
+    /// Handles the coordinator's outputs until there are none, and then checks its invariants.
     pub(super) fn pump(&mut self) {
         loop {
             let outputs = self.coordinator.take_outputs();
             if outputs.is_empty() {
                 break;
             }
+
             for output in outputs {
                 match output {
                     Output::Append { id, records, .. } => {
                         self.held.push((id, records));
-                        if !self.holds {
+                        if !self.holds_appends {
                             self.commit_held();
                         }
                     }
@@ -124,12 +129,13 @@ impl Bench {
                     }
                     Output::Reply { ticket, response } => {
                         let before = self.responses.insert(ticket.item, response);
-                        assert_eq!(before, None, "ask {} was answered twice", ticket.item);
+                        assert_eq!(before, None, "request {} got two responses", ticket.item);
                     }
                 }
             }
         }
-        self.coordinator.verify();
+
+        self.coordinator.check_invariants();
         self.advance_snapshot();
     }
 
@@ -154,19 +160,20 @@ impl Bench {
         self.pump();
     }
 
-    /// A topic comes, grows, or goes (at 0 partitions).
-    pub(super) fn topic(&mut self, name: &str, partitions: i32) {
+    /// Creates or resizes a topic, or deletes it if `partitions` is 0.
+    pub(super) fn set_topic(&mut self, name: &str, partitions: i32) {
         if partitions == 0 {
             self.topics.remove(name);
         } else {
             self.topics.insert(name.to_owned(), partitions);
         }
+
         self.image = image_of(self.image.offset() + 1, &self.topics);
         self.coordinator.set_image(Arc::clone(&self.image));
     }
 
-    /// Lets time pass; timers fire when they are due, not later.
-    pub(super) fn pass(&mut self, ms: u64) {
+    /// Advances the clock, and fires each timer at its deadline.
+    pub(super) fn advance_ms(&mut self, ms: u64) {
         let end = self.now_ms + ms;
         while let Some(next) = self.coordinator.next_deadline()
             && next <= Mono(0).plus_ms(end)
@@ -189,14 +196,17 @@ impl Bench {
     pub(super) fn restart(&mut self) {
         self.starts += 1;
         self.drop_snapshot();
+
         let mut coordinator = GroupCoordinator::new(self.config.clone(), self.starts);
         for record in &self.log {
-            let (key, value) = (record.encode_key(), record.encode_value());
+            let key = record.encode_key();
+            let value = record.encode_value();
             let read = GroupRecord::decode(&key, value.as_deref()).expect("our own record");
             coordinator.replay(&read.expect("of a known kind"));
         }
         coordinator.set_image(Arc::clone(&self.image));
         coordinator.loaded(self.now());
+
         self.coordinator = coordinator;
         self.held.clear();
         self.state_changes.clear();
@@ -217,40 +227,43 @@ impl Bench {
         response
     }
 
-    pub(super) fn is_open(&self, ticket: u32) -> bool {
+    pub(super) fn is_pending(&self, ticket: u32) -> bool {
         !self.responses.contains_key(&ticket)
     }
 
-    // Asks in short.
+    // Shorthands for requests to the group `g`.
 
     pub(super) fn join(&mut self, member_id: &str) -> u32 {
         self.request(GroupRequest::Join(Box::new(join_request(member_id, None)), requester(9)))
     }
 
-    /// Joins with both steps of a dynamic member: the ticket of the second, and the member id.
-    pub(super) fn enter(&mut self) -> (u32, String) {
+    /// Joins with both steps of a dynamic member. Returns the second ticket and the member id.
+    pub(super) fn join_new_member(&mut self) -> (u32, String) {
         let first = self.join("");
         let id = self.joined(first).member_id.clone();
         (self.join(&id), id)
     }
 
-    /// A stable group of so many members, the leader first.
+    /// Creates a stable group of `count` members and returns their ids, with the leader first.
     pub(super) fn stable(&mut self, count: usize) -> Vec<String> {
-        let entered: Vec<(u32, String)> = (0..count).map(|_| self.enter()).collect();
-        // With the first generation begun at once, everybody comes back for the last.
+        let entered: Vec<(u32, String)> = (0..count).map(|_| self.join_new_member()).collect();
+        // The first generation may have begun without the later members, so all of them rejoin.
         let delay = self.config.initial_rebalance_delay_ms;
-        self.pass(delay * 2 + 1);
+        self.advance_ms(delay * 2 + 1);
+
         let members: Vec<String> = entered.into_iter().map(|(_, id)| id).collect();
         let tickets: Vec<u32> = members.iter().map(|id| self.join(id)).collect();
         let generation = self.generation();
         for (ticket, member) in tickets.iter().zip(&members) {
             assert_eq!(self.joined(*ticket).error_code, 0, "{member}");
         }
+
         let leader = self.joined(tickets[0]).leader.clone();
         for member in &members {
-            let all = if *member == leader { members.clone() } else { Vec::new() };
-            self.sync(member, generation, &all);
+            let assigned = if *member == leader { members.clone() } else { Vec::new() };
+            self.sync(member, generation, &assigned);
         }
+
         assert_eq!(self.state(), "Stable");
         members
     }
@@ -323,7 +336,7 @@ impl Bench {
         code(response.topics[0].partitions[0].error_code)
     }
 
-    /// The offset that the group has for partition 0 of `t`, or -1.
+    /// Returns the group's offset for partition 0 of `t`, or -1.
     pub(super) fn fetch(&mut self) -> i64 {
         let topics = vec![OffsetFetchRequestTopics {
             name: "t".to_owned(),
@@ -350,7 +363,7 @@ impl Bench {
     }
 }
 
-/// An image of nothing but topics; a topic's id is made of its name.
+/// Builds an image that has only topics. A topic's id is derived from its name.
 fn image_of(offset: i64, topics: &BTreeMap<String, i32>) -> Arc<Image> {
     let mut draft = ImageDraft::new(&Image::empty());
     for (name, count) in topics {
@@ -392,7 +405,7 @@ pub(super) fn requester(version: i16) -> Requester {
     Requester { client_id: "c".to_owned(), client_host: "/127.0.0.1".to_owned(), version }
 }
 
-/// A consumer's join to `g`: session 10 s, rebalance 60 s, subscribed to `t`.
+/// Builds a consumer's request to join `g` with a subscription to `t`.
 pub(super) fn join_request(member_id: &str, instance: Option<&str>) -> JoinGroupRequest {
     JoinGroupRequest {
         group_id: "g".to_owned(),
@@ -429,7 +442,7 @@ pub(super) fn commit_request(member_id: &str, generation: i32, offset: i64) -> O
 
 #[test]
 fn a_group_belongs_to_the_partition_that_java_computes() {
-    // Java: "gold-group".hashCode() and friends, seen in a real __consumer_offsets of 4 and 50.
+    // Kafka stored these groups in these partitions of a real `__consumer_offsets`.
     assert_eq!(partition_of("gold-group", 4), 2);
     assert_eq!(partition_of("gold-simple", 4), 3);
     assert_eq!(partition_of("", 50), 0);

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use millrace_wire::Uuid;
 
-use super::member::Target;
+use super::member::{Target, target_partitions};
 
 /// One of the assignors that Kafka has built in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,15 +67,16 @@ pub(crate) fn assign(
 ) -> BTreeMap<Arc<str>, Target> {
     let mut targets: BTreeMap<Arc<str>, Target> =
         members.keys().map(|id| (Arc::clone(id), Target::new())).collect();
+
     match assignor {
         Assignor::Range => range(members, counts, &mut targets),
         Assignor::Uniform => {
             let mut subscriptions = members.values().map(|member| &member.topics);
             let first = subscriptions.next();
             if subscriptions.all(|topics| Some(topics) == first) {
-                uniform_alike(members, counts, &mut targets);
+                uniform_homogeneous(members, counts, &mut targets);
             } else {
-                uniform_unlike(members, counts, &mut targets);
+                uniform_heterogeneous(members, counts, &mut targets);
             }
         }
     }
@@ -89,20 +90,23 @@ fn range(members: &Subscribers<'_>, counts: &Counts, targets: &mut Targets) {
     // ids change.
     let mut order: Vec<(&Arc<str>, &Subscriber<'_>)> = members.iter().collect();
     order.sort_by_key(|(id, member)| (member.instance.is_none(), member.instance, Arc::clone(id)));
+
     for (topic, count) in counts {
-        let takers: Vec<&Arc<str>> = order
+        let subscribers: Vec<&Arc<str>> = order
             .iter()
             .filter(|(_, member)| member.topics.contains(topic))
             .map(|(id, _)| *id)
             .collect();
-        let Ok(takers_count) = i32::try_from(takers.len()) else { continue };
-        if takers_count == 0 {
+        let Ok(subscriber_count) = i32::try_from(subscribers.len()) else { continue };
+        if subscriber_count == 0 {
             continue;
         }
-        let (each, extra) = (count / takers_count, count % takers_count);
+
+        let quota = count / subscriber_count;
+        let extra = count % subscriber_count;
         let mut next = 0;
-        for (id, at) in takers.into_iter().zip(0..) {
-            let end = next + each + i32::from(at < extra);
+        for (id, position) in subscribers.into_iter().zip(0..) {
+            let end = next + quota + i32::from(position < extra);
             if end > next
                 && let Some(target) = targets.get_mut(id)
             {
@@ -114,42 +118,50 @@ fn range(members: &Subscribers<'_>, counts: &Counts, targets: &mut Targets) {
 }
 
 /// Runs the uniform assignor when all members subscribe to the same topics.
-fn uniform_alike(members: &Subscribers<'_>, counts: &Counts, targets: &mut Targets) {
+fn uniform_homogeneous(members: &Subscribers<'_>, counts: &Counts, targets: &mut Targets) {
+    // An empty group has nothing to assign.
     let Some(subscribed) = members.values().next().map(|member| &member.topics) else { return };
     let counts: Counts = counts
         .iter()
         .filter(|(topic, _)| subscribed.contains(topic))
         .map(|(topic, count)| (*topic, *count))
         .collect();
+
     let total: usize = counts.values().map(|count| usize::try_from(*count).unwrap_or(0)).sum();
-    let (quota, mut extra) = (total / members.len(), total % members.len());
+    let quota = total / members.len();
+    let mut extra = total % members.len();
     let mut free = all_partitions(&counts);
     let mut loads: BTreeMap<&Arc<str>, usize> = BTreeMap::new();
+
     // Each member first keeps its partitions up to the even share, plus one while a remainder is
     // left.
     for (id, member) in members {
-        let kept = member.target.into_iter().flatten();
         let mut load = 0;
-        for (topic, partition) in kept.flat_map(|(topic, it)| it.iter().map(|it| (*topic, *it))) {
+        for (topic, partition) in member.target.into_iter().flat_map(target_partitions) {
             if load > quota || (load == quota && extra == 0) {
                 break;
             }
             if free.remove(&(topic, partition)) {
-                extra -= usize::from(load == quota);
+                if load == quota {
+                    extra -= 1;
+                }
                 load += 1;
                 give(targets, id, topic, partition);
             }
         }
         loads.insert(id, load);
     }
+
+    // The remaining partitions fill each member up to its share.
     let mut free = free.into_iter();
     for (id, load) in loads {
         let share = if load > quota {
             load
+        } else if extra > 0 {
+            extra -= 1;
+            quota + 1
         } else {
-            let one_more = usize::from(extra > 0);
-            extra -= one_more;
-            quota + one_more
+            quota
         };
         for (topic, partition) in free.by_ref().take(share - load) {
             give(targets, id, topic, partition);
@@ -158,13 +170,15 @@ fn uniform_alike(members: &Subscribers<'_>, counts: &Counts, targets: &mut Targe
 }
 
 /// Runs the uniform assignor when members subscribe to different topics.
-fn uniform_unlike(members: &Subscribers<'_>, counts: &Counts, targets: &mut Targets) {
-    let mut takers: BTreeMap<Uuid, Vec<&Arc<str>>> = BTreeMap::new();
+fn uniform_heterogeneous(members: &Subscribers<'_>, counts: &Counts, targets: &mut Targets) {
+    let mut subscribers: BTreeMap<Uuid, Vec<&Arc<str>>> = BTreeMap::new();
     for (id, member) in members {
         for topic in &member.topics {
-            takers.entry(*topic).or_default().push(id);
+            subscribers.entry(*topic).or_default().push(id);
         }
     }
+
+    // Each member first keeps the partitions of topics that it still subscribes to.
     let mut free = all_partitions(counts);
     let mut loads: BTreeMap<&Arc<str>, usize> = members.keys().map(|id| (id, 0)).collect();
     for (id, member) in members {
@@ -177,46 +191,47 @@ fn uniform_unlike(members: &Subscribers<'_>, counts: &Counts, targets: &mut Targ
             }
         }
     }
+
     // Assign topics with few subscribers first, because they have the fewest options.
     let mut free: Vec<(Uuid, i32)> = free.into_iter().collect();
     free.sort_by_key(|(topic, partition)| {
-        (takers.get(topic).map_or(0, Vec::len), *topic, *partition)
+        (subscribers.get(topic).map_or(0, Vec::len), *topic, *partition)
     });
     for (topic, partition) in free {
-        let least = takers.get(&topic).into_iter().flatten().min_by_key(|id| loads.get(**id));
-        let Some(id) = least else { continue };
+        let least_loaded =
+            subscribers.get(&topic).into_iter().flatten().min_by_key(|id| loads.get(**id));
+        let Some(id) = least_loaded else { continue };
         give(targets, id, topic, partition);
         *loads.entry(*id).or_default() += 1;
     }
-    balance(&takers, &mut loads, targets);
+
+    balance(&subscribers, &mut loads, targets);
 }
 
 /// Moves partitions between members whose loads differ by two or more, until no move is possible.
 /// It terminates because every move reduces the sum of the squared loads.
 fn balance<'a>(
-    takers: &BTreeMap<Uuid, Vec<&'a Arc<str>>>,
+    subscribers: &BTreeMap<Uuid, Vec<&'a Arc<str>>>,
     loads: &mut BTreeMap<&'a Arc<str>, usize>,
     targets: &mut Targets,
 ) {
     let mut moved = true;
     while moved {
         moved = false;
-        for (topic, ids) in takers {
+        for (topic, ids) in subscribers {
             loop {
                 let has_topic = |id: &&Arc<str>| {
                     targets.get(*id).is_some_and(|target| target.contains_key(topic))
                 };
-                let from = ids
-                    .iter()
-                    .copied()
-                    .filter(has_topic)
-                    .max_by_key(|id| loads.get(id).copied().unwrap_or(0));
-                let to = ids.iter().copied().min_by_key(|id| loads.get(id).copied().unwrap_or(0));
+                let load = |id: &Arc<str>| loads.get(id).copied().unwrap_or(0);
+                let from = ids.iter().copied().filter(has_topic).max_by_key(|id| load(id));
+                let to = ids.iter().copied().min_by_key(|id| load(id));
                 let (Some(from), Some(to)) = (from, to) else { break };
-                let load = |id| loads.get(id).copied().unwrap_or(0);
+
                 if load(from) < load(to) + 2 {
                     break;
                 }
+
                 let Some(partition) = take(targets, from, *topic) else { break };
                 give(targets, to, *topic, partition);
                 *loads.entry(from).or_default() -= 1;
@@ -228,8 +243,7 @@ fn balance<'a>(
 }
 
 fn all_partitions(counts: &Counts) -> BTreeSet<(Uuid, i32)> {
-    let each = counts.iter();
-    each.flat_map(|(topic, count)| (0..*count).map(move |index| (*topic, index))).collect()
+    counts.iter().flat_map(|(topic, count)| (0..*count).map(move |index| (*topic, index))).collect()
 }
 
 fn give(targets: &mut Targets, id: &Arc<str>, topic: Uuid, partition: i32) {
@@ -238,6 +252,7 @@ fn give(targets: &mut Targets, id: &Arc<str>, topic: Uuid, partition: i32) {
     }
 }
 
+/// Removes a member's last partition of a topic and returns it.
 fn take(targets: &mut Targets, id: &Arc<str>, topic: Uuid) -> Option<i32> {
     let target = targets.get_mut(id)?;
     let partitions = target.get_mut(&topic)?;
@@ -256,7 +271,7 @@ mod tests {
 
     /// Checks that every subscribed partition has exactly one owner, and returns the members'
     /// loads.
-    fn checked(members: &Subscribers<'_>, counts: &Counts, targets: &Targets) -> Vec<usize> {
+    fn check_coverage(members: &Subscribers<'_>, counts: &Counts, targets: &Targets) -> Vec<usize> {
         let mut seen = BTreeSet::new();
         for (id, target) in targets {
             for (topic, partitions) in target {
@@ -266,16 +281,18 @@ mod tests {
                 }
             }
         }
-        let wanted: BTreeSet<(Uuid, i32)> = all_partitions(counts)
+
+        let expected: BTreeSet<(Uuid, i32)> = all_partitions(counts)
             .into_iter()
             .filter(|(topic, _)| members.values().any(|member| member.topics.contains(topic)))
             .collect();
-        assert_eq!(seen, wanted);
+        assert_eq!(seen, expected);
+
         targets.values().map(|target| target.values().map(BTreeSet::len).sum()).collect()
     }
 
     fn subscriber<'a>(topics: &[u128], target: Option<&'a Target>) -> Subscriber<'a> {
-        Subscriber { instance: None, topics: topics.iter().map(|it| Uuid(*it)).collect(), target }
+        Subscriber { instance: None, topics: topics.iter().map(|id| Uuid(*id)).collect(), target }
     }
 
     #[test]
@@ -285,16 +302,18 @@ mod tests {
         let mut members = Subscribers::new();
         members.insert(Arc::clone(&ids[0]), subscriber(&[1, 2], None));
         let alone = assign(Assignor::Uniform, &members, &counts);
-        assert_eq!(checked(&members, &counts, &alone), [8]);
+        assert_eq!(check_coverage(&members, &counts, &alone), [8]);
+
         members.insert(Arc::clone(&ids[0]), subscriber(&[1, 2], alone.get("a")));
         members.insert(Arc::clone(&ids[1]), subscriber(&[1, 2], None));
         let two = assign(Assignor::Uniform, &members, &counts);
-        assert_eq!(checked(&members, &counts, &two), [4, 4]);
+        assert_eq!(check_coverage(&members, &counts, &two), [4, 4]);
+
         members.insert(Arc::clone(&ids[0]), subscriber(&[1, 2], two.get("a")));
         members.insert(Arc::clone(&ids[1]), subscriber(&[1, 2], two.get("b")));
         members.insert(Arc::clone(&ids[2]), subscriber(&[1, 2], None));
         let three = assign(Assignor::Uniform, &members, &counts);
-        let loads = checked(&members, &counts, &three);
+        let loads = check_coverage(&members, &counts, &three);
         assert_eq!(loads, [3, 3, 2]);
         for id in &ids[..2] {
             for (topic, partitions) in &three[id] {
@@ -310,12 +329,12 @@ mod tests {
             ["a", "b", "c"].map(|id| (Arc::from(id), subscriber(&[1], None))).into();
         for assignor in [Assignor::Uniform, Assignor::Range] {
             let targets = assign(assignor, &members, &counts);
-            assert_eq!(checked(&members, &counts, &targets), [1, 1, 0], "{assignor:?}");
+            assert_eq!(check_coverage(&members, &counts, &targets), [1, 1, 0], "{assignor:?}");
         }
     }
 
     #[test]
-    fn ranges_of_topics_with_the_same_members_are_cut_at_the_same_places() {
+    fn range_splits_topics_with_the_same_members_identically() {
         let counts: Counts = [(Uuid(1), 5), (Uuid(2), 5)].into();
         let mut members: Subscribers<'_> =
             ["b", "c"].map(|id| (Arc::from(id), subscriber(&[1, 2], None))).into();
@@ -323,8 +342,9 @@ mod tests {
             Arc::from("z"),
             Subscriber { instance: Some("i"), ..subscriber(&[1, 2], None) },
         );
+
         let targets = assign(Assignor::Range, &members, &counts);
-        checked(&members, &counts, &targets);
+        check_coverage(&members, &counts, &targets);
         assert_eq!(targets["z"][&Uuid(1)], BTreeSet::from([0, 1]), "static members come first");
         for target in targets.values() {
             assert_eq!(target.get(&Uuid(1)), target.get(&Uuid(2)));
@@ -332,33 +352,37 @@ mod tests {
     }
 
     #[test]
-    fn random_subscriptions_are_covered_and_what_can_be_balanced_is() {
+    fn random_subscriptions_are_covered_and_balanced() {
         let mut random = Random::new(3);
         for round in 0..300 {
             let topics = 1 + random.u32() % 6;
             let counts: Counts = (0..topics)
                 .map(|topic| (Uuid(u128::from(topic)), i32::try_from(random.u32() % 9).expect("9")))
                 .collect();
+
             let mut targets = Targets::new();
             for _ in 0..4 {
                 let before = std::mem::take(&mut targets);
                 let members: Subscribers<'_> = (0..=random.u32() % 7)
                     .map(|id| {
                         let id: Arc<str> = Arc::from(format!("m{id}"));
-                        let wanted = (0..topics).filter(|_| random.u32().is_multiple_of(2));
-                        let wanted: Vec<u128> = wanted.map(u128::from).collect();
-                        let member = subscriber(&wanted, before.get(&id));
+                        let subscribed = (0..topics).filter(|_| random.u32().is_multiple_of(2));
+                        let subscribed: Vec<u128> = subscribed.map(u128::from).collect();
+                        let member = subscriber(&subscribed, before.get(&id));
                         (id, member)
                     })
                     .collect();
-                checked(&members, &counts, &assign(Assignor::Range, &members, &counts));
+
+                check_coverage(&members, &counts, &assign(Assignor::Range, &members, &counts));
                 targets = assign(Assignor::Uniform, &members, &counts);
-                checked(&members, &counts, &targets);
+                check_coverage(&members, &counts, &targets);
+
                 let load = |id: &Arc<str>| targets[id].values().map(BTreeSet::len).sum::<usize>();
                 for (from, target) in &targets {
                     for topic in target.keys() {
-                        let takers = members.iter().filter(|(_, it)| it.topics.contains(topic));
-                        let least = takers.map(|(id, _)| load(id)).min().unwrap_or(0);
+                        let subscribers =
+                            members.iter().filter(|(_, member)| member.topics.contains(topic));
+                        let least = subscribers.map(|(id, _)| load(id)).min().unwrap_or(0);
                         assert!(load(from) <= least + 1, "round {round}: {from} could give");
                     }
                 }

@@ -18,14 +18,15 @@ use millrace_net::messages::leave_group::{
 };
 use millrace_net::messages::sync_group::{SyncGroupRequest, SyncGroupResponse};
 use millrace_replication::Image;
-use millrace_wire::Uuid;
 
-use super::heartbeat::{Change, Entering, Planner, replacing};
+use super::heartbeat::{Change, Planner, Sender, replacing};
+use super::member::target_partitions;
 use super::record::{ClassicMemberMetadata, ClassicProtocol};
-use super::{ConsumerGroup, ConsumerMember, Held, MemberState};
+use super::{ConsumerGroup, ConsumerMember, HeldPartitions, MemberState};
+use crate::context::non_negative_ms;
 use crate::join::MEMBER_ID_REQUIRED_FROM;
-use crate::membership::{MemberTimer, TimerChange, Timers};
-use crate::request::{Requester, refuse_join};
+use crate::membership::{MemberTimer, TimerUpdate, Timers};
+use crate::request::{Requester, refuse_join, refuse_sync};
 use crate::subscription::{self, CONSUMER, Named, Subscription};
 
 impl Planner<'_> {
@@ -39,7 +40,8 @@ impl Planner<'_> {
         let is_newcomer = request.member_id.is_empty();
         let id = if is_newcomer { new_id } else { &request.member_id };
         let refuse = |error| Box::new(refuse_join(&request.member_id, error));
-        self.check_room(id).map_err(|it| refuse(it.error))?;
+
+        self.check_room(id).map_err(|refusal| refuse(refusal.error))?;
         if !self.supports(request) {
             return Err(refuse(ErrorCode::InconsistentGroupProtocol));
         }
@@ -47,36 +49,32 @@ impl Planner<'_> {
         if is_newcomer && !is_static && requester.version >= MEMBER_ID_REQUIRED_FROM {
             return Err(Box::new(refuse_join(id, ErrorCode::MemberIdRequired)));
         }
-        let entering = self.find_classic(request, id).map_err(refuse)?;
-        let metadata = request.protocols.first().map(|it| it.metadata.clone()).unwrap_or_default();
+
+        let sender = self.find_classic(request, id).map_err(refuse)?;
+        let metadata =
+            request.protocols.first().map(|protocol| protocol.metadata.clone()).unwrap_or_default();
         let Some(subscription) = subscription::parse(&metadata) else {
             // Kafka leaves the member id empty in this response.
             return Err(Box::new(refuse_join("", ErrorCode::InconsistentGroupProtocol)));
         };
-        let updated = joined(&entering.member, request, requester, &subscription);
-        let owned = owned(&subscription.owned, self.image);
-        let changed = self.change(&entering, updated, Some(&owned));
-        let mut change = changed.map_err(|it| refuse(it.error))?;
-        let member = Arc::clone(&change.member.id);
-        let ms = |ms: i32| u64::try_from(ms).unwrap_or(0);
+
+        let updated = updated_by_join(&sender.member, request, requester, &subscription);
+        let owned = with_topic_ids(&subscription.owned, self.image);
+        let planned = self.change(&sender, updated, Some(&owned));
+        let mut change = planned.map_err(|refusal| refuse(refusal.error))?;
+
+        let member = &change.member;
         change.timers.extend([
-            (Arc::clone(&member), MemberTimer::Join, TimerChange::Cancel),
-            (
-                Arc::clone(&member),
-                MemberTimer::Session,
-                TimerChange::Set(ms(request.session_timeout_ms)),
-            ),
-            (
-                Arc::clone(&member),
-                MemberTimer::Sync,
-                TimerChange::Set(ms(change.member.rebalance_timeout_ms)),
-            ),
+            MemberTimer::Join.cancel(&member.id),
+            MemberTimer::Session.set(&member.id, non_negative_ms(request.session_timeout_ms)),
+            MemberTimer::Sync.set(&member.id, non_negative_ms(member.rebalance_timeout_ms)),
         ]);
+
         let response = JoinGroupResponse {
-            generation_id: change.member.epoch,
+            generation_id: member.epoch,
             protocol_type: Some(CONSUMER.to_owned()),
-            protocol_name: protocol_of(&change.member).map(str::to_owned),
-            member_id: member.to_string(),
+            protocol_name: protocol_of(member).map(str::to_owned),
+            member_id: member.id.to_string(),
             ..JoinGroupResponse::default()
         };
         Ok((change, response))
@@ -85,69 +83,76 @@ impl Planner<'_> {
     /// Whether the protocol type is `consumer` and all classic members support one of the request's
     /// protocols.
     fn supports(&self, request: &JoinGroupRequest) -> bool {
-        let classic: Vec<&ClassicMemberMetadata> =
-            self.group.members.values().filter_map(|member| member.classic.as_ref()).collect();
-        let is_spoken = |name: &str| {
-            let speaks = |it: &ClassicProtocol| it.name == name;
-            classic.iter().all(|member| member.supported_protocols.iter().any(speaks))
+        let is_supported_by_all = |name: &str| {
+            let mut classic = self.group.members.values().filter(|member| member.classic.is_some());
+            classic.all(|member| member.classic_protocol(name).is_some())
         };
-        request.protocol_type == CONSUMER && request.protocols.iter().any(|it| is_spoken(&it.name))
+
+        request.protocol_type == CONSUMER
+            && request.protocols.iter().any(|protocol| is_supported_by_all(&protocol.name))
     }
 
-    fn find_classic(&self, request: &JoinGroupRequest, id: &str) -> Result<Entering, ErrorCode> {
+    /// Returns the member that a JoinGroup request refers to. A new member gets `id`.
+    fn find_classic(&self, request: &JoinGroupRequest, id: &str) -> Result<Sender, ErrorCode> {
         let Some(instance) = &request.group_instance_id else {
-            let member = self.member(id, true).map_err(|it| it.error)?;
-            return Ok(Entering { member, replaced: None });
+            let member = self.member(id, true).map_err(|refusal| refusal.error)?;
+            return Ok(Sender { member, replaced: None });
         };
-        let known = self.group.static_member(instance);
+
+        let owner = self.group.static_member(instance);
         if request.member_id.is_empty() {
-            return Ok(match known {
-                Some(known) => replacing(known, id),
-                None => Entering { member: ConsumerMember::new(Arc::from(id)), replaced: None },
+            return Ok(match owner {
+                Some(owner) => replacing(owner, id),
+                None => Sender { member: ConsumerMember::new(Arc::from(id)), replaced: None },
             });
         }
-        match known {
+
+        match owner {
             None => Err(ErrorCode::UnknownMemberId),
-            Some(known) if *known.id != *id => Err(ErrorCode::FencedInstanceId),
-            Some(known) => Ok(Entering { member: known.clone(), replaced: None }),
+            Some(owner) if *owner.id != *id => Err(ErrorCode::FencedInstanceId),
+            Some(owner) => Ok(Sender { member: owner.clone(), replaced: None }),
         }
     }
 
     /// Handles a SyncGroup request.
     pub(crate) fn sync(&self, request: &SyncGroupRequest) -> (SyncGroupResponse, Timers) {
         let instance = request.group_instance_id.as_deref();
-        let found = self.classic_member(&request.member_id, instance, request.generation_id);
-        let member = match found.and_then(|member| check_protocol(member, request)) {
+        let member = self.classic_member(&request.member_id, instance, request.generation_id);
+        let member = match member.and_then(|member| check_protocol(member, request)) {
             Ok(member) => member,
-            Err(error) => {
-                return (crate::request::refuse_sync(error), Timers::new());
-            }
+            Err(error) => return (refuse_sync(error), Timers::new()),
         };
-        // The group epoch runs ahead while the next assignment is delayed; a rejoin would not change anything.
+
+        // The group epoch is not compared: it runs ahead while the next assignment is delayed, and
+        // a rejoin would then change nothing.
         if self.group.target_epoch > member.epoch && member.state != MemberState::Unrevoked {
-            let refused = crate::request::refuse_sync(ErrorCode::RebalanceInProgress);
+            let refused = refuse_sync(ErrorCode::RebalanceInProgress);
             return (refused, vec![join_timer(member)]);
         }
+
         let response = SyncGroupResponse {
             protocol_type: Some(CONSUMER.to_owned()),
             protocol_name: protocol_of(member).map(str::to_owned),
             assignment: assignment(member, self.image),
             ..SyncGroupResponse::default()
         };
-        let sync = (Arc::clone(&member.id), MemberTimer::Sync, TimerChange::Cancel);
-        (response, vec![sync, session_timer(member)])
+        (response, vec![MemberTimer::Sync.cancel(&member.id), session_timer(member)])
     }
 
     /// Handles a Heartbeat request.
-    pub(crate) fn beat(&self, request: &HeartbeatRequest) -> (HeartbeatResponse, Timers) {
+    pub(crate) fn classic_heartbeat(
+        &self,
+        request: &HeartbeatRequest,
+    ) -> (HeartbeatResponse, Timers) {
         let instance = request.group_instance_id.as_deref();
         let response = |error: ErrorCode| HeartbeatResponse {
             error_code: error.code(),
             ..HeartbeatResponse::default()
         };
+
         match self.classic_member(&request.member_id, instance, request.generation_id) {
             Err(error) => (response(error), Timers::new()),
-            Ok(member) if self.must_join_again(member) => (
+            Ok(member) if self.must_rejoin(member) => (
                 response(ErrorCode::RebalanceInProgress),
                 vec![session_timer(member), join_timer(member)],
             ),
@@ -157,17 +162,15 @@ impl Planner<'_> {
 
     /// Whether the member must rejoin: its epoch is behind the group's, it has partitions to
     /// revoke, or the partitions that it waits for have been released.
-    fn must_join_again(&self, member: &ConsumerMember) -> bool {
+    fn must_rejoin(&self, member: &ConsumerMember) -> bool {
         let group = self.group;
-        let is_free = |topic: Uuid, partition: i32| group.holder(topic, partition).is_none();
         match member.state {
             MemberState::Unrevoked => true,
             MemberState::Unreleased if member.epoch >= group.epoch => {
-                let target = group.targets.get(&member.id).into_iter().flatten();
-                let mut missing = target
-                    .flat_map(|(topic, it)| it.iter().map(|it| (*topic, *it)))
-                    .filter(|(topic, it)| member.held_since(*topic, *it).is_none());
-                missing.all(|(topic, partition)| is_free(topic, partition))
+                let target = group.targets.get(&member.id).into_iter().flat_map(target_partitions);
+                target
+                    .filter(|&(topic, partition)| member.held_since(topic, partition).is_none())
+                    .all(|(topic, partition)| group.holder(topic, partition).is_none())
             }
             MemberState::Stable | MemberState::Unreleased | MemberState::Unknown => {
                 member.epoch < group.epoch
@@ -181,7 +184,7 @@ impl Planner<'_> {
         instance: Option<&str>,
         generation: i32,
     ) -> Result<&ConsumerMember, ErrorCode> {
-        let member = self.identified(id, instance)?;
+        let member = self.find_member(id, instance)?;
         if member.classic.is_none() {
             return Err(ErrorCode::UnknownMemberId);
         }
@@ -191,14 +194,14 @@ impl Planner<'_> {
         Ok(member)
     }
 
-    fn identified(&self, id: &str, instance: Option<&str>) -> Result<&ConsumerMember, ErrorCode> {
+    fn find_member(&self, id: &str, instance: Option<&str>) -> Result<&ConsumerMember, ErrorCode> {
         let Some(instance) = instance else {
             return self.group.members.get(id).ok_or(ErrorCode::UnknownMemberId);
         };
         match self.group.static_member(instance) {
             None => Err(ErrorCode::UnknownMemberId),
-            Some(known) if *known.id != *id => Err(ErrorCode::FencedInstanceId),
-            Some(known) => Ok(known),
+            Some(owner) if *owner.id != *id => Err(ErrorCode::FencedInstanceId),
+            Some(owner) => Ok(owner),
         }
     }
 
@@ -207,11 +210,11 @@ impl Planner<'_> {
         &self,
         request: &LeaveGroupRequest,
     ) -> (LeaveGroupResponse, BTreeSet<Arc<str>>) {
-        let mut gone = BTreeSet::new();
+        let mut removed = BTreeSet::new();
         let members = request.members.iter().map(|member| {
             let error = match self.leaving_classic(member) {
                 Ok(id) => {
-                    gone.insert(Arc::clone(id));
+                    removed.insert(Arc::clone(id));
                     ErrorCode::None
                 }
                 Err(error) => error,
@@ -223,20 +226,20 @@ impl Planner<'_> {
             }
         });
         let members = members.collect();
-        (LeaveGroupResponse { members, ..LeaveGroupResponse::default() }, gone)
+        (LeaveGroupResponse { members, ..LeaveGroupResponse::default() }, removed)
     }
 
     /// Finds the leaving member. An administrator may identify a static member by its instance id
     /// alone.
     fn leaving_classic(&self, member: &MemberIdentity) -> Result<&Arc<str>, ErrorCode> {
         let instance = member.group_instance_id.as_deref();
-        let found = match instance {
+        let leaving = match instance {
             Some(instance) if member.member_id.is_empty() => {
                 self.group.static_member(instance).ok_or(ErrorCode::UnknownMemberId)
             }
-            _ => self.identified(&member.member_id, instance),
+            _ => self.find_member(&member.member_id, instance),
         };
-        found.map(|member| &member.id)
+        leaving.map(|member| &member.id)
     }
 }
 
@@ -245,10 +248,11 @@ fn check_protocol<'a>(
     member: &'a ConsumerMember,
     request: &SyncGroupRequest,
 ) -> Result<&'a ConsumerMember, ErrorCode> {
-    let is_other =
-        |said: &Option<String>, is: Option<&str>| said.is_some() && said.as_deref() != is;
-    if is_other(&request.protocol_type, Some(CONSUMER))
-        || is_other(&request.protocol_name, protocol_of(member))
+    let differs = |sent: &Option<String>, expected: Option<&str>| {
+        sent.is_some() && sent.as_deref() != expected
+    };
+    if differs(&request.protocol_type, Some(CONSUMER))
+        || differs(&request.protocol_name, protocol_of(member))
     {
         return Err(ErrorCode::InconsistentGroupProtocol);
     }
@@ -256,16 +260,17 @@ fn check_protocol<'a>(
 }
 
 /// Returns the member updated with the fields of its JoinGroup request.
-fn joined(
+fn updated_by_join(
     before: &ConsumerMember,
     request: &JoinGroupRequest,
     requester: &Requester,
     subscription: &Subscription,
 ) -> ConsumerMember {
-    let protocols = request.protocols.iter().map(|it| ClassicProtocol {
-        name: it.name.clone(),
-        metadata: Bytes::copy_from_slice(&it.metadata),
+    let protocols = request.protocols.iter().map(|protocol| ClassicProtocol {
+        name: protocol.name.clone(),
+        metadata: Bytes::copy_from_slice(&protocol.metadata),
     });
+
     let mut member = before.clone();
     if let Some(instance) = &request.group_instance_id {
         member.instance = Some(instance.clone());
@@ -273,12 +278,14 @@ fn joined(
     if let Some(rack) = &subscription.rack {
         member.rack = Some(rack.clone());
     }
+
     // Version 0 has no rebalance timeout and uses the session timeout instead.
     member.rebalance_timeout_ms = if request.rebalance_timeout_ms < 0 {
         request.session_timeout_ms
     } else {
         request.rebalance_timeout_ms
     };
+
     member.topics = subscription.topics.iter().cloned().collect();
     member.regex.clear();
     member.client_id.clone_from(&requester.client_id);
@@ -291,8 +298,8 @@ fn joined(
 }
 
 /// Converts topic names to ids, skipping topics that no longer exist.
-fn owned(named: &Named, image: &Image) -> Vec<TopicPartitions> {
-    let topics = named.iter().filter_map(|(name, partitions)| {
+fn with_topic_ids(by_name: &Named, image: &Image) -> Vec<TopicPartitions> {
+    let topics = by_name.iter().filter_map(|(name, partitions)| {
         let topic_id = image.topic(name)?.id;
         Some(TopicPartitions { topic_id, partitions: partitions.clone() })
     });
@@ -302,26 +309,28 @@ fn owned(named: &Named, image: &Image) -> Vec<TopicPartitions> {
 /// Returns the protocol to report to a classic member. It is the member's first choice, since no
 /// other member depends on it.
 fn protocol_of(member: &ConsumerMember) -> Option<&str> {
-    let protocols = member.classic.as_ref()?.supported_protocols.first();
-    protocols.map(|protocol| protocol.name.as_str())
+    member.classic_protocols().first().map(|protocol| protocol.name.as_str())
 }
 
-fn session_timer(member: &ConsumerMember) -> (Arc<str>, MemberTimer, TimerChange) {
-    let ms = member.classic.as_ref().map_or(0, |it| it.session_timeout_ms);
-    let ms = u64::try_from(ms).unwrap_or(0);
-    (Arc::clone(&member.id), MemberTimer::Session, TimerChange::Set(ms))
+/// Renews the session of a classic member, which chooses its own timeout.
+pub(super) fn session_timer(member: &ConsumerMember) -> TimerUpdate {
+    let timeout_ms = member.classic.as_ref().map_or(0, |classic| classic.session_timeout_ms);
+    MemberTimer::Session.set(&member.id, non_negative_ms(timeout_ms))
 }
 
-fn join_timer(member: &ConsumerMember) -> (Arc<str>, MemberTimer, TimerChange) {
-    let ms = u64::try_from(member.rebalance_timeout_ms).unwrap_or(0);
-    (Arc::clone(&member.id), MemberTimer::Join, TimerChange::SetOnce(ms))
+fn join_timer(member: &ConsumerMember) -> TimerUpdate {
+    MemberTimer::Join.set_once(&member.id, non_negative_ms(member.rebalance_timeout_ms))
 }
 
 /// Encodes a classic member's assignment in the version of its subscription.
 pub(crate) fn assignment(member: &ConsumerMember, image: &Image) -> Bytes {
-    let first = member.classic.as_ref().and_then(|it| it.supported_protocols.first());
-    let version = first.and_then(|it| subscription::parse(&it.metadata)).map_or(0, |it| it.version);
-    let named: Vec<(&str, Vec<i32>)> = member
+    let version = member
+        .classic_protocols()
+        .first()
+        .and_then(|protocol| subscription::parse(&protocol.metadata))
+        .map_or(0, |subscription| subscription.version);
+
+    let by_name: Vec<(&str, Vec<i32>)> = member
         .assigned
         .iter()
         .filter_map(|(topic, partitions)| {
@@ -329,14 +338,19 @@ pub(crate) fn assignment(member: &ConsumerMember, image: &Image) -> Bytes {
             Some((topic.name.as_ref(), partitions.keys().copied().collect()))
         })
         .collect();
-    subscription::write_assignment(version, &named)
+    subscription::write_assignment(version, &by_name)
 }
 
 /// Converts a classic assignment to topic ids with assignment epoch `epoch`, skipping partitions
 /// that another member owns.
-pub(crate) fn held(group: &ConsumerGroup, named: &Named, epoch: i32, image: &Image) -> Held {
-    let mut held = Held::new();
-    for (name, partitions) in named {
+pub(crate) fn held(
+    group: &ConsumerGroup,
+    by_name: &Named,
+    epoch: i32,
+    image: &Image,
+) -> HeldPartitions {
+    let mut held = HeldPartitions::new();
+    for (name, partitions) in by_name {
         let Some(topic) = image.topic(name) else { continue };
         for partition in partitions {
             if group.holder(topic.id, *partition).is_none() {

@@ -35,23 +35,27 @@ pub(crate) fn upgraded(
     if !is_allowed {
         return None;
     }
+
     let generation = group.generation.max(super::EPOCH_FIRST);
     let mut upgraded = ConsumerGroup::default();
     for classic in group.members.values() {
-        let protocol = group.protocol_name.as_deref().filter(|it| !it.is_empty());
-        let protocol = protocol.or_else(|| classic.protocols.first().map(|(it, _)| it.as_str()))?;
-        let reported = subscription::parse(&classic.metadata(protocol))?;
-        let named = subscription::assigned(&classic.assignment)?;
+        let protocol = group.protocol_name.as_deref().filter(|name| !name.is_empty());
+        let protocol =
+            protocol.or_else(|| classic.protocols.first().map(|(name, _)| name.as_str()))?;
+        let subscription = subscription::parse(&classic.metadata(protocol))?;
+        let assigned_by_name = subscription::assigned(&classic.assignment)?;
+
         let mut member = ConsumerMember::new(Arc::clone(&classic.id));
         member.epoch = generation;
         member.previous_epoch = generation;
         member.instance = classic.instance.as_deref().map(str::to_owned);
-        member.rack = reported.rack;
+        member.rack = subscription.rack;
         member.client_id.clone_from(&classic.client_id);
         member.client_host.clone_from(&classic.client_host);
-        member.topics = reported.topics.into_iter().collect();
+        member.topics = subscription.topics.into_iter().collect();
         member.rebalance_timeout_ms = classic.rebalance_timeout_ms;
-        member.assigned = held(&upgraded, &named, generation, image);
+        member.assigned = held(&upgraded, &assigned_by_name, generation, image);
+
         let protocols = classic.protocols.iter().map(|(name, metadata)| ClassicProtocol {
             name: name.clone(),
             metadata: metadata.clone(),
@@ -60,13 +64,17 @@ pub(crate) fn upgraded(
             session_timeout_ms: classic.session_timeout_ms,
             supported_protocols: protocols.collect(),
         });
+
         let assigned = member.assigned.iter();
-        let target = assigned.map(|(topic, it)| (*topic, it.keys().copied().collect())).collect();
+        let target = assigned
+            .map(|(topic, partitions)| (*topic, partitions.keys().copied().collect()))
+            .collect();
         let target = target_record(&member.id, &target);
         for record in [member.metadata_record(), target, member.current_record()] {
             upgraded.replay(&record);
         }
     }
+
     upgraded.replay(&ConsumerGroup::epoch_record(generation, 0));
     upgraded.replay(&ConsumerGroup::target_epoch_record(generation, 0));
     Some(upgraded)
@@ -86,23 +94,25 @@ impl ConsumerGroup {
 }
 
 impl Planner<'_> {
-    /// Returns the records that convert this group to a classic group once the members in `gone`
+    /// Returns the records that convert this group to a classic group once the members in `removed`
     /// have left.
     ///
     /// Returns `None` if no member remains, if one still uses the consumer protocol, or if the
     /// downgrade is not allowed.
-    pub(crate) fn downgrade(&self, gone: &BTreeSet<Arc<str>>) -> Option<Vec<GroupRecord>> {
-        let stay: Vec<&ConsumerMember> =
-            self.group.members.values().filter(|member| !gone.contains(&member.id)).collect();
-        let is_due = !stay.is_empty()
-            && stay.iter().all(|member| member.classic.is_some())
+    pub(crate) fn downgrade(&self, removed: &BTreeSet<Arc<str>>) -> Option<Vec<GroupRecord>> {
+        let remaining: Vec<&ConsumerMember> =
+            self.group.members.values().filter(|member| !removed.contains(&member.id)).collect();
+        let is_due = !remaining.is_empty()
+            && remaining.iter().all(|member| member.classic.is_some())
             && self.config.consumer.migration.downgrades()
-            && stay.len() <= self.config.size_max;
+            && remaining.len() <= self.config.size_max;
         if !is_due {
             return None;
         }
-        let protocol = common_protocol(&stay)?;
-        let members = stay.iter().map(|member| self.classic_record(member, &protocol)).collect();
+
+        let protocol = common_protocol(&remaining)?;
+        let members =
+            remaining.iter().map(|member| self.classic_record(member, &protocol)).collect();
         let value = GroupValue {
             protocol_type: CONSUMER.to_owned(),
             generation: self.group.epoch,
@@ -114,6 +124,7 @@ impl Planner<'_> {
             current_state_timestamp: self.now.wall.0,
             members,
         };
+
         let name = self.name.to_string();
         let tombstones = self.group.tombstones().into_iter();
         let tombstones = tombstones.map(|record| GroupRecord::Consumer(name.clone(), record));
@@ -123,16 +134,15 @@ impl Planner<'_> {
 
     fn classic_record(&self, member: &ConsumerMember, protocol: &str) -> MemberValue {
         let classic = member.classic.as_ref();
-        let protocols = classic.map(|it| it.supported_protocols.as_slice()).unwrap_or_default();
-        let spoken = protocols.iter().find(|it| it.name == protocol);
+        let selected = member.classic_protocol(protocol);
         MemberValue {
             member_id: member.id.to_string(),
             group_instance_id: member.instance.clone(),
             client_id: member.client_id.clone(),
             client_host: member.client_host.clone(),
             rebalance_timeout: member.rebalance_timeout_ms,
-            session_timeout: classic.map_or(0, |it| it.session_timeout_ms),
-            subscription: spoken.map(|it| it.metadata.clone()).unwrap_or_default(),
+            session_timeout: classic.map_or(0, |classic| classic.session_timeout_ms),
+            subscription: selected.map(|protocol| protocol.metadata.clone()).unwrap_or_default(),
             assignment: assignment(member, self.image),
         }
     }
@@ -140,13 +150,6 @@ impl Planner<'_> {
 
 /// Returns the first member's most preferred protocol that all members support.
 fn common_protocol(members: &[&ConsumerMember]) -> Option<String> {
-    let protocols = |member: &ConsumerMember| {
-        let classic = member.classic.as_ref();
-        classic.map(|it| it.supported_protocols.clone()).unwrap_or_default()
-    };
-    let first = protocols(members.first()?);
-    let is_spoken = |name: &str| {
-        members.iter().all(|member| protocols(member).iter().any(|it| it.name == name))
-    };
-    first.into_iter().map(|it| it.name).find(|name| is_spoken(name))
+    let mut names = members.first()?.classic_protocols().iter().map(|protocol| &protocol.name);
+    names.find(|name| members.iter().all(|member| member.classic_protocol(name).is_some())).cloned()
 }

@@ -32,7 +32,11 @@ impl ConsumerGroup {
             // Without members there is nothing left to assign.
             assignment_epoch: if self.members.is_empty() { self.epoch } else { self.target_epoch },
             assignor_name: assignor.name().to_owned(),
-            members: self.members.values().map(|it| self.describe_member(it, image)).collect(),
+            members: self
+                .members
+                .values()
+                .map(|member| self.describe_member(member, image))
+                .collect(),
             ..DescribedGroup::default()
         }
     }
@@ -43,9 +47,11 @@ impl ConsumerGroup {
         for (topic, partitions) in member.assigned.iter().chain(&member.pending) {
             held.entry(*topic).or_default().extend(partitions.keys());
         }
-        let held = held.into_iter().map(|(id, it)| (id, it.into_iter().collect()));
+        let held = held.into_iter().map(|(id, partitions)| (id, partitions.into_iter().collect()));
+
         let target = self.targets.get(&member.id).into_iter().flatten();
-        let target = target.map(|(id, it)| (*id, it.iter().copied().collect()));
+        let target = target.map(|(id, partitions)| (*id, partitions.iter().copied().collect()));
+
         Member {
             member_id: member.id.to_string(),
             instance_id: member.instance.clone(),
@@ -55,15 +61,15 @@ impl ConsumerGroup {
             client_host: member.client_host.clone(),
             subscribed_topic_names: member.topics.iter().cloned().collect(),
             subscribed_topic_regex: Some(member.regex.clone()),
-            assignment: named(held, image),
-            target_assignment: named(target, image),
+            assignment: with_topic_names(held, image),
+            target_assignment: with_topic_names(target, image),
             member_type: if member.classic.is_some() { MEMBER_CLASSIC } else { MEMBER_CONSUMER },
         }
     }
 }
 
 /// Adds topic names to an assignment, skipping topics that no longer exist.
-fn named(topics: impl Iterator<Item = (Uuid, Vec<i32>)>, image: &Image) -> Assignment {
+fn with_topic_names(topics: impl Iterator<Item = (Uuid, Vec<i32>)>, image: &Image) -> Assignment {
     let topics = topics.filter_map(|(topic_id, partitions)| {
         let topic_name = image.topic_by_id(topic_id)?.name.to_string();
         Some(TopicPartitions { topic_id, topic_name, partitions })

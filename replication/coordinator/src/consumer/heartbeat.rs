@@ -24,11 +24,14 @@ use super::member::target_record;
 use super::pattern::Resolved;
 use super::reconcile::Reconcile;
 use super::record::ConsumerRecord;
-use super::{ConsumerGroup, ConsumerMember, EPOCH_AWAY, Held, MemberState, TYPE, Target, pattern};
+use super::{
+    ConsumerGroup, ConsumerMember, EPOCH_AWAY, HeldPartitions, MemberState, TYPE, Target, pattern,
+};
 use crate::config::{GroupConfig, Settings};
+use crate::context::non_negative_ms;
 use crate::membership::{
-    self, InstanceOwner, MemberTimer, Refusal, TimerChange, check_instance, check_not_blank,
-    invalid, refusal, unknown_member,
+    self, InstanceOwner, MemberTimer, Refusal, TimerUpdate, Timers, check_instance,
+    check_not_blank, invalid, refusal, unknown_member,
 };
 use crate::request::Requester;
 
@@ -57,6 +60,7 @@ pub(crate) fn check(
     if epoch == EPOCH_AWAY && request.instance_id.is_none() {
         return Err(invalid("InstanceId can't be null."));
     }
+
     if epoch == 0 {
         if request.rebalance_timeout_ms == -1 {
             return Err(invalid("RebalanceTimeoutMs must be provided in first request."));
@@ -71,10 +75,12 @@ pub(crate) fn check(
             ));
         }
     }
+
     if let Some(name) = &request.server_assignor {
         let assignor = Assignor::from_name(name);
         if assignor.is_none_or(|assignor| !config.consumer.assignors.contains(&assignor)) {
-            let names: Vec<_> = config.consumer.assignors.iter().map(|it| it.name()).collect();
+            let names: Vec<_> =
+                config.consumer.assignors.iter().map(|assignor| assignor.name()).collect();
             let names = names.join(", ");
             let message =
                 format!("ServerAssignor {name} is not supported. Supported assignors: {names}.");
@@ -98,7 +104,7 @@ pub(crate) struct Planner<'a> {
 
 /// The member that a request refers to, before the request is applied.
 #[derive(Clone, Debug)]
-pub(crate) struct Entering {
+pub(crate) struct Sender {
     /// The member's current state, which is empty for a new member.
     pub member: ConsumerMember,
     /// The previous member id, if a static member is returning with a new one.
@@ -111,9 +117,19 @@ pub(crate) struct Change {
     pub records: Vec<ConsumerRecord>,
     /// The member's state after the change.
     pub member: ConsumerMember,
-    pub timers: Vec<(Arc<str>, MemberTimer, TimerChange)>,
+    pub timers: Timers,
     /// Whether the group's regular expressions must be resolved.
-    pub resolves: bool,
+    pub needs_resolving: bool,
+}
+
+/// How a request changes a member's regular expression.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum RegexChange {
+    Unchanged,
+    /// The expression was removed, or the topics of the new one are already known.
+    Resolved,
+    /// The new expression must still be matched against the topics.
+    Unresolved,
 }
 
 impl Planner<'_> {
@@ -126,15 +142,17 @@ impl Planner<'_> {
     ) -> Result<(Change, ConsumerGroupHeartbeatResponse), Refusal> {
         let id = if request.member_id.is_empty() { new_id } else { &request.member_id };
         self.check_room(id)?;
-        let entering = self.find(request, id)?;
-        check_epoch(&entering.member, request)?;
-        let before = entering.member.assigned.clone();
-        let mut updated = entering.member.clone();
+        let sender = self.find(request, id)?;
+        check_epoch(&sender.member, request)?;
+
+        let before = sender.member.assigned.clone();
+        let mut updated = sender.member.clone();
         update(&mut updated, request, requester);
         let owned = request.topic_partitions.as_deref();
-        let mut change = self.change(&entering, updated, owned)?;
-        let session = TimerChange::Set(self.settings.session_timeout_ms);
-        change.timers.push((Arc::clone(&change.member.id), MemberTimer::Session, session));
+        let mut change = self.change(&sender, updated, owned)?;
+
+        let timeout_ms = self.settings.session_timeout_ms;
+        change.timers.push(MemberTimer::Session.set(&change.member.id, timeout_ms));
         let response = self.response(request, &before, &change.member);
         Ok((change, response))
     }
@@ -149,19 +167,21 @@ impl Planner<'_> {
         &self,
         request: &ConsumerGroupHeartbeatRequest,
         id: &str,
-    ) -> Result<Entering, Refusal> {
+    ) -> Result<Sender, Refusal> {
         let joins = request.member_epoch == 0;
         if let Some(instance) = &request.instance_id {
-            let known = self.group.static_member(instance);
-            let owner = known.map(|it| InstanceOwner {
-                id: &it.id,
-                is_replaceable: it.epoch == EPOCH_AWAY || it.classic.is_some(),
+            let static_member = self.group.static_member(instance);
+            let owner = static_member.map(|member| InstanceOwner {
+                id: &member.id,
+                is_replaceable: member.epoch == EPOCH_AWAY || member.classic.is_some(),
             });
-            if let (true, Some(known)) = (check_instance(id, instance, joins, owner)?, known) {
-                return Ok(replacing(known, id));
+            let replaces_owner = check_instance(id, instance, joins, owner)?;
+            if replaces_owner && let Some(static_member) = static_member {
+                return Ok(replacing(static_member, id));
             }
         }
-        Ok(Entering { member: self.member(id, joins)?, replaced: None })
+
+        Ok(Sender { member: self.member(id, joins)?, replaced: None })
     }
 
     /// Returns the member with this id, or an empty member if the id is unknown and is joining.
@@ -179,35 +199,39 @@ impl Planner<'_> {
     /// nothing.
     pub(crate) fn change(
         &self,
-        entering: &Entering,
+        sender: &Sender,
         updated: ConsumerMember,
         owned: Option<&[TopicPartitions]>,
     ) -> Result<Change, Refusal> {
-        let before = &entering.member;
-        let mut records = self.replacement(entering, &updated);
-        let is_known = self.group.members.contains_key(&updated.id);
-        if !is_known || updated != *before {
+        let before = &sender.member;
+        let mut records = self.replacement(sender, &updated);
+        let is_member = self.group.members.contains_key(&updated.id);
+        if !is_member || updated != *before {
             records.push(updated.metadata_record());
         }
-        let (regex_changed, regex_resolved) = self.change_regex(before, &updated, &mut records)?;
+
+        let regex_change = self.change_regex(before, &updated, &mut records)?;
         let topics_changed = before.topics != updated.topics;
-        let epoch =
-            self.change_epoch(entering, &updated, topics_changed || regex_resolved, &mut records);
-        let (target_epoch, target) = self.change_target(entering, &updated, epoch, &mut records);
-        let is_resubscribed = topics_changed || regex_changed;
+        let must_bump = topics_changed || regex_change == RegexChange::Resolved;
+        let epoch = self.change_epoch(sender, &updated, must_bump, &mut records);
+        let (target_epoch, target) = self.change_target(sender, &updated, epoch, &mut records);
+
+        let is_resubscribed = topics_changed || regex_change != RegexChange::Unchanged;
         let mut timers = Vec::new();
         let mut member = updated;
         if is_resubscribed || !member.is_reconciled_to(target_epoch) {
             let reconcile = Reconcile {
                 target_epoch,
                 target: &target,
-                subscribed: self.group.topics_of(&member, self.image),
+                subscribed: self.group.subscribed_ids(&member, self.image),
                 is_resubscribed,
                 owned,
             };
             let next = reconcile.step(&member, |topic, partition| {
                 let holder = self.group.holder(topic, partition);
-                holder.is_some_and(|it| *it != member.id && Some(it) != entering.replaced.as_ref())
+                holder.is_some_and(|holder| {
+                    *holder != member.id && Some(holder) != sender.replaced.as_ref()
+                })
             });
             if next != member {
                 records.push(next.current_record());
@@ -215,13 +239,14 @@ impl Planner<'_> {
             }
             member = next;
         }
-        let resolves = self.resolves(&member);
-        Ok(Change { records, member, timers, resolves })
+
+        let needs_resolving = self.needs_resolving(&member);
+        Ok(Change { records, member, timers, needs_resolving })
     }
 
     /// Returns the records that move a static member to its new member id.
-    fn replacement(&self, entering: &Entering, updated: &ConsumerMember) -> Vec<ConsumerRecord> {
-        let Some(old) = &entering.replaced else { return Vec::new() };
+    fn replacement(&self, sender: &Sender, updated: &ConsumerMember) -> Vec<ConsumerRecord> {
+        let Some(old) = &sender.replaced else { return Vec::new() };
         let mut records = leave_records(old);
         if let Some(target) = self.group.targets.get(old) {
             records.push(target_record(&updated.id, target));
@@ -229,62 +254,71 @@ impl Planner<'_> {
         records
     }
 
-    /// Returns whether the member's regular expression changed, and whether the new one is already
-    /// resolved.
+    /// Validates a changed regular expression, and tombstones the old one if no other member uses
+    /// it.
     fn change_regex(
         &self,
         before: &ConsumerMember,
         updated: &ConsumerMember,
         records: &mut Vec<ConsumerRecord>,
-    ) -> Result<(bool, bool), Refusal> {
-        let (old, new) = (&before.regex, &updated.regex);
+    ) -> Result<RegexChange, Refusal> {
+        let old = &before.regex;
+        let new = &updated.regex;
         if old == new {
-            return Ok((false, false));
+            return Ok(RegexChange::Unchanged);
         }
+
         if !old.is_empty() && self.group.regex_count(old) == 1 {
             records.push(ConsumerRecord::Regex(old.clone(), None));
         }
+
         if new.is_empty() {
-            return Ok((true, true));
+            return Ok(RegexChange::Resolved);
         }
         if self.group.regex_count(new) > 0 {
-            return Ok((true, self.group.regexes.contains_key(new)));
+            let is_resolved = self.group.regexes.contains_key(new);
+            return Ok(if is_resolved { RegexChange::Resolved } else { RegexChange::Unresolved });
         }
         if !pattern::is_valid(new) {
             let message =
                 format!("SubscribedTopicRegex `{new}` is not a valid regular expression.");
             return Err(refusal(ErrorCode::InvalidRegularExpression, message));
         }
-        Ok((true, false))
+        Ok(RegexChange::Unresolved)
     }
 
     /// Returns all members as they will be after the change.
     fn members<'b>(
         &'b self,
-        entering: &'b Entering,
+        sender: &'b Sender,
         updated: &'b ConsumerMember,
     ) -> impl Iterator<Item = &'b ConsumerMember> {
         let others = self.group.members.values();
-        let others =
-            others.filter(|it| it.id != updated.id && Some(&it.id) != entering.replaced.as_ref());
+        let others = others.filter(|member| {
+            member.id != updated.id && Some(&member.id) != sender.replaced.as_ref()
+        });
         others.chain(std::iter::once(updated))
     }
 
+    /// Returns the group epoch after the change. It is bumped if `must_bump` is set or if the
+    /// subscribed topics have changed in the image.
     fn change_epoch(
         &self,
-        entering: &Entering,
+        sender: &Sender,
         updated: &ConsumerMember,
-        rises: bool,
+        must_bump: bool,
         records: &mut Vec<ConsumerRecord>,
     ) -> i32 {
         let group = self.group;
-        if !rises && group.image_checked == Some(self.image.offset()) && !self.is_new {
+        if !must_bump && group.image_checked == Some(self.image.offset()) && !self.is_new {
             return group.epoch;
         }
-        let hash = group.hash_over(self.members(entering, updated), self.image);
-        let rises = rises || hash != group.hash;
-        let epoch = if rises { group.epoch.saturating_add(1) } else { group.epoch };
-        if rises || self.is_new {
+
+        let hash = group.subscription_hash(self.members(sender, updated), self.image);
+        let must_bump = must_bump || hash != group.hash;
+        let epoch = if must_bump { group.epoch.saturating_add(1) } else { group.epoch };
+
+        if must_bump || self.is_new {
             records.push(ConsumerGroup::epoch_record(epoch, hash));
         }
         records.extend(group.old_topics_tombstone());
@@ -295,7 +329,7 @@ impl Planner<'_> {
     /// target.
     fn change_target(
         &self,
-        entering: &Entering,
+        sender: &Sender,
         updated: &ConsumerMember,
         epoch: i32,
         records: &mut Vec<ConsumerRecord>,
@@ -303,96 +337,101 @@ impl Planner<'_> {
         let group = self.group;
         let now = self.now.wall.0;
         if epoch <= group.target_epoch || !self.settings.may_assign(self.now, group.target_at) {
-            let id = entering.replaced.as_ref().unwrap_or(&updated.id);
+            let id = sender.replaced.as_ref().unwrap_or(&updated.id);
             return (group.target_epoch, group.targets.get(id).cloned().unwrap_or_default());
         }
-        let members: Vec<&ConsumerMember> = self.members(entering, updated).collect();
-        let mut targets = self.assign(&members, entering, updated);
+
+        let members: Vec<&ConsumerMember> = self.members(sender, updated).collect();
+        let mut targets = self.assign(&members, sender, updated);
         for (id, target) in &targets {
-            let id_before = if *id == updated.id { entering.replaced.as_ref() } else { None };
+            let id_before = if *id == updated.id { sender.replaced.as_ref() } else { None };
             let old = group.targets.get(id_before.unwrap_or(id));
             if old.is_none_or(|old| old != target) {
                 records.push(target_record(id, target));
             }
         }
+
         records.push(ConsumerGroup::target_epoch_record(epoch, now));
         (epoch, targets.remove(&updated.id).unwrap_or_default())
     }
 
+    /// Runs the group's assignor. A returning static member starts from the target of its old id.
     fn assign(
         &self,
         members: &[&ConsumerMember],
-        entering: &Entering,
+        sender: &Sender,
         updated: &ConsumerMember,
     ) -> BTreeMap<Arc<str>, Target> {
         let mut counts = Counts::new();
         let mut subscribers = Subscribers::new();
         for member in members {
-            let topics = self.group.topics_of(member, self.image);
+            let topics = self.group.subscribed_ids(member, self.image);
             for topic in &topics {
-                let count = self.image.topic_by_id(*topic).map_or(0, |it| it.partition_count());
+                let count =
+                    self.image.topic_by_id(*topic).map_or(0, |topic| topic.partition_count());
                 counts.insert(*topic, i32::try_from(count).unwrap_or(i32::MAX));
             }
-            let id_before = if member.id == updated.id { entering.replaced.as_ref() } else { None };
+            let id_before = if member.id == updated.id { sender.replaced.as_ref() } else { None };
             let target = self.group.targets.get(id_before.unwrap_or(&member.id));
             let subscriber = Subscriber { instance: member.instance.as_deref(), topics, target };
             subscribers.insert(Arc::clone(&member.id), subscriber);
         }
+
         let assignor = preferred_assignor(members.iter().copied(), self.config);
         assignor::assign(assignor, &subscribers, &counts)
     }
 
     /// Whether the group's regular expressions need resolving, given the updated `member`.
-    fn resolves(&self, member: &ConsumerMember) -> bool {
+    fn needs_resolving(&self, member: &ConsumerMember) -> bool {
         let group = self.group;
-        let others = group.members.values().filter(|it| it.id != member.id);
-        let regexes = others.chain(std::iter::once(member)).map(|it| it.regex.as_str());
+        let others = group.members.values().filter(|other| other.id != member.id);
+        let regexes = others.chain(std::iter::once(member)).map(|member| member.regex.as_str());
         let mut regexes = regexes.filter(|regex| !regex.is_empty()).peekable();
         if regexes.peek().is_none() {
             return false;
         }
-        let Some((at, image)) = group.regexes_resolved.filter(|_| !group.regexes.is_empty()) else {
+
+        if group.regexes.is_empty() {
             return true;
-        };
-        self.now.mono >= at.plus_ms(REGEX_INTERVAL_MS)
-            && (image != self.image.offset() || regexes.any(|it| !group.regexes.contains_key(it)))
+        }
+        let Some((resolved_at, image_offset)) = group.regexes_resolved else { return true };
+
+        self.now.mono >= resolved_at.plus_ms(REGEX_INTERVAL_MS)
+            && (image_offset != self.image.offset()
+                || regexes.any(|regex| !group.regexes.contains_key(regex)))
     }
 
     /// Returns the group's distinct regular expressions, so that each is resolved only once.
     pub(crate) fn expressions(&self) -> BTreeSet<String> {
         let members = self.group.members.values();
-        members.map(|it| &it.regex).filter(|it| !it.is_empty()).cloned().collect()
+        members.map(|member| &member.regex).filter(|regex| !regex.is_empty()).cloned().collect()
     }
 
     /// Returns the records that store newly resolved regular expressions. Results that no member
     /// needs any more are ignored, and missing ones are left for a later resolution.
-    pub(crate) fn resolve(&self, found: &Resolved) -> Vec<ConsumerRecord> {
+    pub(crate) fn resolve(&self, matches: &Resolved) -> Vec<ConsumerRecord> {
         let mut resolved = self.group.clone();
         let mut records = Vec::new();
         for regex in &self.expressions() {
-            let Some(topics) = found.topics.get(regex) else { continue };
+            let Some(topics) = matches.topics.get(regex) else { continue };
             if resolved.regexes.get(regex) == Some(topics) {
                 continue;
             }
             let value = super::RegexValue {
                 topics: topics.iter().cloned().collect(),
-                version: found.image_offset,
+                version: matches.image_offset,
                 timestamp: self.now.wall.0,
             };
             records.push(ConsumerRecord::Regex(regex.clone(), Some(value)));
             resolved.regexes.insert(regex.clone(), topics.clone());
         }
-        let hash = resolved.hash_over(resolved.members.values(), self.image);
-        let is_empty = |regex: &String| {
-            self.group.regexes.get(regex).is_none_or(std::collections::BTreeSet::is_empty)
-        };
-        let differs = resolved.regexes.iter().any(|(regex, topics)| {
-            if topics.is_empty() {
-                !is_empty(regex)
-            } else {
-                self.group.regexes.get(regex) != Some(topics)
-            }
-        });
+
+        let hash = resolved.subscription_hash(resolved.members.values(), self.image);
+        let differs =
+            resolved.regexes.iter().any(|(regex, topics)| match self.group.regexes.get(regex) {
+                Some(old_topics) => old_topics != topics,
+                None => !topics.is_empty(),
+            });
         if differs || hash != self.group.hash {
             let epoch = self.group.epoch.saturating_add(1);
             records.push(ConsumerGroup::epoch_record(epoch, hash));
@@ -403,21 +442,26 @@ impl Planner<'_> {
     fn response(
         &self,
         request: &ConsumerGroupHeartbeatRequest,
-        before: &Held,
+        before: &HeldPartitions,
         member: &ConsumerMember,
     ) -> ConsumerGroupHeartbeatResponse {
+        // A client sends all fields when it may have missed a response.
         let is_full = request.rebalance_timeout_ms != -1
             && request.topic_partitions.is_some()
             && (request.subscribed_topic_names.is_some()
                 || request.subscribed_topic_regex.is_some());
         let is_changed = !same_partitions(before, &member.assigned);
-        let reports = request.member_epoch == 0 || is_full || is_changed;
+        let assignment = if request.member_epoch == 0 || is_full || is_changed {
+            Some(Assignment { topic_partitions: response_partitions(&member.assigned) })
+        } else {
+            None
+        };
+
         ConsumerGroupHeartbeatResponse {
             member_id: Some(member.id.to_string()),
             member_epoch: member.epoch,
             heartbeat_interval_ms: self.settings.heartbeat_interval_ms,
-            assignment: reports
-                .then(|| Assignment { topic_partitions: reported(&member.assigned) }),
+            assignment,
             ..ConsumerGroupHeartbeatResponse::default()
         }
     }
@@ -431,24 +475,25 @@ pub(crate) fn preferred_assignor<'a>(
     let offered = &config.consumer.assignors;
     let mut votes = vec![0_usize; offered.len()];
     for name in members.filter_map(|member| member.assignor.as_deref()) {
-        if let Some(at) = offered.iter().position(|it| it.name() == name) {
-            votes[at] += 1;
+        if let Some(index) = offered.iter().position(|assignor| assignor.name() == name) {
+            votes[index] += 1;
         }
     }
+
     let most = votes.iter().copied().max().unwrap_or(0);
-    let at = votes.iter().position(|it| *it == most).unwrap_or(0);
-    offered.get(at).copied().unwrap_or(Assignor::Uniform)
+    let index = votes.iter().position(|count| *count == most).unwrap_or(0);
+    offered.get(index).copied().unwrap_or(Assignor::Uniform)
 }
 
 /// Moves a static member to a new member id. It restarts at epoch 0 and keeps its assignment.
-pub(crate) fn replacing(known: &ConsumerMember, id: &str) -> Entering {
-    let mut member = known.clone();
+pub(crate) fn replacing(owner: &ConsumerMember, id: &str) -> Sender {
+    let mut member = owner.clone();
     member.id = Arc::from(id);
     member.epoch = 0;
     member.previous_epoch = 0;
     member.state = MemberState::Stable;
-    member.pending = Held::new();
-    Entering { member, replaced: Some(Arc::clone(&known.id)) }
+    member.pending = HeldPartitions::new();
+    Sender { member, replaced: Some(Arc::clone(&owner.id)) }
 }
 
 /// Returns the tombstones that remove a member.
@@ -495,37 +540,42 @@ fn check_epoch(
     member: &ConsumerMember,
     request: &ConsumerGroupHeartbeatRequest,
 ) -> Result<(), Refusal> {
-    let said = request.member_epoch;
+    let sent_epoch = request.member_epoch;
     let owned = request.topic_partitions.as_deref();
-    let is_lost_response = said == member.previous_epoch && is_subset(owned, &member.assigned);
-    membership::check_epoch(TYPE, said, member.epoch, is_lost_response)
+    let is_lost_response =
+        sent_epoch == member.previous_epoch && is_subset(owned, &member.assigned);
+    membership::check_epoch(TYPE, sent_epoch, member.epoch, is_lost_response)
 }
 
 /// Whether `owned` is a subset of `held`. It is `false` if the member did not report its
 /// partitions.
-fn is_subset(owned: Option<&[TopicPartitions]>, held: &Held) -> bool {
+fn is_subset(owned: Option<&[TopicPartitions]>, held: &HeldPartitions) -> bool {
     owned.is_some_and(|owned| {
         owned.iter().all(|topic| {
             let held = held.get(&topic.topic_id);
-            topic.partitions.iter().all(|it| held.is_some_and(|held| held.contains_key(it)))
+            topic
+                .partitions
+                .iter()
+                .all(|partition| held.is_some_and(|held| held.contains_key(partition)))
         })
     })
 }
 
-fn rebalance_timer(member: &ConsumerMember) -> Option<(Arc<str>, MemberTimer, TimerChange)> {
+/// Runs the rebalance timer while the member has partitions to revoke.
+fn rebalance_timer(member: &ConsumerMember) -> Option<TimerUpdate> {
     // Classic members have the join and sync timers instead.
     if member.classic.is_some() {
         return None;
     }
-    let change = if member.state == MemberState::Unrevoked {
-        TimerChange::Set(u64::try_from(member.rebalance_timeout_ms).unwrap_or(0))
+
+    Some(if member.state == MemberState::Unrevoked {
+        MemberTimer::Rebalance.set(&member.id, non_negative_ms(member.rebalance_timeout_ms))
     } else {
-        TimerChange::Cancel
-    };
-    Some((Arc::clone(&member.id), MemberTimer::Rebalance, change))
+        MemberTimer::Rebalance.cancel(&member.id)
+    })
 }
 
-fn same_partitions(one: &Held, other: &Held) -> bool {
+fn same_partitions(one: &HeldPartitions, other: &HeldPartitions) -> bool {
     one.len() == other.len()
         && one.iter().zip(other).all(|((topic, one), (topic_other, other))| {
             topic == topic_other && one.keys().eq(other.keys())
@@ -533,7 +583,7 @@ fn same_partitions(one: &Held, other: &Held) -> bool {
 }
 
 /// Converts an assignment to its form in the heartbeat response.
-pub(crate) fn reported(held: &Held) -> Vec<TopicPartitions> {
+fn response_partitions(held: &HeldPartitions) -> Vec<TopicPartitions> {
     let topics = held.iter().map(|(topic_id, partitions)| TopicPartitions {
         topic_id: *topic_id,
         partitions: partitions.keys().copied().collect(),

@@ -9,7 +9,7 @@ use millrace_net::messages::consumer_group_heartbeat::{
 
 use super::heartbeat::{Planner, leave_records};
 use super::record::ConsumerRecord;
-use super::{ConsumerGroup, ConsumerMember, EPOCH_AWAY, Held};
+use super::{ConsumerGroup, ConsumerMember, EPOCH_AWAY, HeldPartitions};
 use crate::membership::Refusal;
 
 impl Planner<'_> {
@@ -25,32 +25,36 @@ impl Planner<'_> {
             member_epoch: request.member_epoch,
             ..ConsumerGroupHeartbeatResponse::default()
         };
+
         if request.member_epoch == EPOCH_AWAY {
             // The static member keeps its membership and partitions until its session expires.
             let mut away = member;
             away.epoch = EPOCH_AWAY;
-            away.pending = Held::new();
+            away.pending = HeldPartitions::new();
             return Ok((Leaving::Away(Box::new(away.current_record())), response));
         }
+
         Ok((Leaving::Gone(BTreeSet::from([Arc::clone(&member.id)])), response))
     }
 
     /// Returns the records that remove members and bump the group epoch, so that their partitions
     /// are reassigned.
-    pub(crate) fn fence(&self, gone: &BTreeSet<Arc<str>>) -> Vec<ConsumerRecord> {
-        let mut records: Vec<ConsumerRecord> = gone.iter().flat_map(leave_records).collect();
-        let stays = |member: &&ConsumerMember| !gone.contains(&member.id);
+    pub(crate) fn fence(&self, removed: &BTreeSet<Arc<str>>) -> Vec<ConsumerRecord> {
+        let mut records: Vec<ConsumerRecord> = removed.iter().flat_map(leave_records).collect();
+
+        let stays = |member: &&ConsumerMember| !removed.contains(&member.id);
         let members = || self.group.members.values();
-        let lost: BTreeSet<&String> = members()
-            .filter(|member| gone.contains(&member.id) && !member.regex.is_empty())
+        let departed_regexes: BTreeSet<&String> = members()
+            .filter(|member| removed.contains(&member.id) && !member.regex.is_empty())
             .map(|member| &member.regex)
             .collect();
-        for regex in lost {
+        for regex in departed_regexes {
             if !members().filter(stays).any(|member| member.regex == *regex) {
                 records.push(ConsumerRecord::Regex(regex.clone(), None));
             }
         }
-        let hash = self.group.hash_over(members().filter(stays), self.image);
+
+        let hash = self.group.subscription_hash(members().filter(stays), self.image);
         records.push(ConsumerGroup::epoch_record(self.group.epoch.saturating_add(1), hash));
         records
     }

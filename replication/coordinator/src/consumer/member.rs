@@ -6,12 +6,12 @@ use std::sync::Arc;
 use millrace_wire::Uuid;
 
 use super::record::{
-    ClassicMemberMetadata, ConsumerRecord, CurrentValue, HeldPartitions, MemberValue,
+    ClassicMemberMetadata, ClassicProtocol, ConsumerRecord, CurrentValue, HeldTopic, MemberValue,
     TargetPartitions, TargetValue,
 };
 
 /// Partitions by topic, each with the epoch in which it was assigned to its owner.
-pub(crate) type Held = BTreeMap<Uuid, BTreeMap<i32, i32>>;
+pub(crate) type HeldPartitions = BTreeMap<Uuid, BTreeMap<i32, i32>>;
 
 /// Partitions by topic.
 pub(crate) type Target = BTreeMap<Uuid, BTreeSet<i32>>;
@@ -76,9 +76,9 @@ pub(crate) struct ConsumerMember {
     pub assignor: Option<String>,
     /// The classic protocol metadata, if the member uses that protocol.
     pub classic: Option<ClassicMemberMetadata>,
-    pub assigned: Held,
+    pub assigned: HeldPartitions,
     /// The partitions that the member must still revoke.
-    pub pending: Held,
+    pub pending: HeldPartitions,
 }
 
 impl ConsumerMember {
@@ -97,8 +97,8 @@ impl ConsumerMember {
             rebalance_timeout_ms: -1,
             assignor: None,
             classic: None,
-            assigned: Held::new(),
-            pending: Held::new(),
+            assigned: HeldPartitions::new(),
+            pending: HeldPartitions::new(),
         }
     }
 
@@ -115,8 +115,17 @@ impl ConsumerMember {
 
     /// Returns the epoch in which an owned or revoking partition was assigned to the member.
     pub(crate) fn held_since(&self, topic: Uuid, partition: i32) -> Option<i32> {
-        let find = |held: &Held| held.get(&topic)?.get(&partition).copied();
+        let find = |held: &HeldPartitions| held.get(&topic)?.get(&partition).copied();
         find(&self.assigned).or_else(|| find(&self.pending))
+    }
+
+    /// Returns a classic member's protocols in order of preference. Other members have none.
+    pub(crate) fn classic_protocols(&self) -> &[ClassicProtocol] {
+        self.classic.as_ref().map_or(&[], |classic| &classic.supported_protocols)
+    }
+
+    pub(crate) fn classic_protocol(&self, name: &str) -> Option<&ClassicProtocol> {
+        self.classic_protocols().iter().find(|protocol| protocol.name == name)
     }
 
     // Records.
@@ -172,25 +181,31 @@ impl ConsumerMember {
     }
 }
 
-fn held_of(topics: &[HeldPartitions], default_epoch: i32) -> Held {
-    let mut held = Held::new();
+/// Reads the partitions of a record. One without an assignment epoch gets `default_epoch`.
+fn held_of(topics: &[HeldTopic], default_epoch: i32) -> HeldPartitions {
+    let mut held = HeldPartitions::new();
     for topic in topics {
         let epochs = topic.assignment_epochs.as_deref().unwrap_or_default();
         let partitions = held.entry(topic.topic_id).or_default();
-        for (at, partition) in topic.partitions.iter().enumerate() {
-            partitions.insert(*partition, epochs.get(at).copied().unwrap_or(default_epoch));
+        for (index, partition) in topic.partitions.iter().enumerate() {
+            partitions.insert(*partition, epochs.get(index).copied().unwrap_or(default_epoch));
         }
     }
     held
 }
 
-fn held_record(held: &Held) -> Vec<HeldPartitions> {
-    let topics = held.iter().map(|(topic_id, partitions)| HeldPartitions {
+fn held_record(held: &HeldPartitions) -> Vec<HeldTopic> {
+    let topics = held.iter().map(|(topic_id, partitions)| HeldTopic {
         topic_id: *topic_id,
         partitions: partitions.keys().copied().collect(),
         assignment_epochs: Some(partitions.values().copied().collect()),
     });
     topics.collect()
+}
+
+/// Returns the topic id and index of each partition in a target.
+pub(crate) fn target_partitions(target: &Target) -> impl Iterator<Item = (Uuid, i32)> {
+    target.iter().flat_map(|(topic, partitions)| partitions.iter().map(|index| (*topic, *index)))
 }
 
 /// Builds a member's target assignment record.

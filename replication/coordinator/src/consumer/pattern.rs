@@ -45,11 +45,11 @@ impl PartialEq for Resolving {
 /// Matches each expression against all topics of the image.
 pub fn resolve(requested: Resolving) -> Resolved {
     let Resolving { expressions, image } = requested;
-    let each = expressions.into_iter().map(|expression| {
+    let matches = expressions.into_iter().map(|expression| {
         let topics = topics(&expression, &image);
         (expression, topics)
     });
-    Resolved { topics: each.collect(), image_offset: image.offset() }
+    Resolved { topics: matches.collect(), image_offset: image.offset() }
 }
 
 /// A compiled RE2 expression that matches whole names.
@@ -84,6 +84,7 @@ fn topics(expression: &str, image: &Image) -> BTreeSet<String> {
 fn compile(expression: &str) -> Option<Regex> {
     let expression = translate(expression)?;
     let build = |text: &str| RegexBuilder::new(text).size_limit(COMPILED_BYTES_MAX).build().ok();
+
     // Check it alone first: an invalid expression such as `a)|(b` becomes valid in parentheses.
     build(&expression)?;
     build(&format!("\\A(?:{expression})\\z"))
@@ -104,21 +105,22 @@ fn translate(expression: &str) -> Option<String> {
     let mut out = String::with_capacity(expression.len() * 2);
     let mut rest = expression;
     // RE2 rejects a repetition operator that directly follows another one.
-    let mut repeats = false;
+    let mut follows_repetition = false;
+
     while let Some(next) = rest.chars().next() {
-        let behind = &rest[next.len_utf8()..];
+        let after_next = &rest[next.len_utf8()..];
         let repetition = repetition_bytes(rest);
         rest = match next {
-            '\\' => escape(rest, &mut out)?,
-            '[' => set(behind, &mut out)?,
-            '(' => group(behind, &mut out)?,
+            '\\' => translate_escape(rest, &mut out)?,
+            '[' => translate_set(after_next, &mut out)?,
+            '(' => translate_group(after_next, &mut out)?,
             '.' => {
                 push_set(&mut out, "[^\\n]");
-                behind
+                after_next
             }
             '{' if repetition == 0 => {
                 out.push_str("\\{");
-                behind
+                after_next
             }
             _ => {
                 let bytes = repetition.max(next.len_utf8());
@@ -126,12 +128,14 @@ fn translate(expression: &str) -> Option<String> {
                 &rest[bytes..]
             }
         };
-        let counts = out[out.len() - repetition..].split(|it: char| !it.is_ascii_digit());
-        let is_too_often = |count: &str| count.parse::<u32>().is_ok_and(|it| it > REPEATS_MAX);
-        if repetition > 0 && (repeats || counts.into_iter().any(is_too_often)) {
+
+        let mut counts = out[out.len() - repetition..].split(|c: char| !c.is_ascii_digit());
+        let is_too_large =
+            |count: &str| count.parse::<u32>().is_ok_and(|count| count > REPEATS_MAX);
+        if repetition > 0 && (follows_repetition || counts.any(is_too_large)) {
             return None;
         }
-        repeats = repetition > 0;
+        follows_repetition = repetition > 0;
     }
     Some(out)
 }
@@ -139,18 +143,24 @@ fn translate(expression: &str) -> Option<String> {
 /// Returns the length of the repetition operator at the start of `text`, including a lazy `?`, or 0
 /// if there is none.
 fn repetition_bytes(text: &str) -> usize {
-    let counted = || {
-        let counts = &text[1..text.find('}')?];
-        let (least, most) = counts.split_once(',').unwrap_or((counts, counts));
-        let is_count = |it: &str| !it.is_empty() && it.bytes().all(|byte| byte.is_ascii_digit());
-        (is_count(least) && (most.is_empty() || is_count(most))).then_some(counts.len() + 2)
-    };
     let bytes = match text.bytes().next() {
         Some(b'*' | b'+' | b'?') => 1,
-        Some(b'{') => counted().unwrap_or(0),
-        Some(_) | None => 0,
+        Some(b'{') if let Some(bytes) = counted_repetition_bytes(text) => bytes,
+        Some(_) | None => return 0,
     };
-    bytes + usize::from(bytes > 0 && text[bytes..].starts_with('?'))
+
+    if text[bytes..].starts_with('?') { bytes + 1 } else { bytes }
+}
+
+/// Returns the length of the `{n}`, `{n,}` or `{n,m}` at the start of `text`, which starts with
+/// `{`.
+fn counted_repetition_bytes(text: &str) -> Option<usize> {
+    let counts = &text[1..text.find('}')?];
+    let (min, max) = counts.split_once(',').unwrap_or((counts, counts));
+
+    let is_count =
+        |count: &str| !count.is_empty() && count.bytes().all(|byte| byte.is_ascii_digit());
+    if is_count(min) && (max.is_empty() || is_count(max)) { Some(counts.len() + 2) } else { None }
 }
 
 /// Writes a character class restricted to ASCII. `inner` is the text between its brackets.
@@ -161,20 +171,25 @@ fn push_set(out: &mut String, inner: &str) {
 }
 
 /// Translates an escape sequence. Like the functions below, it returns the remaining text.
-fn escape<'t>(text: &'t str, out: &mut String) -> Option<&'t str> {
+fn translate_escape<'t>(text: &'t str, out: &mut String) -> Option<&'t str> {
     if let Some(quoted) = text.strip_prefix("\\Q") {
         let (quoted, rest) = quoted.split_once("\\E").unwrap_or((quoted, ""));
         out.push_str(&regex::escape(quoted));
         return Some(rest);
     }
+
     if let Some((inner, rest)) = escaped_set(text) {
         push_set(out, &inner);
         return Some(rest);
     }
-    if let Some(place) = ["\\A", "\\z", "\\b", "\\B"].iter().find(|it| text.starts_with(**it)) {
-        out.push_str(place);
-        return Some(&text[place.len()..]);
+
+    if let Some(anchor) =
+        ["\\A", "\\z", "\\b", "\\B"].iter().find(|anchor| text.starts_with(**anchor))
+    {
+        out.push_str(anchor);
+        return Some(&text[anchor.len()..]);
     }
+
     let (character, rest) = character(text)?;
     out.push_str(&regex::escape(character.encode_utf8(&mut [0; 4])));
     Some(rest)
@@ -182,9 +197,10 @@ fn escape<'t>(text: &'t str, out: &mut String) -> Option<&'t str> {
 
 /// Parses a class escape such as `\d`, and returns it in the form used inside brackets.
 fn escaped_set(text: &str) -> Option<(String, &str)> {
-    let message = text.strip_prefix('\\')?.chars().next()?;
-    let rest = &text[1 + message.len_utf8()..];
-    let inner = match message.to_ascii_lowercase() {
+    let letter = text.strip_prefix('\\')?.chars().next()?;
+    let rest = &text[1 + letter.len_utf8()..];
+
+    let inner = match letter.to_ascii_lowercase() {
         'd' => "0-9",
         's' => "\\t\\n\\x0C\\r ",
         'w' => "0-9A-Za-z_",
@@ -194,13 +210,15 @@ fn escaped_set(text: &str) -> Option<(String, &str)> {
                 None => rest.split_at_checked(1)?,
             };
             // `\P{^…}` is a double negation.
-            let (name, is_inverted) = name.strip_prefix('^').map_or((name, false), |it| (it, true));
-            let message = if is_inverted == (message == 'p') { 'P' } else { 'p' };
-            return Some((format!("\\{message}{{{name}}}"), rest));
+            let (name, is_inverted) =
+                name.strip_prefix('^').map_or((name, false), |name| (name, true));
+            let letter = if is_inverted == (letter == 'p') { 'P' } else { 'p' };
+            return Some((format!("\\{letter}{{{name}}}"), rest));
         }
         _ => return None,
     };
-    let inverted = if message.is_ascii_uppercase() { "^" } else { "" };
+
+    let inverted = if letter.is_ascii_uppercase() { "^" } else { "" };
     Some((format!("[{inverted}{inner}]"), rest))
 }
 
@@ -210,10 +228,12 @@ fn character(text: &str) -> Option<(char, &str)> {
         let number = u32::from_str_radix(digits, radix).ok()?;
         Some((char::from_u32(number)?, rest))
     };
+
     let Some(escaped) = text.strip_prefix('\\') else {
         let next = text.chars().next()?;
         return Some((next, &text[next.len_utf8()..]));
     };
+
     let next = escaped.chars().next()?;
     let rest = &escaped[next.len_utf8()..];
     let character = match next {
@@ -229,7 +249,7 @@ fn character(text: &str) -> Option<(char, &str)> {
             return number(digits, 16, rest);
         }
         '0'..='7' => {
-            let is_octal = |it: &u8| (b'0'..=b'7').contains(it);
+            let is_octal = |byte: &u8| (b'0'..=b'7').contains(byte);
             let digits = escaped.bytes().take(3).take_while(is_octal).count();
             // A single nonzero digit would be a backreference, which RE2 does not support.
             let is_reference = digits == 1 && next != '0';
@@ -243,47 +263,57 @@ fn character(text: &str) -> Option<(char, &str)> {
 }
 
 /// Translates a character class. `text` starts after the opening `[`.
-fn set<'t>(text: &'t str, out: &mut String) -> Option<&'t str> {
+fn translate_set<'t>(text: &'t str, out: &mut String) -> Option<&'t str> {
     let mut rest = text.strip_prefix('^').unwrap_or(text);
     let mut inner = String::from(if rest.len() < text.len() { "^" } else { "" });
     let mut is_first = true;
+
     // A `]` in the first position is a literal.
     while is_first || !rest.starts_with(']') {
         is_first = false;
         if let Some(name) = rest.strip_prefix("[:") {
             let bare = name.strip_prefix('^').unwrap_or(name);
-            let known = |it: &&&str| bare.strip_prefix(**it).is_some_and(|it| it.starts_with(":]"));
-            let end = rest.len() - bare.len() + NAMED_SETS.iter().find(known)?.len() + 2;
+            let (name, _) = bare.split_once(":]")?;
+            if !NAMED_SETS.contains(&name) {
+                return None;
+            }
+            let end = rest.len() - bare.len() + name.len() + ":]".len();
             inner.push_str(&rest[..end]);
             rest = &rest[end..];
-        } else if let Some((escaped, behind)) = escaped_set(rest) {
+        } else if let Some((escaped, after_escape)) = escaped_set(rest) {
             inner.push_str(&escaped);
-            rest = behind;
+            rest = after_escape;
         } else {
-            let (low, behind) = character(rest)?;
-            let range = behind.strip_prefix('-').filter(|it| !it.starts_with(']'));
-            let high = range.map_or(Some((low, behind)), character)?;
-            rest = high.1;
+            // A single character is written as a range with equal ends.
+            let (low, after_low) = character(rest)?;
+            let (high, after_high) = match after_low.strip_prefix('-') {
+                Some(range_end) if !range_end.starts_with(']') => character(range_end)?,
+                Some(_) | None => (low, after_low),
+            };
+            rest = after_high;
             // Writing to a String cannot fail.
-            let _ = write!(inner, "\\x{{{:X}}}-\\x{{{:X}}}", low as u32, high.0 as u32);
+            let _ = write!(inner, "\\x{{{:X}}}-\\x{{{:X}}}", low as u32, high as u32);
         }
     }
+
     push_set(out, &inner);
     Some(&rest[1..])
 }
 
 /// Translates the opening of a group, including its flags or name. `text` starts after the `(`.
-fn group<'t>(text: &'t str, out: &mut String) -> Option<&'t str> {
+fn translate_group<'t>(text: &'t str, out: &mut String) -> Option<&'t str> {
     let end = match text.strip_prefix('?') {
         None => 0,
-        Some(named) if named.starts_with(['P', '<']) => text.find('>')? + 1,
+        Some(name) if name.starts_with(['P', '<']) => text.find('>')? + 1,
         Some(_) => text.find([':', ')'])? + 1,
     };
+
     let is_named = text[..end].ends_with('>');
     let flags = text[..end].trim_start_matches('?').trim_end_matches([':', ')']);
     if !is_named && flags.contains(|flag| !"imsU-".contains(flag)) {
         return None;
     }
+
     out.push('(');
     out.push_str(&text[..end]);
     Some(&text[end..])
@@ -299,7 +329,7 @@ mod tests {
 
     #[test]
     fn whole_names_match_and_parts_do_not() {
-        for (expression, name, does) in [
+        for (expression, name, expected) in [
             ("t", "t", true),
             ("t", "tt", false),
             ("t.*", "t-1", true),
@@ -324,7 +354,7 @@ mod tests {
             ("\\_\\-\\x41\\102\\x{43}", "_-ABC", true),
             ("\\pL+\\PL[\\p{Lu}]\\p{^Lu}", "ab1Cd", true),
         ] {
-            assert_eq!(matches(expression, name), does, "{expression} and {name}");
+            assert_eq!(matches(expression, name), expected, "{expression} and {name}");
         }
     }
 
@@ -335,19 +365,20 @@ mod tests {
     }
 
     #[test]
-    fn sets_repeated_as_often_as_a_name_is_long_are_taken() {
+    fn class_may_repeat_up_to_the_length_of_a_name() {
         for set in ["[\\w.-]", "\\w", "\\W", ".", "[^-]", "\\pL", "[^\\p{Greek}]", "[é-ü]", "\\S"]
         {
             assert!(is_valid(&format!("{set}{{1,249}}")), "{set}");
             assert!(is_valid(&format!("(?i){set}{{1000}}")), "{set}");
         }
+
         // This expression exceeds the limit on compiled size.
         assert!(!is_valid("((\\w{1000}){1000}){1000}"));
     }
 
     #[test]
-    fn what_re2_refuses_is_refused() {
-        for wrong in [
+    fn expressions_that_re2_rejects_are_invalid() {
+        for invalid in [
             "(",
             "a)(b",
             "*a",
@@ -375,7 +406,7 @@ mod tests {
             "(?x)a b",
             "(?i",
         ] {
-            assert!(!is_valid(wrong), "{wrong}");
+            assert!(!is_valid(invalid), "{invalid}");
         }
     }
 }

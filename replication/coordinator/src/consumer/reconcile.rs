@@ -9,12 +9,12 @@
 //! Offsets that a member commits while revoking carry its old epoch. A partition is assigned only
 //! when it has no owner. Source: KIP-848, KIP-1251 (per-partition assignment epochs).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use millrace_net::messages::consumer_group_heartbeat::TopicPartitions;
 use millrace_wire::Uuid;
 
-use super::member::{ConsumerMember, Held, MemberState, Target};
+use super::member::{ConsumerMember, HeldPartitions, MemberState, Target};
 
 /// The inputs of a reconciliation step other than the member.
 pub(crate) struct Reconcile<'a> {
@@ -39,54 +39,51 @@ impl Reconcile<'_> {
         member: &ConsumerMember,
         is_taken: impl Fn(Uuid, i32) -> bool,
     ) -> ConsumerMember {
-        match member.state {
-            MemberState::Stable if member.epoch == self.target_epoch => {
-                if self.is_resubscribed {
-                    self.shrunk(member)
-                } else {
-                    member.clone()
-                }
-            }
-            MemberState::Unrevoked if self.owns_any(&member.pending) => {
-                if self.is_resubscribed {
-                    self.shrunk(member)
-                } else {
-                    member.clone()
-                }
-            }
+        let can_advance = match member.state {
+            MemberState::Stable => member.epoch != self.target_epoch,
+            MemberState::Unrevoked => !self.owns_any(&member.pending),
             // An unknown state from a newer broker is reconciled from the member's current
             // assignment.
-            MemberState::Stable
-            | MemberState::Unrevoked
-            | MemberState::Unreleased
-            | MemberState::Unknown => self.next(member, is_taken),
+            MemberState::Unreleased | MemberState::Unknown => true,
+        };
+
+        if can_advance {
+            self.advance(member, is_taken)
+        } else if self.is_resubscribed {
+            self.revoke_unsubscribed(member)
+        } else {
+            member.clone()
         }
     }
 
     /// Whether the member may still own any of `held`. A member that reported nothing may own all
     /// of it.
-    fn owns_any(&self, held: &Held) -> bool {
+    fn owns_any(&self, held: &HeldPartitions) -> bool {
         let Some(owned) = self.owned else { return true };
         owned.iter().any(|topic| {
             let held = held.get(&topic.topic_id);
-            held.is_some_and(|held| topic.partitions.iter().any(|it| held.contains_key(it)))
+            held.is_some_and(|held| {
+                topic.partitions.iter().any(|partition| held.contains_key(partition))
+            })
         })
     }
 
     /// Revokes only the partitions of topics that the member no longer subscribes to.
-    fn shrunk(&self, member: &ConsumerMember) -> ConsumerMember {
-        let (kept, gone): (Held, Held) = member
+    fn revoke_unsubscribed(&self, member: &ConsumerMember) -> ConsumerMember {
+        let (kept, revoked): (HeldPartitions, HeldPartitions) = member
             .assigned
             .iter()
             .map(|(topic, partitions)| (*topic, partitions.clone()))
             .partition(|(topic, _)| self.subscribed.contains(topic));
-        if gone.is_empty() {
+        if revoked.is_empty() {
             return member.clone();
         }
+
         let mut pending = member.pending.clone();
-        for (topic, partitions) in gone {
+        for (topic, partitions) in revoked {
             pending.entry(topic).or_default().extend(partitions);
         }
+
         let mut next = member.clone();
         next.enter_epoch(member.epoch);
         next.assigned = kept;
@@ -97,54 +94,63 @@ impl Reconcile<'_> {
         next
     }
 
-    fn next(
+    /// Revokes the partitions outside the target. If the member owns none of those, it enters the
+    /// target epoch and gets the target partitions that are free.
+    fn advance(
         &self,
         member: &ConsumerMember,
         is_taken: impl Fn(Uuid, i32) -> bool,
     ) -> ConsumerMember {
         let none = BTreeSet::new();
-        let mut kept = Held::new();
-        let mut gone = Held::new();
-        let mut new = Target::new();
-        let mut misses_some = false;
+        let mut kept = HeldPartitions::new();
+        let mut revoked = HeldPartitions::new();
+        let mut added = Target::new();
+        let mut has_unreleased = false;
+
         let topics: BTreeSet<Uuid> =
             self.target.keys().chain(member.assigned.keys()).copied().collect();
         for topic in topics {
-            let is_subscribed = self.subscribed.contains(&topic);
-            let target = self.target.get(&topic).filter(|_| is_subscribed).unwrap_or(&none);
+            let target = match self.target.get(&topic) {
+                Some(target) if self.subscribed.contains(&topic) => target,
+                Some(_) | None => &none,
+            };
             let held = member.assigned.get(&topic);
             for (partition, epoch) in held.into_iter().flatten() {
-                let place = if target.contains(partition) { &mut kept } else { &mut gone };
-                place.entry(topic).or_default().insert(*partition, *epoch);
+                let destination = if target.contains(partition) { &mut kept } else { &mut revoked };
+                destination.entry(topic).or_default().insert(*partition, *epoch);
             }
+
             let is_held = |partition: &i32| held.is_some_and(|held| held.contains_key(partition));
             for partition in target.iter().filter(|partition| !is_held(partition)) {
-                let is_own =
-                    member.pending.get(&topic).is_some_and(|it| it.contains_key(partition));
+                let is_own = member
+                    .pending
+                    .get(&topic)
+                    .is_some_and(|pending| pending.contains_key(partition));
                 if is_own || !is_taken(topic, *partition) {
-                    new.entry(topic).or_default().insert(*partition);
+                    added.entry(topic).or_default().insert(*partition);
                 } else {
-                    misses_some = true;
+                    has_unreleased = true;
                 }
             }
         }
+
         let mut next = member.clone();
-        if !gone.is_empty() && self.owns_any(&gone) {
+        if !revoked.is_empty() && self.owns_any(&revoked) {
             next.state = MemberState::Unrevoked;
             next.enter_epoch(member.epoch);
             next.assigned = kept;
-            next.pending = gone;
+            next.pending = revoked;
             return next;
         }
-        for (topic, partitions) in new {
-            let epochs = partitions.into_iter().map(|it| (it, self.target_epoch));
-            let place: &mut BTreeMap<i32, i32> = kept.entry(topic).or_default();
-            place.extend(epochs);
+
+        for (topic, partitions) in added {
+            let epochs = partitions.into_iter().map(|partition| (partition, self.target_epoch));
+            kept.entry(topic).or_default().extend(epochs);
         }
-        next.state = if misses_some { MemberState::Unreleased } else { MemberState::Stable };
+        next.state = if has_unreleased { MemberState::Unreleased } else { MemberState::Stable };
         next.enter_epoch(self.target_epoch);
         next.assigned = kept;
-        next.pending = Held::new();
+        next.pending = HeldPartitions::new();
         next
     }
 }

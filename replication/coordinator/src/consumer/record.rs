@@ -14,7 +14,7 @@ use crate::records::consumer_group_target_assignment_member_key::ConsumerGroupTa
 use crate::records::consumer_group_target_assignment_metadata_key::ConsumerGroupTargetAssignmentMetadataKey as TargetEpochKey;
 
 pub(crate) use crate::records::consumer_group_current_member_assignment_value::{
-    ConsumerGroupCurrentMemberAssignmentValue as CurrentValue, TopicPartitions as HeldPartitions,
+    ConsumerGroupCurrentMemberAssignmentValue as CurrentValue, TopicPartitions as HeldTopic,
 };
 pub(crate) use crate::records::consumer_group_member_metadata_value::{
     ClassicMemberMetadata, ClassicProtocol, ConsumerGroupMemberMetadataValue as MemberValue,
@@ -68,6 +68,7 @@ impl ConsumerRecord {
     pub(crate) fn encode_key(&self, group: &str) -> Writer {
         let mut writer = Writer::new();
         let group_id = group.to_owned();
+
         match self {
             Self::Epoch(_) => {
                 writer.i16(EpochKey::TYPE);
@@ -164,6 +165,7 @@ impl ConsumerRecord {
     }
 }
 
+/// Decodes a value that starts with its version. A tombstone has none.
 pub(crate) fn decode_value<V>(
     bytes: Option<&[u8]>,
     decode: impl FnOnce(&mut Reader<'_>, i16) -> Result<V, WireError>,

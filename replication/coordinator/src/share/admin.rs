@@ -1,6 +1,7 @@
-//! AlterShareGroupOffsets, DeleteShareGroupOffsets and DeleteGroups. Each needs an empty share group,
-//! and responds when the share coordinators have made the change.
+//! AlterShareGroupOffsets, DeleteShareGroupOffsets and DeleteGroups. Each needs an empty share
+//! group, and responds when the share coordinators have made the change.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use millrace_io::ticket::Ticket;
@@ -19,8 +20,8 @@ use millrace_wire::Uuid;
 use super::state::{StateChange, StateTask, partitions_of};
 use super::{Metadata, Record, ShareGroup};
 use crate::membership::{Refusal, refusal};
-use crate::queue::{After, Outcome};
-use crate::stored::named;
+use crate::queue::{FollowUp, Outcome};
+use crate::stored::with_group_id;
 use crate::{GroupCoordinator, GroupRequest, GroupResponse};
 
 const UNKNOWN: i16 = ErrorCode::UnknownTopicOrPartition.code();
@@ -36,31 +37,36 @@ impl ShareGroup {
     ) -> Result<Outcome, Refusal> {
         // A new epoch fences partition leaders that still hold the old state.
         let state_epoch = self.stored.next_epoch();
-        let (mut task, mut response) =
-            (StateTask::default(), AlterShareGroupOffsetsResponse::default());
+        let mut task = StateTask::default();
+        let mut response = AlterShareGroupOffsetsResponse::default();
+
         for requested in &request.topics {
             let topic = image.topic(&requested.topic_name);
-            let topic_id = topic.map_or(Uuid::ZERO, |it| it.id);
-            let partitions = requested.partitions.iter().map(|it| {
+            let topic_id = topic.map_or(Uuid::ZERO, |topic| topic.id);
+            let partitions = requested.partitions.iter().map(|partition| {
                 let exists =
-                    topic.is_some_and(|topic| topic.partition(it.partition_index).is_some());
+                    topic.is_some_and(|topic| topic.partition(partition.partition_index).is_some());
                 if exists {
-                    let change =
-                        StateChange::Initialize { state_epoch, start_offset: it.start_offset };
-                    task.changes.insert((topic_id, it.partition_index), change);
+                    let change = StateChange::Initialize {
+                        state_epoch,
+                        start_offset: partition.start_offset,
+                    };
+                    task.changes.insert((topic_id, partition.partition_index), change);
                 }
                 AlterShareGroupOffsetsResponsePartition {
-                    partition_index: it.partition_index,
+                    partition_index: partition.partition_index,
                     error_code: if exists { 0 } else { UNKNOWN },
-                    error_message: (!exists).then(|| NO_TOPIC.to_owned()),
+                    error_message: if exists { None } else { Some(NO_TOPIC.to_owned()) },
                 }
             });
+
             response.responses.push(AlterShareGroupOffsetsResponseTopic {
                 topic_name: requested.topic_name.clone(),
                 topic_id,
                 partitions: partitions.collect(),
             });
         }
+
         task.reply = Some((ticket, GroupResponse::ShareOffsetsAltered(response)));
         let metadata = Record::Metadata(Some(Metadata { epoch: state_epoch, metadata_hash: 0 }));
         self.plan_task(image, &request.group_id, vec![metadata], task)
@@ -76,7 +82,7 @@ impl ShareGroup {
         let mut response = DeleteShareGroupOffsetsResponse::default();
         for requested in &request.topics {
             let id = image.topic(&requested.topic_name).ok_or(NO_TOPIC);
-            let id = id.and_then(|it| with_state.get(&it.id).copied().ok_or(NO_STATE));
+            let id = id.and_then(|topic| with_state.get(&topic.id).copied().ok_or(NO_STATE));
             response.responses.push(DeleteShareGroupOffsetsResponseTopic {
                 topic_name: requested.topic_name.clone(),
                 topic_id: id.unwrap_or(Uuid::ZERO),
@@ -84,11 +90,14 @@ impl ShareGroup {
                 error_message: id.err().map(str::to_owned),
             });
         }
-        let mut task = deletion(image, response.responses.iter().map(|it| it.topic_id).collect());
+
+        let mut task =
+            deletion(image, response.responses.iter().map(|topic| topic.topic_id).collect());
         task.reply = Some((ticket, GroupResponse::ShareOffsetsDeleted(response)));
         self.plan_task(image, &request.group_id, Vec::new(), task)
     }
 
+    /// Plans the records that store an administrator's intent, and the task that follows them.
     fn plan_task(
         &self,
         image: &Image,
@@ -99,11 +108,14 @@ impl ShareGroup {
         if !self.stored.members.is_empty() {
             return Err(refusal(ErrorCode::NonEmptyGroup, "The group is not empty."));
         }
+
         let mut partitions = self.partitions(image);
         partitions.begin(&task);
         records.extend(self.topics_record(&partitions, image));
-        let after = Some(After::BeginStateTask(Box::new(StateTask { blocks: true, ..task })));
-        Ok(Outcome { records: named(name, records), after, ..Outcome::default() })
+
+        let follow_up =
+            Some(FollowUp::BeginStateTask(Box::new(StateTask { blocks: true, ..task })));
+        Ok(Outcome { records: with_group_id(name, records), follow_up, ..Outcome::default() })
     }
 }
 
@@ -114,44 +126,49 @@ impl GroupCoordinator {
         if self.waits_for_state_task(name, ticket, request) {
             return;
         }
+
         let image = &self.cx.image;
         let planned = self.share_group(name).and_then(|share| {
             let mut task = deletion(image, share.partitions(image).topics());
             task.reply = Some((ticket, GroupResponse::Deleted(ErrorCode::None)));
             share.plan_task(image, name, Vec::new(), task)
         });
-        let refused = |it: Refusal| Outcome::reply(ticket, GroupResponse::Deleted(it.error));
-        self.finish(name, planned.unwrap_or_else(refused));
+
+        let refused =
+            |refusal: Refusal| Outcome::reply(ticket, GroupResponse::Deleted(refusal.error));
+        self.submit(name, planned.unwrap_or_else(refused));
     }
 }
 
-fn deletion(image: &Image, topics: std::collections::BTreeSet<Uuid>) -> StateTask {
+/// Returns the task that deletes the state of all partitions of `topics`.
+fn deletion(image: &Image, topics: BTreeSet<Uuid>) -> StateTask {
     let partitions = topics.into_iter().flat_map(|topic| partitions_of(image, topic));
     StateTask {
-        changes: partitions.map(|it| (it, StateChange::Delete)).collect(),
+        changes: partitions.map(|partition| (partition, StateChange::Delete)).collect(),
         ..Default::default()
     }
 }
 
 /// Adds the errors of a finished task to its response.
 pub(super) fn with_results(mut response: GroupResponse, task: &StateTask) -> GroupResponse {
-    let described = |error: &ErrorCode| {
-        (error.code(), Some(format!("The share coordinator returned {}.", error.name())))
-    };
+    let message = |error: &ErrorCode| format!("The share coordinator returned {}.", error.name());
     let failed = task.failed_topics();
+
     if let GroupResponse::ShareOffsetsAltered(response) = &mut response {
         for topic in &mut response.responses {
-            for it in &mut topic.partitions {
-                let result = task.results.get(&(topic.topic_id, it.partition_index));
+            for partition in &mut topic.partitions {
+                let result = task.results.get(&(topic.topic_id, partition.partition_index));
                 if let Some(error) = result.filter(|error| !error.is_none()) {
-                    (it.error_code, it.error_message) = described(error);
+                    partition.error_code = error.code();
+                    partition.error_message = Some(message(error));
                 }
             }
         }
     } else if let GroupResponse::ShareOffsetsDeleted(response) = &mut response {
-        for it in &mut response.responses {
-            if let Some(error) = failed.get(&it.topic_id) {
-                (it.error_code, it.error_message) = described(error);
+        for topic in &mut response.responses {
+            if let Some(error) = failed.get(&topic.topic_id) {
+                topic.error_code = error.code();
+                topic.error_message = Some(message(error));
             }
         }
     } else if let Some(error) = failed.into_values().next() {

@@ -16,68 +16,102 @@ pub(super) const NAME: &str = "simple";
 
 type Partition = (Uuid, i32);
 
+/// Topics whose partitions are assigned together.
+struct Pool {
+    topics: Vec<Uuid>,
+    /// The positions of the members that subscribe to the topics.
+    members: Vec<usize>,
+}
+
+impl Pool {
+    /// Returns the partitions of `target` that belong to the pool's topics.
+    fn partitions_in(&self, target: &Target) -> Vec<Partition> {
+        let topics = self.topics.iter().filter_map(|id| target.get_key_value(id));
+        topics.flat_map(|(id, indexes)| indexes.iter().map(|index| (*id, *index))).collect()
+    }
+}
+
 /// Computes each member's target from the `assignable` partitions.
 pub(crate) fn assign(members: &Subscribers<'_>, assignable: &Target) -> BTreeMap<Arc<str>, Target> {
-    let all: Vec<&Subscriber<'_>> = members.values().collect();
-    let mut pools: Vec<(Vec<Uuid>, Vec<usize>)> = Vec::new();
-    if let Some(first) = all.first().filter(|first| all.iter().all(|it| it.topics == first.topics))
-    {
-        pools.push((first.topics.iter().copied().collect(), (0..all.len()).collect()));
-    } else {
-        let mut by_topic: BTreeMap<Uuid, Vec<usize>> = BTreeMap::new();
-        for (at, member) in all.iter().enumerate() {
-            for topic in &member.topics {
-                by_topic.entry(*topic).or_default().push(at);
-            }
-        }
-        pools.extend(by_topic.into_iter().map(|(topic, members)| (vec![topic], members)));
-    }
-    let mut targets = vec![Target::new(); all.len()];
-    for (topics, members) in pools {
-        let within = |target: &Target| -> Vec<Partition> {
-            let topics = topics.iter().filter_map(|id| target.get_key_value(id));
-            topics.flat_map(|(id, it)| it.iter().map(|index| (*id, *index))).collect()
-        };
-        let before = members.iter().map(|at| all[*at].target.map(within).unwrap_or_default());
-        for (at, partitions) in members.iter().zip(spread(&within(assignable), before.collect())) {
+    let subscribers: Vec<&Subscriber<'_>> = members.values().collect();
+    let mut targets = vec![Target::new(); subscribers.len()];
+
+    for pool in pools(&subscribers) {
+        let previous = pool.members.iter().map(|&member| {
+            subscribers[member].target.map(|target| pool.partitions_in(target)).unwrap_or_default()
+        });
+        let assigned = spread(&pool.partitions_in(assignable), previous.collect());
+
+        for (&member, partitions) in pool.members.iter().zip(assigned) {
             for (topic, index) in partitions {
-                targets[*at].entry(topic).or_default().insert(index);
+                targets[member].entry(topic).or_default().insert(index);
             }
         }
     }
+
     members.keys().cloned().zip(targets).collect()
+}
+
+/// Returns a single pool if all members have the same subscription, and otherwise one per topic.
+fn pools(members: &[&Subscriber<'_>]) -> Vec<Pool> {
+    if let Some(first) = members.first()
+        && members.iter().all(|member| member.topics == first.topics)
+    {
+        let topics = first.topics.iter().copied().collect();
+        return vec![Pool { topics, members: (0..members.len()).collect() }];
+    }
+
+    let mut by_topic: BTreeMap<Uuid, Vec<usize>> = BTreeMap::new();
+    for (position, member) in members.iter().enumerate() {
+        for topic in &member.topics {
+            by_topic.entry(*topic).or_default().push(position);
+        }
+    }
+    by_topic.into_iter().map(|(topic, members)| Pool { topics: vec![topic], members }).collect()
 }
 
 /// Spreads partitions over members that all subscribe to them. `held` has each member's previous
 /// partitions.
 fn spread(partitions: &[Partition], mut held: Vec<Vec<Partition>>) -> Vec<Vec<Partition>> {
-    let sharing = held.len().div_ceil(partitions.len().max(1));
-    let places = sharing * partitions.len();
-    let (quota, mut extra) = (places / held.len(), places % held.len());
-    let mut free: BTreeMap<Partition, usize> = partitions.iter().map(|it| (*it, sharing)).collect();
+    let members_per_partition = held.len().div_ceil(partitions.len().max(1));
+    let slots = members_per_partition * partitions.len();
+    let quota = slots / held.len();
+    let mut extra = slots % held.len();
+    let mut free_slots: BTreeMap<Partition, usize> =
+        partitions.iter().map(|partition| (*partition, members_per_partition)).collect();
+
+    // Each member first keeps its partitions up to the quota, plus one while a remainder is left.
     for member in &mut held {
         let mut load = 0;
         member.retain(|partition| {
-            let fits = load < quota || load == quota && extra > 0;
-            let Some(left) = free.get_mut(partition).filter(|left| fits && **left > 0) else {
+            let Some(slots_left) = free_slots.get_mut(partition) else { return false };
+            let fits = load < quota || (load == quota && extra > 0);
+            if !fits || *slots_left == 0 {
                 return false;
-            };
-            *left -= 1;
-            extra -= usize::from(load == quota);
+            }
+
+            *slots_left -= 1;
+            if load == quota {
+                extra -= 1;
+            }
             load += 1;
             true
         });
     }
+
+    // The remaining slots go to the least loaded members.
     let mut by_load: BTreeSet<(usize, usize)> = held.iter().map(Vec::len).zip(0..).collect();
-    for (partition, left) in free {
-        let lacks = |(_, at): &(usize, usize)| sharing == 1 || !held[*at].contains(&partition);
-        let chosen: Vec<_> = by_load.iter().copied().filter(lacks).take(left).collect();
-        for (load, at) in chosen {
+    for (partition, slots_left) in free_slots {
+        let lacks = |(_, member): &(usize, usize)| {
+            members_per_partition == 1 || !held[*member].contains(&partition)
+        };
+        let chosen: Vec<_> = by_load.iter().copied().filter(lacks).take(slots_left).collect();
+        for (load, member) in chosen {
             // A shared partition has one member less rather than an overloaded one.
             if load <= quota {
-                by_load.remove(&(load, at));
-                by_load.insert((load + 1, at));
-                held[at].push(partition);
+                by_load.remove(&(load, member));
+                by_load.insert((load + 1, member));
+                held[member].push(partition);
             }
         }
     }

@@ -1,4 +1,5 @@
-//! ShareGroupHeartbeat: joins a member to a share group, keeps it alive and gives it its assignment.
+//! ShareGroupHeartbeat: joins a member to a share group, keeps it alive and gives it its
+//! assignment.
 //!
 //! Only initialized partitions are assigned. A heartbeat that finds others starts their
 //! initialization, and a later heartbeat raises the group epoch for them. A heartbeat that changes
@@ -20,12 +21,11 @@ use crate::consumer::record::TargetValue;
 use crate::consumer::{EPOCH_LEFT, Target, target_of, target_value, topics_hash};
 use crate::context::Context;
 use crate::membership::{
-    MemberTimer, Refusal, TimerChange, check_epoch, check_not_blank, check_room, invalid,
-    unknown_member,
+    MemberTimer, Refusal, check_epoch, check_not_blank, check_room, invalid, unknown_member,
 };
-use crate::queue::{After, Outcome};
+use crate::queue::{FollowUp, Outcome};
 use crate::records::share_group_current_member_assignment_value::TopicPartitions as Assigned;
-use crate::stored::named;
+use crate::stored::with_group_id;
 use crate::{GroupResponse, Requester};
 
 /// Validates the parts of a request that do not depend on the group's state.
@@ -35,6 +35,7 @@ pub(super) fn check(request: &ShareGroupHeartbeatRequest) -> Result<(), Refusal>
         ("GroupId", Some(&request.group_id)),
         ("RackId", request.rack_id.as_deref()),
     ])?;
+
     match request.member_epoch {
         0 if request.subscribed_topic_names.as_ref().is_none_or(Vec::is_empty) => {
             Err(invalid("SubscribedTopicNames must be set in first request."))
@@ -52,34 +53,44 @@ impl ShareGroup {
         request: &ShareGroupHeartbeatRequest,
         requester: &Requester,
     ) -> Result<Outcome, Refusal> {
-        let (name, sent, stored) = (&request.group_id, request.member_epoch, &self.stored);
+        let name = &request.group_id;
+        let sent_epoch = request.member_epoch;
+        let stored = &self.stored;
         let id: Arc<str> = Arc::from(request.member_id.as_str());
-        let known = stored.members.get(&id);
-        if known.is_none() && sent != 0 {
+        let stored_member = stored.members.get(&id);
+        if stored_member.is_none() && sent_epoch != 0 {
             return Err(unknown_member(&id, name));
         }
+
         let mut response = ShareGroupHeartbeatResponse {
             member_id: Some(request.member_id.clone()),
-            member_epoch: sent,
+            member_epoch: sent_epoch,
             ..Default::default()
         };
-        if sent == EPOCH_LEFT {
-            let records = named(name, self.removal(&id, &cx.image));
+        if sent_epoch == EPOCH_LEFT {
+            let records = with_group_id(name, self.removal(&id, &cx.image));
             let reply = Outcome::reply(ticket, GroupResponse::ShareHeartbeat(response));
             return Ok(Outcome { records, ..reply });
         }
+
         check_room(TYPE, &stored.members, &id, cx.config.share.size_max)?;
         let before = stored.currents.get(&id).cloned().unwrap_or_default();
-        check_epoch(TYPE, sent, before.member_epoch, sent == before.previous_member_epoch)?;
+        check_epoch(
+            TYPE,
+            sent_epoch,
+            before.member_epoch,
+            sent_epoch == before.previous_member_epoch,
+        )?;
 
-        let member = updated(known, request, requester);
+        let member = updated(stored_member, request, requester);
         let mut records = Vec::new();
-        if known != Some(&member) {
+        if stored_member != Some(&member) {
             records.push(Record::Member(Arc::clone(&id), Some(member.clone())));
         }
+
         let members = || stored.others(&id).chain([(&id, &member)]);
-        let is_resubscribed =
-            known.is_none_or(|it| it.subscribed_topic_names != member.subscribed_topic_names);
+        let is_resubscribed = stored_member
+            .is_none_or(|old| old.subscribed_topic_names != member.subscribed_topic_names);
         let (epoch, task) = if is_resubscribed || self.image_checked != Some(cx.image.offset()) {
             self.refresh(&cx.image, &subscriptions(members()), is_resubscribed, &mut records)
         } else {
@@ -87,9 +98,10 @@ impl ShareGroup {
         };
 
         let settings = cx.config.share_settings(&cx.image, name);
-        let assigns =
+        let is_assignment_due =
             epoch > stored.target_epoch() && settings.may_assign(cx.now, stored.target_at());
-        let new_targets = assigns.then(|| self.assign(&cx.image, members()));
+        let new_targets =
+            if is_assignment_due { Some(self.assign(&cx.image, members())) } else { None };
         let (targets, target_epoch) = match &new_targets {
             Some(targets) => {
                 records.extend(stored.assignment_records(targets, epoch, cx.now.wall.0));
@@ -97,6 +109,7 @@ impl ShareGroup {
             }
             None => (&stored.targets, stored.target_epoch()),
         };
+
         let mut current = before.clone();
         if is_resubscribed || before.member_epoch != target_epoch {
             current.previous_member_epoch = before.member_epoch;
@@ -112,15 +125,18 @@ impl ShareGroup {
             || current.assigned_partitions != before.assigned_partitions
         {
             let topics = current.assigned_partitions.into_iter();
-            let topics = topics
-                .map(|it| TopicPartitions { topic_id: it.topic_id, partitions: it.partitions });
+            let topics = topics.map(|topic| TopicPartitions {
+                topic_id: topic.topic_id,
+                partitions: topic.partitions,
+            });
             response.assignment = Some(Assignment { topic_partitions: topics.collect() });
         }
+
         Ok(Outcome {
-            records: named(name, records),
-            timers: vec![(id, MemberTimer::Session, TimerChange::Set(settings.session_timeout_ms))],
+            records: with_group_id(name, records),
+            timers: vec![MemberTimer::Session.set(&id, settings.session_timeout_ms)],
             image_checked: Some(cx.image.offset()),
-            after: task.map(|task| After::BeginStateTask(Box::new(task))),
+            follow_up: task.map(|task| FollowUp::BeginStateTask(Box::new(task))),
             ..Outcome::reply(ticket, GroupResponse::ShareHeartbeat(response))
         })
     }
@@ -136,26 +152,34 @@ impl ShareGroup {
     ) -> (i32, Option<StateTask>) {
         let stored = &self.stored;
         let mut partitions = self.partitions(image);
-        let topics = || names.iter().filter_map(|name| image.topic(name)).map(|it| it.id);
+        let topics = || names.iter().filter_map(|name| image.topic(name)).map(|topic| topic.id);
         let has_unassigned = || {
             let mut assigned = Target::new();
-            for topic in stored.targets.values().flat_map(|it| &it.topic_partitions) {
+            for topic in stored.targets.values().flat_map(|target| &target.topic_partitions) {
                 assigned.entry(topic.topic_id).or_default().extend(&topic.partitions);
             }
             topics().any(|id| partitions.initialized.get(&id) != assigned.get(&id))
         };
+
         let metadata_hash = topics_hash(names.iter().copied(), image);
         let mut epoch = stored.epoch();
         if is_resubscribed
-            || stored.metadata.as_ref().is_none_or(|it| it.metadata_hash != metadata_hash)
-            || stored.target_epoch() >= epoch && has_unassigned()
+            || stored
+                .metadata
+                .as_ref()
+                .is_none_or(|metadata| metadata.metadata_hash != metadata_hash)
+            || (stored.target_epoch() >= epoch && has_unassigned())
         {
             epoch = stored.next_epoch();
             records.push(Record::Metadata(Some(Metadata { epoch, metadata_hash })));
         }
+
         // The end of a running task makes the next heartbeat compare again.
-        let topics = topics().filter(|_| self.task.is_none());
-        let task = partitions.initialize_missing(image, topics, epoch);
+        let task = if self.task.is_none() {
+            partitions.initialize_missing(image, topics(), epoch)
+        } else {
+            None
+        };
         records.extend(self.topics_record(&partitions, image));
         (epoch, task)
     }
@@ -166,12 +190,13 @@ impl ShareGroup {
         members: impl Iterator<Item = (&'a Arc<str>, &'a Member)>,
     ) -> BTreeMap<Arc<str>, TargetValue> {
         let before: BTreeMap<_, _> =
-            self.stored.targets.iter().map(|(id, it)| (id, target_of(it))).collect();
+            self.stored.targets.iter().map(|(id, target)| (id, target_of(target))).collect();
         let subscribers = members.map(|(id, member)| {
-            let topics = member.subscribed_topic_names.iter().filter_map(|it| image.topic(it));
-            let topics = topics.map(|it| it.id).collect();
+            let topics = member.subscribed_topic_names.iter().filter_map(|name| image.topic(name));
+            let topics = topics.map(|topic| topic.id).collect();
             (Arc::clone(id), Subscriber { instance: None, topics, target: before.get(id) })
         });
+
         let targets = assignor::assign(&subscribers.collect(), &self.partitions(image).initialized);
         targets.into_iter().map(|(id, target)| (id, target_value(&target))).collect()
     }
@@ -185,16 +210,17 @@ impl ShareGroup {
 
 /// Applies the fields that a heartbeat sets, and leaves the others unchanged.
 fn updated(
-    known: Option<&Member>,
+    old: Option<&Member>,
     request: &ShareGroupHeartbeatRequest,
     requester: &Requester,
 ) -> Member {
-    let known = known.cloned().unwrap_or_default();
-    let mut topics = request.subscribed_topic_names.clone().unwrap_or(known.subscribed_topic_names);
+    let old = old.cloned().unwrap_or_default();
+    let mut topics = request.subscribed_topic_names.clone().unwrap_or(old.subscribed_topic_names);
     topics.sort_unstable();
     topics.dedup();
+
     Member {
-        rack_id: request.rack_id.clone().or(known.rack_id),
+        rack_id: request.rack_id.clone().or(old.rack_id),
         client_id: requester.client_id.clone(),
         client_host: requester.client_host.clone(),
         subscribed_topic_names: topics,
@@ -204,15 +230,21 @@ fn updated(
 fn subscriptions<'a>(
     members: impl Iterator<Item = (&'a Arc<str>, &'a Member)>,
 ) -> BTreeSet<&'a str> {
-    members.flat_map(|(_, it)| &it.subscribed_topic_names).map(String::as_str).collect()
+    members.flat_map(|(_, member)| &member.subscribed_topic_names).map(String::as_str).collect()
 }
 
 /// Returns a target without the topics that the member has unsubscribed from since.
 fn subscribed_part(target: Option<&TargetValue>, member: &Member, image: &Image) -> Vec<Assigned> {
     let names = &member.subscribed_topic_names;
-    let topics = target.into_iter().flat_map(|it| &it.topic_partitions).filter(|it| {
-        let topic = image.topic_by_id(it.topic_id);
-        topic.is_some_and(|it| names.binary_search_by_key(&&*it.name, String::as_str).is_ok())
-    });
-    topics.map(|it| Assigned { topic_id: it.topic_id, partitions: it.partitions.clone() }).collect()
+    let is_subscribed = |topic_id| {
+        let Some(topic) = image.topic_by_id(topic_id) else { return false };
+        names.binary_search_by_key(&&*topic.name, String::as_str).is_ok()
+    };
+
+    target
+        .into_iter()
+        .flat_map(|target| &target.topic_partitions)
+        .filter(|topic| is_subscribed(topic.topic_id))
+        .map(|topic| Assigned { topic_id: topic.topic_id, partitions: topic.partitions.clone() })
+        .collect()
 }

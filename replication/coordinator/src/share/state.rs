@@ -1,9 +1,9 @@
 //! Initializes and deletes a share group's state at the share coordinators.
 //!
-//! The group first records its intent, then sends the requests, and then records their results. State
-//! that may exist is therefore always listed, and an interrupted change can be repeated. A group runs
-//! one task at a time, so a deletion never overtakes an initialization. Heartbeats continue during a
-//! task of their own, and wait during that of an administrator.
+//! The group first records its intent, then sends the requests, and then records their results.
+//! State that may exist is therefore always listed, and an interrupted change can be repeated. A
+//! group runs one task at a time, so a deletion never overtakes an initialization. Heartbeats
+//! continue during a task of their own, and wait during that of an administrator.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,9 +16,9 @@ use millrace_wire::Uuid;
 
 use super::{Record, ShareGroup, Topics, admin};
 use crate::consumer::Target;
-use crate::queue::{After, Outcome, Work};
+use crate::queue::{FollowUp, Outcome, Work};
 use crate::records::share_group_state_partition_metadata_value::{TopicInfo, TopicPartitionsInfo};
-use crate::stored::named;
+use crate::stored::with_group_id;
 use crate::{GroupCoordinator, GroupRequest, GroupResponse, Output};
 
 /// The start offset that leaves the choice to `share.auto.offset.reset`.
@@ -52,6 +52,7 @@ pub(crate) struct StateTask {
 impl StateTask {
     /// Returns the first error of each topic that has one.
     pub(super) fn failed_topics(&self) -> BTreeMap<Uuid, ErrorCode> {
+        // The order is reversed because the last entry for a key wins.
         let failed = self.results.iter().rev().filter(|(_, error)| !error.is_none());
         failed.map(|((topic, _), error)| (*topic, *error)).collect()
     }
@@ -70,14 +71,23 @@ impl StatePartitions {
         let Some(value) = value else { return Self::default() };
         let exists = |id: &Uuid| image.topic_by_id(*id).is_some();
         let read = |topics: &[TopicPartitionsInfo]| {
-            let topics =
-                topics.iter().filter(|it| exists(&it.topic_id) && !it.partitions.is_empty());
-            topics.map(|it| (it.topic_id, it.partitions.iter().copied().collect())).collect()
+            let topics = topics
+                .iter()
+                .filter(|topic| exists(&topic.topic_id) && !topic.partitions.is_empty());
+            topics
+                .map(|topic| (topic.topic_id, topic.partitions.iter().copied().collect()))
+                .collect()
         };
+
         Self {
             initializing: read(&value.initializing_topics),
             initialized: read(&value.initialized_topics),
-            deleting: value.deleting_topics.iter().map(|it| it.topic_id).filter(exists).collect(),
+            deleting: value
+                .deleting_topics
+                .iter()
+                .map(|topic| topic.topic_id)
+                .filter(exists)
+                .collect(),
         }
     }
 
@@ -107,12 +117,14 @@ impl StatePartitions {
         for (key @ (topic, index), change) in &task.changes {
             // A heartbeat's task initializes a topic as a whole. Otherwise its retry would take the
             // remaining partitions for added ones, and ignore `share.auto.offset.reset`.
-            let is_whole = !failed.contains_key(topic);
+            let topic_succeeded = !failed.contains_key(topic);
             if *change == StateChange::Delete {
-                if is_whole {
+                if topic_succeeded {
                     self.deleting.remove(topic);
                 }
-            } else if is_whole || task.reply.is_some() && task.results[key].is_none() {
+            } else if topic_succeeded
+                || (task.reply.is_some() && task.results[key] == ErrorCode::None)
+            {
                 self.initializing.entry(*topic).or_default().remove(index);
                 self.initialized.entry(*topic).or_default().insert(*index);
             }
@@ -128,21 +140,23 @@ impl StatePartitions {
     ) -> Option<StateTask> {
         let mut task = StateTask::default();
         for topic in topics {
-            let known = self.initialized.get(&topic);
+            let initialized = self.initialized.get(&topic);
             // Records in an added partition must not be skipped.
-            let start_offset = if known.is_some() { 0 } else { OFFSET_UNSET };
+            let start_offset = if initialized.is_some() { 0 } else { OFFSET_UNSET };
             let change = StateChange::Initialize { state_epoch, start_offset };
-            let all = partitions_of(image, topic);
-            let missing = all.filter(|(_, index)| known.is_none_or(|it| !it.contains(index)));
+            let partitions = partitions_of(image, topic);
+            let missing = partitions
+                .filter(|(_, index)| initialized.is_none_or(|indexes| !indexes.contains(index)));
             task.changes.extend(missing.map(|key| (key, change)));
         }
+
         self.begin(&task);
-        (!task.changes.is_empty()).then_some(task)
+        if task.changes.is_empty() { None } else { Some(task) }
     }
 }
 
 pub(super) fn partitions_of(image: &Image, topic: Uuid) -> impl Iterator<Item = (Uuid, i32)> {
-    let count = image.topic_by_id(topic).map_or(0, |it| it.partition_count());
+    let count = image.topic_by_id(topic).map_or(0, |topic| topic.partition_count());
     (0..i32::try_from(count).unwrap_or(i32::MAX)).map(move |index| (topic, index))
 }
 
@@ -153,27 +167,32 @@ impl ShareGroup {
         partitions: &StatePartitions,
         image: &Image,
     ) -> Option<Record> {
-        let name = |id: &Uuid| image.topic_by_id(*id).map(|it| it.name.to_string());
+        let name = |id: &Uuid| image.topic_by_id(*id).map(|topic| topic.name.to_string());
         let write = |topics: &Target| {
-            let topics = topics.iter().filter(|(_, it)| !it.is_empty()).filter_map(|(id, it)| {
-                let partitions = it.iter().copied().collect();
-                Some(TopicPartitionsInfo { topic_id: *id, topic_name: name(id)?, partitions })
-            });
+            let topics = topics.iter().filter(|(_, indexes)| !indexes.is_empty()).filter_map(
+                |(id, indexes)| {
+                    let partitions = indexes.iter().copied().collect();
+                    Some(TopicPartitionsInfo { topic_id: *id, topic_name: name(id)?, partitions })
+                },
+            );
             topics.collect()
         };
         let deleting = |id: &Uuid| Some(TopicInfo { topic_id: *id, topic_name: name(id)? });
+
         let value = Topics {
             initializing_topics: write(&partitions.initializing),
             initialized_topics: write(&partitions.initialized),
             deleting_topics: partitions.deleting.iter().filter_map(deleting).collect(),
         };
+
         let is_stored = *self.stored.topics.as_ref().unwrap_or(&Topics::default()) == value;
-        (!is_stored).then_some(Record::Topics(Some(value)))
+        if is_stored { None } else { Some(Record::Topics(Some(value))) }
     }
 }
 
 impl GroupCoordinator {
-    /// Queues an administrator's request for an empty group if a task is still running.
+    /// Queues an administrator's request for an empty group if a task is still running, and returns
+    /// whether it did.
     pub(super) fn waits_for_state_task(
         &mut self,
         name: &str,
@@ -181,11 +200,12 @@ impl GroupCoordinator {
         request: impl FnOnce() -> GroupRequest,
     ) -> bool {
         let Some(group) = self.groups.get_mut(name) else { return false };
-        let share = group.share.as_mut().filter(|it| it.stored.members.is_empty());
-        let Some(task) = share.and_then(|it| it.task.as_mut()) else { return false };
+        let share = group.share.as_mut().filter(|share| share.stored.members.is_empty());
+        let Some(task) = share.and_then(|share| share.task.as_mut()) else { return false };
+
         task.blocks = true;
-        group.line.is_busy = true;
-        group.line.waiting.push_front(Work::Request(ticket, request()));
+        group.queue.is_busy = true;
+        group.queue.waiting.push_front(Work::Request(ticket, request()));
         true
     }
 
@@ -194,12 +214,14 @@ impl GroupCoordinator {
         if task.changes.is_empty() {
             return self.end_state_task(name, *task);
         }
+
         let Some(group) = self.groups.get_mut(name) else { return };
         let Some(share) = &mut group.share else { return };
+
         self.cx.outputs.extend(task.changes.iter().map(|(&partition, &change)| {
             Output::ShareState { group: Arc::clone(name), partition, change }
         }));
-        group.line.is_busy = task.blocks;
+        group.queue.is_busy = task.blocks;
         share.task = Some(task);
     }
 
@@ -212,43 +234,54 @@ impl GroupCoordinator {
         error: ErrorCode,
     ) {
         self.cx.now = now;
+
+        // The task is gone if the coordinator has resigned since it sent the request.
         let Some(group) = self.groups.get_mut(name) else { return };
         let Some(share) = &mut group.share else { return };
-        let finished = share.task.take_if(|task| {
-            task.results.insert(partition, error);
-            task.results.len() == task.changes.len()
-        });
-        if let Some(task) = finished {
-            group.line.is_busy &= !task.blocks;
-            group.line.waiting.push_front(Work::After(After::EndStateTask(task)));
+        let Some(task) = &mut share.task else { return };
+        task.results.insert(partition, error);
+
+        if let Some(task) = share.task.take_if(|task| task.results.len() == task.changes.len()) {
+            if task.blocks {
+                group.queue.is_busy = false;
+            }
+            group.queue.waiting.push_front(Work::FollowUp(FollowUp::EndStateTask(task)));
             self.advance(name);
         }
     }
 
     /// Records the results of a task, and forgets deleted topics.
     pub(crate) fn end_state_task(&mut self, name: &Arc<str>, mut task: StateTask) {
+        // The group may have been deleted while the step for a deleted topic was queued.
         let Some(group) = self.groups.get_mut(name) else { return };
         let Some(share) = &mut group.share else { return };
+
         share.image_checked = None;
         let mut partitions = share.partitions(&self.cx.image);
         partitions.end(&task);
-        let reply = task.reply.take().map(|(ticket, it)| (ticket, admin::with_results(it, &task)));
+
+        let reply = task
+            .reply
+            .take()
+            .map(|(ticket, response)| (ticket, admin::with_results(response, &task)));
         let records = if let Some((_, GroupResponse::Deleted(ErrorCode::None))) = reply {
             [group.offset_tombstones(), group.membership_tombstones()].concat()
         } else {
-            named(name, Vec::from_iter(share.topics_record(&partitions, &self.cx.image)))
+            with_group_id(name, Vec::from_iter(share.topics_record(&partitions, &self.cx.image)))
         };
-        self.finish(name, Outcome { records, reply, ..Outcome::default() });
+        self.submit(name, Outcome { records, reply, ..Outcome::default() });
     }
 
     /// Removes deleted topics from the records of all share groups. The share coordinators delete
     /// the state of such topics by themselves.
     pub(crate) fn forget_deleted_share_topics(&mut self) {
         let mut names = Vec::new();
-        for group in self.groups.values_mut().filter(|it| it.share.is_some()) {
-            group.line.waiting.push_back(Work::After(After::EndStateTask(Box::default())));
+        for group in self.groups.values_mut().filter(|group| group.share.is_some()) {
+            // Ending an empty task rewrites the group's record without the deleted topics.
+            group.queue.waiting.push_back(Work::FollowUp(FollowUp::EndStateTask(Box::default())));
             names.push(Arc::clone(&group.name));
         }
+
         for name in names {
             self.advance(&name);
         }

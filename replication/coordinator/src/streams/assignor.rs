@@ -32,123 +32,218 @@ pub(crate) fn assign<'a>(
     if members.is_empty() {
         return Vec::new();
     }
-    let mut threads: BTreeMap<&str, usize> = BTreeMap::new();
-    let rank =
-        |it: &Candidate<'a>| *threads.entry(it.process).and_modify(|it| *it += 1).or_default();
-    let ranks: Vec<usize> = members.iter().map(rank).collect();
-    let by_load: ByLoad = ranks.iter().zip(0..).map(|(rank, at)| (0, *rank, at)).collect();
-    let mut by_tags: BTreeMap<_, ByLoad> = BTreeMap::new();
-    for entry in &by_load {
-        by_tags.entry(members[entry.2].tags.as_slice()).or_default().insert(*entry);
-    }
-    let targets = vec![Tasks::new(); members.len()];
-    let mut plan = Plan { members, targets, ranks, by_load, by_tags, copies: BTreeMap::new() };
 
-    // A member's claim to a task is stronger the more recent its state is. Sorting by partition
-    // before subtopology leaves an overloaded member with a part of every subtopology.
-    let mut claims = Vec::new();
-    for (at, member) in members.iter().enumerate() {
-        let held = member.before.keys().map(|(role, task)| (*role, *task, i64::MAX));
-        let stored = member.on_disk.iter().map(|(task, offset)| (Role::Warmup, *task, *offset));
-        let known = held.chain(stored).filter(|(_, task, _)| tasks.contains_key(task));
-        claims.extend(
-            known.map(|(role, (id, index), offset)| (role, index, id, Reverse(offset), at)),
-        );
-    }
-    claims.sort_unstable();
-    let claims: Vec<_> =
-        claims.into_iter().map(|(_, index, id, _, at)| ((id, index), at)).collect();
-
-    let (quota, mut extra) = (tasks.len() / members.len(), tasks.len() % members.len());
-    for &(task, at) in &claims {
-        let load = plan.targets[at].len();
-        if plan.holders(task).is_empty() && (load < quota || load == quota && extra > 0) {
-            extra -= usize::from(load == quota);
-            plan.give(at, Role::Active, task);
-        }
-    }
-    let with_state =
-        |is_stateful| tasks.iter().filter(move |it| *it.1 == is_stateful).map(|it| *it.0);
-    for task in with_state(true).chain(with_state(false)) {
-        plan.fill(Role::Active, task, 1);
-    }
-
-    let standbys = standbys.min(threads.len() - 1);
-    let quota = (tasks.len() + standbys * with_state(true).count()).div_ceil(members.len());
-    for (task, at) in claims {
-        let is_needed = tasks[&task] && plan.holders(task).len() <= standbys;
-        if is_needed
-            && plan.targets[at].len() < quota
-            && plan.overlap(at, task) == plan.best(task).map(|(overlap, _)| overlap)
-        {
-            plan.give(at, Role::Standby, task);
-        }
-    }
-    for task in with_state(true) {
-        plan.fill(Role::Standby, task, 1 + standbys);
-    }
+    let claims = claims(members, tasks);
+    let mut plan = Plan::new(members);
+    plan.assign_active(tasks, &claims);
+    plan.assign_standbys(tasks, &claims, standbys);
     plan.targets
 }
 
-/// The task count, rank and position of members.
-type ByLoad = BTreeSet<(usize, usize, usize)>;
+/// A member's claim to a task whose state it has. Claims sort from the strongest to the weakest.
+///
+/// A claim is stronger the more recent the state is. Sorting by partition before subtopology leaves
+/// an overloaded member with a part of every subtopology.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Claim<'a> {
+    role: Role,
+    partition: i32,
+    subtopology: &'a str,
+    offset: Reverse<i64>,
+    member: usize,
+}
+
+impl<'a> Claim<'a> {
+    const fn task(&self) -> Task<'a> {
+        (self.subtopology, self.partition)
+    }
+}
+
+/// Returns the members' claims to the tasks that still exist, with the strongest first.
+fn claims<'a>(members: &[Candidate<'a>], tasks: &BTreeMap<Task<'a>, bool>) -> Vec<Claim<'a>> {
+    let mut claims = Vec::new();
+    for (member, candidate) in members.iter().enumerate() {
+        let claim = |role, task: Task<'a>, offset| {
+            let (subtopology, partition) = task;
+            Claim { role, partition, subtopology, offset: Reverse(offset), member }
+        };
+        let held = candidate.before.keys().map(|&(role, task)| claim(role, task, i64::MAX));
+        let on_disk =
+            candidate.on_disk.iter().map(|&(task, offset)| claim(Role::Warmup, task, offset));
+        claims.extend(held.chain(on_disk).filter(|claim| tasks.contains_key(&claim.task())));
+    }
+
+    claims.sort_unstable();
+    claims
+}
+
+fn stateful<'a>(tasks: &BTreeMap<Task<'a>, bool>) -> impl Iterator<Item = Task<'a>> {
+    tasks.iter().filter(|(_, is_stateful)| **is_stateful).map(|(task, _)| *task)
+}
+
+fn stateless<'a>(tasks: &BTreeMap<Task<'a>, bool>) -> impl Iterator<Item = Task<'a>> {
+    tasks.iter().filter(|(_, is_stateful)| !**is_stateful).map(|(task, _)| *task)
+}
+
+/// A member's load. The member with the smallest one gets the next task.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Load {
+    tasks: usize,
+    rank: usize,
+    member: usize,
+}
+
+/// A member that could take a copy of a task. Smaller is better.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Placement {
+    /// The number of tag values that the member shares with the task's holders.
+    overlap: usize,
+    load: Load,
+}
 
 /// An assignment in progress. Members are identified by their positions.
 struct Plan<'m, 'a> {
     members: &'m [Candidate<'a>],
+    process_count: usize,
     targets: Vec<Tasks<'a>>,
     /// Each member's position within its process. It breaks ties, so that the processes alternate.
     ranks: Vec<usize>,
-    by_load: ByLoad,
+    by_load: BTreeSet<Load>,
     /// The members with equal tags, which have the same overlap with any task.
-    by_tags: BTreeMap<&'m [Option<&'a str>], ByLoad>,
+    by_tags: BTreeMap<&'m [Option<&'a str>], BTreeSet<Load>>,
+    /// The members that hold each task, in any role.
     copies: BTreeMap<Task<'a>, Vec<usize>>,
 }
 
-impl<'a> Plan<'_, 'a> {
+impl<'m, 'a> Plan<'m, 'a> {
+    fn new(members: &'m [Candidate<'a>]) -> Self {
+        let mut process_sizes: BTreeMap<&str, usize> = BTreeMap::new();
+        let mut ranks = Vec::with_capacity(members.len());
+        let mut by_load = BTreeSet::new();
+        let mut by_tags: BTreeMap<_, BTreeSet<Load>> = BTreeMap::new();
+
+        for (member, candidate) in members.iter().enumerate() {
+            let process_size = process_sizes.entry(candidate.process).or_default();
+            let load = Load { tasks: 0, rank: *process_size, member };
+            *process_size += 1;
+
+            ranks.push(load.rank);
+            by_load.insert(load);
+            by_tags.entry(candidate.tags.as_slice()).or_default().insert(load);
+        }
+
+        Self {
+            members,
+            process_count: process_sizes.len(),
+            targets: vec![Tasks::new(); members.len()],
+            ranks,
+            by_load,
+            by_tags,
+            copies: BTreeMap::new(),
+        }
+    }
+
+    /// Makes each task active on one member. Claims are honored as far as the even share allows.
+    fn assign_active(&mut self, tasks: &BTreeMap<Task<'a>, bool>, claims: &[Claim<'a>]) {
+        let quota = tasks.len() / self.members.len();
+        let mut extra = tasks.len() % self.members.len();
+
+        for claim in claims {
+            let load = self.targets[claim.member].len();
+            let fits = load < quota || (load == quota && extra > 0);
+            if fits && self.holders(claim.task()).is_empty() {
+                if load == quota {
+                    extra -= 1;
+                }
+                self.give(claim.member, Role::Active, claim.task());
+            }
+        }
+
+        for task in stateful(tasks).chain(stateless(tasks)) {
+            self.fill(Role::Active, task, 1);
+        }
+    }
+
+    /// Gives each stateful task its standbys. A claim is honored if no member has less overlap.
+    fn assign_standbys(
+        &mut self,
+        tasks: &BTreeMap<Task<'a>, bool>,
+        claims: &[Claim<'a>],
+        standbys: usize,
+    ) {
+        // Each copy of a task needs a process of its own.
+        let standbys = standbys.min(self.process_count - 1);
+        let quota = (tasks.len() + standbys * stateful(tasks).count()).div_ceil(self.members.len());
+
+        for claim in claims {
+            let task = claim.task();
+            let is_stateful = tasks[&task];
+            if is_stateful
+                && self.holders(task).len() <= standbys
+                && self.targets[claim.member].len() < quota
+                && self.overlap(claim.member, task) == self.best(task).map(|best| best.overlap)
+            {
+                self.give(claim.member, Role::Standby, task);
+            }
+        }
+
+        for task in stateful(tasks) {
+            self.fill(Role::Standby, task, 1 + standbys);
+        }
+    }
+
     fn holders(&self, task: Task<'a>) -> &[usize] {
         self.copies.get(&task).map_or(&[], Vec::as_slice)
     }
 
-    fn give(&mut self, at: usize, role: Role, task: Task<'a>) {
-        let load = self.targets[at].len();
-        for members in [&mut self.by_load, self.by_tags.entry(&self.members[at].tags).or_default()]
-        {
-            members.remove(&(load, self.ranks[at], at));
-            members.insert((load + 1, self.ranks[at], at));
+    fn give(&mut self, member: usize, role: Role, task: Task<'a>) {
+        let old = Load { tasks: self.targets[member].len(), rank: self.ranks[member], member };
+        let same_tags = self.by_tags.entry(&self.members[member].tags).or_default();
+        for loads in [&mut self.by_load, same_tags] {
+            loads.remove(&old);
+            loads.insert(Load { tasks: old.tasks + 1, ..old });
         }
-        self.targets[at].insert((role, task), 0);
-        self.copies.entry(task).or_default().push(at);
+
+        self.targets[member].insert((role, task), 0);
+        self.copies.entry(task).or_default().push(member);
     }
 
     /// Counts the tag values that a member shares with the holders of a task. Returns `None` if its
     /// process holds the task already.
-    fn overlap(&self, at: usize, task: Task<'a>) -> Option<usize> {
-        let member = &self.members[at];
-        let shared = self.holders(task).iter().map(|at| &self.members[*at]).map(|holder| {
-            let tags = holder.tags.iter().zip(&member.tags);
-            (holder.process != member.process).then(|| tags.filter(|it| it.0 == it.1).count())
-        });
-        shared.sum()
+    fn overlap(&self, member: usize, task: Task<'a>) -> Option<usize> {
+        let member = &self.members[member];
+        let mut overlap = 0;
+        for &holder in self.holders(task) {
+            let holder = &self.members[holder];
+            if holder.process == member.process {
+                return None;
+            }
+            overlap +=
+                holder.tags.iter().zip(&member.tags).filter(|(one, other)| one == other).count();
+        }
+        Some(overlap)
     }
 
-    /// Returns the least overlap for another copy of a task, and the least loaded member with it.
-    fn best(&self, task: Task<'a>) -> Option<(usize, usize)> {
-        let rated = |it: &(usize, usize, usize)| Some((self.overlap(it.2, task)?, *it));
+    /// Returns the least loaded of the members with the least overlap for another copy of a task.
+    fn best(&self, task: Task<'a>) -> Option<Placement> {
+        let placement =
+            |&load: &Load| Some(Placement { overlap: self.overlap(load.member, task)?, load });
+
         // If most members differ in their tags, one of the first few has no overlap.
-        let first =
-            self.by_load.iter().take(self.by_tags.len()).filter_map(rated).find(|it| it.0 == 0);
-        let best = first
-            .or_else(|| self.by_tags.values().filter_map(|it| it.iter().find_map(rated)).min());
-        best.map(|(overlap, (.., at))| (overlap, at))
+        let mut least_loaded = self.by_load.iter().take(self.by_tags.len()).filter_map(placement);
+        if let Some(best) = least_loaded.find(|placement| placement.overlap == 0) {
+            return Some(best);
+        }
+
+        self.by_tags.values().filter_map(|loads| loads.iter().find_map(placement)).min()
     }
 
     /// Adds copies of a task until it has `count` of them.
     fn fill(&mut self, role: Role, task: Task<'a>, count: usize) {
         while self.holders(task).len() < count
-            && let Some((_, at)) = self.best(task)
+            && let Some(best) = self.best(task)
         {
-            self.give(at, role, task);
+            self.give(best.load.member, role, task);
         }
     }
 }

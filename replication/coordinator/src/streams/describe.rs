@@ -21,11 +21,11 @@ impl StreamsGroup {
             group_state: self.state().to_owned(),
             group_epoch: stored.epoch(),
             assignment_epoch: stored.target_epoch(),
-            topology: stored.topics.as_ref().map(|it| describe_topology(it, image)),
+            topology: stored.topics.as_ref().map(|topology| describe_topology(topology, image)),
             members: stored
                 .members
                 .iter()
-                .map(|(id, it)| self.describe_member(id, it.clone()))
+                .map(|(id, member)| self.describe_member(id, member.clone()))
                 .collect(),
             assignor_name: Some(assignor::NAME.to_owned()),
             ..Default::default()
@@ -34,21 +34,26 @@ impl StreamsGroup {
 
     fn describe_member(&self, id: &str, member: Member) -> describe::Member {
         let assignment = |tasks: Option<Tasks<'_>>| {
-            let [active_tasks, standby_tasks, warmup_tasks] =
-                tasks::write(&tasks.unwrap_or_default());
-            describe::Assignment { active_tasks, standby_tasks, warmup_tasks }
+            let lists = tasks::write(&tasks.unwrap_or_default());
+            describe::Assignment {
+                active_tasks: lists.active,
+                standby_tasks: lists.standby,
+                warmup_tasks: lists.warmup,
+            }
         };
         let offset = |TaskOffset { subtopology_id, partition, offset }| describe::TaskOffset {
             subtopology_id,
             partition,
             offset,
         };
+
         let current = self.stored.currents.get(id);
         let progress = self.progress.get(id).cloned().unwrap_or_default();
         let tags = member.client_tags.into_iter();
+
         describe::Member {
             member_id: id.to_owned(),
-            member_epoch: current.map_or(0, |it| it.member_epoch),
+            member_epoch: current.map_or(0, |current| current.member_epoch),
             instance_id: member.instance_id,
             rack_id: member.rack_id,
             client_id: member.client_id,
@@ -57,9 +62,9 @@ impl StreamsGroup {
             process_id: member.process_id,
             user_endpoint: member
                 .user_endpoint
-                .map(|it| describe::Endpoint { host: it.host, port: it.port }),
+                .map(|endpoint| describe::Endpoint { host: endpoint.host, port: endpoint.port }),
             client_tags: tags
-                .map(|it| describe::KeyValue { key: it.key, value: it.value })
+                .map(|tag| describe::KeyValue { key: tag.key, value: tag.value })
                 .collect(),
             task_offsets: progress.offsets.into_iter().map(offset).collect(),
             task_end_offsets: progress.end_offsets.into_iter().map(offset).collect(),
@@ -72,31 +77,42 @@ impl StreamsGroup {
 
 fn describe_topology(topology: &Topology, image: &Image) -> describe::Topology {
     let layout = Layout::of(topology, image).unwrap_or_default();
+
     let topics = |topics: &[TopicInfo]| {
         let mut topics = topics.to_vec();
         topics.sort_by(|one, other| one.name.cmp(&other.name));
-        let topics = topics.into_iter().map(|it| {
-            let configs = it.topic_configs.into_iter();
+        let topics = topics.into_iter().map(|topic| {
+            let configs = topic.topic_configs.into_iter();
             describe::TopicInfo {
-                partitions: layout.partitions.get(&it.name).copied().unwrap_or(it.partitions),
-                name: it.name,
-                replication_factor: it.replication_factor,
+                partitions: layout.partitions.get(&topic.name).copied().unwrap_or(topic.partitions),
+                name: topic.name,
+                replication_factor: topic.replication_factor,
                 topic_configs: configs
-                    .map(|it| describe::KeyValue { key: it.key, value: it.value })
+                    .map(|config| describe::KeyValue { key: config.key, value: config.value })
                     .collect(),
             }
         });
         topics.collect()
     };
     let sorted = |names: &[String]| BTreeSet::from_iter(names).into_iter().cloned().collect();
-    let subtopologies = topology.by_id().into_values().map(|it| describe::Subtopology {
-        subtopology_id: it.subtopology_id.clone(),
-        source_topics: sorted(&it.source_topics),
-        repartition_sink_topics: sorted(&it.repartition_sink_topics),
-        state_changelog_topics: topics(&it.state_changelog_topics),
-        repartition_source_topics: topics(&it.repartition_source_topics),
+
+    let subtopologies = topology.by_id().into_values().map(|subtopology| describe::Subtopology {
+        subtopology_id: subtopology.subtopology_id.clone(),
+        source_topics: sorted(&subtopology.source_topics),
+        repartition_sink_topics: sorted(&subtopology.repartition_sink_topics),
+        state_changelog_topics: topics(&subtopology.state_changelog_topics),
+        repartition_source_topics: topics(&subtopology.repartition_source_topics),
     });
     describe::Topology { epoch: topology.epoch, subtopologies: Some(subtopologies.collect()) }
+}
+
+/// Partition indexes by topic name.
+type Partitions<'a> = BTreeMap<&'a str, BTreeSet<i32>>;
+
+#[derive(Default)]
+struct EndpointPartitions<'a> {
+    active: Partitions<'a>,
+    standby: Partitions<'a>,
 }
 
 /// Returns the input partitions of the active and standby tasks at each endpoint.
@@ -105,32 +121,37 @@ pub(super) fn endpoints<'a>(
     topology: &Topology,
     image: &Image,
 ) -> Vec<EndpointToPartitions> {
-    type Partitions<'a> = BTreeMap<&'a str, BTreeSet<i32>>;
     let subtopologies = topology.by_id();
-    let mut all: BTreeMap<(&str, u16), [Partitions<'_>; 2]> = BTreeMap::new();
+    let mut endpoints: BTreeMap<(&str, u16), EndpointPartitions<'_>> = BTreeMap::new();
     for (member, current) in members {
         let Some(endpoint) = &member.user_endpoint else { continue };
-        let roles = all.entry((&endpoint.host, endpoint.port)).or_default();
+        let EndpointPartitions { active, standby } =
+            endpoints.entry((&endpoint.host, endpoint.port)).or_default();
+
         for (role, (id, index)) in current.assigned().into_keys() {
-            for topic in subtopologies.get(id).into_iter().flat_map(|it| it.inputs()) {
+            let Some(subtopology) = subtopologies.get(id) else { continue };
+            let partitions = if role == Role::Active { &mut *active } else { &mut *standby };
+            for topic in subtopology.inputs() {
                 // The inputs of a subtopology may differ in their partition counts.
-                if image.topic(topic).is_some_and(|it| it.partition(index).is_some()) {
-                    roles[usize::from(role != Role::Active)]
-                        .entry(topic)
-                        .or_default()
-                        .insert(index);
+                if image.topic(topic).is_some_and(|topic| topic.partition(index).is_some()) {
+                    partitions.entry(topic).or_default().insert(index);
                 }
             }
         }
     }
-    let topic = |(topic, it): (&str, BTreeSet<i32>)| TopicPartition {
-        topic: topic.to_owned(),
-        partitions: it.into_iter().collect(),
-    };
-    let all = all.into_iter().map(|((host, port), [active, standby])| EndpointToPartitions {
+
+    let endpoints = endpoints.into_iter().map(|((host, port), partitions)| EndpointToPartitions {
         user_endpoint: Endpoint { host: host.to_owned(), port },
-        active_partitions: active.into_iter().map(topic).collect(),
-        standby_partitions: standby.into_iter().map(topic).collect(),
+        active_partitions: response_partitions(partitions.active),
+        standby_partitions: response_partitions(partitions.standby),
     });
-    all.collect()
+    endpoints.collect()
+}
+
+fn response_partitions(partitions: Partitions<'_>) -> Vec<TopicPartition> {
+    let topics = partitions.into_iter().map(|(topic, indexes)| TopicPartition {
+        topic: topic.to_owned(),
+        partitions: indexes.into_iter().collect(),
+    });
+    topics.collect()
 }

@@ -15,7 +15,7 @@ use millrace_net::messages::streams_group_heartbeat::{
 };
 
 use super::assignor::{self, Candidate};
-use super::tasks::{self, Tasks};
+use super::tasks::{self, ByRole, Tasks};
 use super::topology::Layout;
 use super::{
     Current, Member, Metadata, Progress, Record, StreamsGroup, StreamsStatus, TYPE, Target,
@@ -25,13 +25,13 @@ use crate::config::StreamsSettings;
 use crate::consumer::{EPOCH_AWAY, EPOCH_LEFT};
 use crate::context::Context;
 use crate::membership::{
-    InstanceOwner, MemberTimer, Refusal, TimerChange, check_epoch, check_instance, check_room,
-    invalid, unknown_member,
+    InstanceOwner, MemberTimer, Refusal, check_epoch, check_instance, check_room, invalid,
+    unknown_member,
 };
-use crate::queue::{After, Outcome};
+use crate::queue::{FollowUp, Outcome};
 use crate::records::streams_group_member_metadata_value::{Endpoint, KeyValue};
 use crate::records::streams_group_metadata_value::LastAssignmentConfig;
-use crate::stored::named;
+use crate::stored::with_group_id;
 use crate::{GroupResponse, Requester};
 
 /// The first version whose clients know [`StreamsStatus::MissingClientTags`].
@@ -45,19 +45,21 @@ impl StreamsGroup {
         request: &Request,
         requester: &Requester,
     ) -> Result<Outcome, Refusal> {
-        let (stored, sent) = (&self.stored, request.member_epoch);
+        let stored = &self.stored;
+        let sent_epoch = request.member_epoch;
         let stored_id = self.stored_id(request)?;
-        if sent < 0 {
+        if sent_epoch < 0 {
             return Ok(self.leave(ticket, request, stored_id));
         }
         check_room(TYPE, &stored.members, &stored_id, cx.config.streams.size_max)?;
+
         let mut before = stored.currents.get(&stored_id).cloned().unwrap_or_default();
         let owned = owned(request);
-        let is_lost_response = sent == before.previous_member_epoch && {
+        let is_lost_response = sent_epoch == before.previous_member_epoch && {
             let assigned = before.assigned();
-            owned.as_ref().is_some_and(|it| it.keys().all(|task| assigned.contains_key(task)))
+            owned.as_ref().is_some_and(|owned| owned.keys().all(|task| assigned.contains_key(task)))
         };
-        check_epoch(TYPE, sent, before.member_epoch, is_lost_response)?;
+        check_epoch(TYPE, sent_epoch, before.member_epoch, is_lost_response)?;
         if before.member_epoch == EPOCH_AWAY {
             before = before.stopped(0);
         }
@@ -89,6 +91,7 @@ impl StreamsGroup {
             records: Vec::new(),
             delay: None,
         };
+
         let is_member_changed = plan.store_member();
         let epoch = plan.group_epoch(is_member_changed);
         let current = plan.reconcile(epoch, &before, owned.as_ref());
@@ -98,35 +101,40 @@ impl StreamsGroup {
         let mut timers = timers(&id, &member, Some(&current), settings.timing.session_timeout_ms);
         if current != before {
             // Each revocation gets the whole rebalance timeout.
-            timers.insert(0, (Arc::clone(&id), MemberTimer::Rebalance, TimerChange::Cancel));
+            timers.insert(0, MemberTimer::Rebalance.cancel(&id));
         }
+
         let change = VolatileChange { volatile, progress: Some((id, progress)) };
         let response = GroupResponse::StreamsHeartbeat(Box::new(response), layout.missing.clone());
         Ok(Outcome {
-            records: named(&request.group_id, records),
+            records: with_group_id(&request.group_id, records),
             timers,
-            after: Some(After::Streams(Box::new(change))),
+            follow_up: Some(FollowUp::Streams(Box::new(change))),
             ..Outcome::reply(ticket, response)
         })
     }
 
-    /// Returns the id under which the sender is stored, which differs from its own id if it replaces
-    /// a static member.
+    /// Returns the id under which the sender is stored, which differs from its own id if it
+    /// replaces a static member.
     fn stored_id(&self, request: &Request) -> Result<Arc<str>, Refusal> {
-        let (id, joins) = (request.member_id.as_str(), request.member_epoch == 0);
-        let own = self.stored.members.get_key_value(id);
+        let id = request.member_id.as_str();
+        let joins = request.member_epoch == 0;
+        let sender = self.stored.members.get_key_value(id);
+
         if let Some(instance) = &request.instance_id {
-            let mut members = own.into_iter().chain(&self.stored.members);
-            let owner = members.find(|(_, it)| it.instance_id == request.instance_id);
+            let mut members = sender.into_iter().chain(&self.stored.members);
+            let owner = members.find(|(_, member)| member.instance_id == request.instance_id);
             let owner = owner.map(|(id, _)| {
-                let epoch = self.stored.currents.get(id).map(|it| it.member_epoch);
-                InstanceOwner { id, is_replaceable: own.is_none() && epoch == Some(EPOCH_AWAY) }
+                let epoch = self.stored.currents.get(id).map(|current| current.member_epoch);
+                InstanceOwner { id, is_replaceable: sender.is_none() && epoch == Some(EPOCH_AWAY) }
             });
-            if let (true, Some(owner)) = (check_instance(id, instance, joins, owner)?, owner) {
+            let replaces_owner = check_instance(id, instance, joins, owner)?;
+            if replaces_owner && let Some(owner) = owner {
                 return Ok(Arc::from(owner.id));
             }
         }
-        if joins || own.is_some() {
+
+        if joins || sender.is_some() {
             Ok(Arc::from(id))
         } else {
             Err(unknown_member(id, &request.group_id))
@@ -135,35 +143,43 @@ impl StreamsGroup {
 
     /// Returns the group's topology, given the one that a joining member offers.
     fn topology<'a>(&'a self, offered: Option<&'a Topology>) -> Result<&'a Topology, Refusal> {
-        if let (Some(own), Some(offered)) = (&self.stored.topics, offered)
-            && offered.epoch >= own.epoch
-            && (offered.epoch, offered.by_id()) != (own.epoch, own.by_id())
+        if let (Some(stored), Some(offered)) = (&self.stored.topics, offered)
+            && offered.epoch >= stored.epoch
+            && (offered.epoch, offered.by_id()) != (stored.epoch, stored.by_id())
         {
             return Err(invalid("Topology updates are not supported yet."));
         }
+
         self.stored.topics.as_ref().or(offered).ok_or_else(|| invalid("The group has no topology."))
     }
 
     fn leave(&self, ticket: Ticket, request: &Request, id: Arc<str>) -> Outcome {
         let is_final = request.member_epoch == EPOCH_LEFT;
-        let (records, mut volatile) = if is_final {
-            (self.removal(&id), self.volatile_without(&id))
-        } else {
-            let away = self.stored.currents.get(&id).map(|it| it.stopped(EPOCH_AWAY));
-            (vec![Record::Current(Arc::clone(&id), away)], self.volatile.clone())
-        };
+        let mut volatile =
+            if is_final { self.volatile_without(&id) } else { self.volatile.clone() };
         if request.shutdown_application && self.stored.members.len() > 1 {
             volatile.shutdown_by.get_or_insert_with(|| Arc::clone(&id));
         }
+
+        let records = if is_final {
+            self.removal(&id)
+        } else {
+            let away = self.stored.currents.get(&id).map(|current| current.stopped(EPOCH_AWAY));
+            vec![Record::Current(Arc::clone(&id), away)]
+        };
+
         let response = Response {
             member_id: request.member_id.clone(),
             member_epoch: request.member_epoch,
             ..Default::default()
         };
         Outcome {
-            records: named(&request.group_id, records),
-            timers: vec![(id, MemberTimer::Rebalance, TimerChange::Cancel)],
-            after: Some(After::Streams(Box::new(VolatileChange { volatile, progress: None }))),
+            records: with_group_id(&request.group_id, records),
+            timers: vec![MemberTimer::Rebalance.cancel(&id)],
+            follow_up: Some(FollowUp::Streams(Box::new(VolatileChange {
+                volatile,
+                progress: None,
+            }))),
             ..Outcome::reply(
                 ticket,
                 GroupResponse::StreamsHeartbeat(Box::new(response), Vec::new()),
@@ -174,10 +190,12 @@ impl StreamsGroup {
     /// Returns the volatile state as it is after a member has been removed.
     pub(super) fn volatile_without(&self, id: &str) -> Volatile {
         let mut volatile = self.volatile.clone();
-        if self.stored.members.get(id).is_some_and(|it| it.user_endpoint.is_some()) {
+        if self.stored.members.get(id).is_some_and(|member| member.user_endpoint.is_some()) {
             volatile.endpoint_epoch = volatile.endpoint_epoch.wrapping_add(1);
         }
-        volatile.shutdown_by.take_if(|_| self.stored.members.len() <= 1);
+        if self.stored.members.len() <= 1 {
+            volatile.shutdown_by = None;
+        }
         volatile
     }
 
@@ -192,8 +210,9 @@ impl StreamsGroup {
         {
             return Vec::new();
         }
+
         let settings = cx.config.streams_settings(&cx.image, name);
-        let members = stored.members.iter().map(|(id, it)| self.assignee(id, it));
+        let members = stored.members.iter().map(|(id, member)| self.assignee(id, member));
         let targets = assign(members, topology, layout, &settings);
         stored.assignment_records(&targets, stored.epoch(), cx.now.wall.0)
     }
@@ -229,8 +248,10 @@ struct Plan<'a> {
 impl Plan<'_> {
     /// Stores the member, and returns whether its change requires a new assignment.
     fn store_member(&mut self) -> bool {
-        let (stored, new) = (&self.group.stored, &self.member);
+        let stored = &self.group.stored;
+        let new = &self.member;
         let is_replacing = self.id != self.stored_id;
+
         if is_replacing {
             self.records = Record::member_tombstones(&self.stored_id);
         }
@@ -241,7 +262,10 @@ impl Plan<'_> {
             let target = stored.targets.get(&self.stored_id).cloned().unwrap_or_default();
             self.records.push(Record::Target(Arc::clone(&self.id), Some(target)));
         }
+
         match stored.members.get(&self.stored_id) {
+            // A static member restarts without a rebalance, unless an input of the assignor
+            // changed.
             Some(old) if new.instance_id.is_some() => {
                 (old.topology_epoch, &old.rack_id, &old.process_id, &old.client_tags)
                     != (new.topology_epoch, &new.rack_id, &new.process_id, &new.client_tags)
@@ -250,11 +274,15 @@ impl Plan<'_> {
         }
     }
 
+    /// Stores a new group's topology, and returns the group epoch. The epoch is raised if the
+    /// member, the topics or the assignor's settings have changed.
     fn group_epoch(&mut self, is_member_changed: bool) -> i32 {
-        let (stored, settings) = (&self.group.stored, &self.settings);
+        let stored = &self.group.stored;
+        let settings = &self.settings;
         if stored.topics.is_none() {
             self.records.push(Record::Topics(Some(self.topology.clone())));
         }
+
         let configs = [
             ("num.standby.replicas", settings.standby_replicas.to_string()),
             ("rack.aware.assignment.tags", settings.rack_aware_tags.join(",")),
@@ -262,6 +290,7 @@ impl Plan<'_> {
         let configs = configs.into_iter().filter(|(_, value)| !value.is_empty());
         let configs =
             configs.map(|(key, value)| LastAssignmentConfig { key: key.to_owned(), value });
+
         let metadata = Metadata {
             metadata_hash: self.layout.hash,
             validated_topology_epoch: if self.layout.problem.is_none() {
@@ -272,6 +301,7 @@ impl Plan<'_> {
             last_assignment_configs: Some(configs.collect()),
             ..stored.metadata.clone().unwrap_or_default()
         };
+
         if !is_member_changed && stored.metadata.as_ref() == Some(&metadata) {
             return stored.epoch();
         }
@@ -282,11 +312,16 @@ impl Plan<'_> {
 
     /// Computes the target assignment for `epoch` if it is due.
     fn new_targets(&mut self, epoch: i32) -> Option<BTreeMap<Arc<str>, Target>> {
-        let (group, now) = (self.group, self.cx.now);
-        let (stored, delay_ms) = (&group.stored, self.settings.initial_rebalance_delay_ms);
+        let group = self.group;
+        let now = self.cx.now;
+        let stored = &group.stored;
+        let delay_ms = self.settings.initial_rebalance_delay_ms;
+
         if stored.members.is_empty() && self.volatile.delayed_until <= Some(now.mono) {
-            self.volatile.delayed_until = (delay_ms > 0).then(|| now.mono.plus_ms(delay_ms));
+            self.volatile.delayed_until =
+                if delay_ms > 0 { Some(now.mono.plus_ms(delay_ms)) } else { None };
         }
+
         if epoch <= stored.target_epoch() {
             return None;
         } else if self.volatile.delayed_until > Some(now.mono) {
@@ -296,27 +331,33 @@ impl Plan<'_> {
             self.delay = Some("assignment interval");
             return None;
         }
-        let own = group.assignee(&self.stored_id, &self.member);
-        let own = Assignee { id: &self.id, progress: Some(&self.progress), ..own };
-        let others = stored.others(&self.stored_id).map(|(id, it)| group.assignee(id, it));
-        let targets = assign(others.chain([own]), self.topology, self.layout, &self.settings);
+
+        let sender = group.assignee(&self.stored_id, &self.member);
+        let sender = Assignee { id: &self.id, progress: Some(&self.progress), ..sender };
+        let others = stored.others(&self.stored_id).map(|(id, member)| group.assignee(id, member));
+        let targets = assign(others.chain([sender]), self.topology, self.layout, &self.settings);
         self.records.extend(stored.assignment_records(&targets, epoch, now.wall.0));
         Some(targets)
     }
 
+    /// Moves the member one step towards its target, and returns its new current assignment.
     fn reconcile(&mut self, epoch: i32, before: &Current, owned: Option<&Tasks<'_>>) -> Current {
-        let (stored, targets) = (&self.group.stored, self.new_targets(epoch));
+        let stored = &self.group.stored;
+        let targets = self.new_targets(epoch);
         let (target_epoch, target) = match &targets {
             Some(targets) => (epoch, targets.get(&self.id)),
             None => (stored.target_epoch(), stored.targets.get(&self.stored_id)),
         };
+
         let others = |task| {
-            let holders = self.group.holders.of(task).iter().filter(|it| it.0 != self.stored_id);
+            let holders =
+                self.group.holders.of(task).iter().filter(|(id, _)| *id != self.stored_id);
             holders.filter_map(|(id, role)| {
                 Some((*role, stored.members.get(id)?.process_id == self.member.process_id))
             })
         };
         let current = before.step(target_epoch, target, owned, others);
+
         if stored.currents.get(&self.id) != Some(&current) {
             self.records.push(Record::Current(Arc::clone(&self.id), Some(current.clone())));
         }
@@ -330,10 +371,11 @@ impl Plan<'_> {
         owned: Option<&Tasks<'_>>,
         version: i16,
     ) -> Response {
-        let (group, request) = (self.group, self.request);
+        let request = self.request;
         if request.shutdown_application {
             self.volatile.shutdown_by.get_or_insert_with(|| Arc::clone(&self.id));
         }
+
         let mut response = Response {
             member_id: request.member_id.clone(),
             member_epoch: current.member_epoch,
@@ -343,45 +385,64 @@ impl Plan<'_> {
             status: Some(self.statuses(version)),
             ..Default::default()
         };
+
         let assigned = current.assigned();
         let differs = |tasks: &Tasks<'_>| !tasks.keys().eq(assigned.keys());
         let is_changed = differs(&before.assigned());
         // A member that reports other tasks than it was assigned may have missed a response.
         if request.member_epoch == 0 || is_changed || owned.is_some_and(differs) {
-            [response.active_tasks, response.standby_tasks, response.warmup_tasks] =
-                tasks::write(&assigned).map(Some);
+            let lists = tasks::write(&assigned);
+            response.active_tasks = Some(lists.active);
+            response.standby_tasks = Some(lists.standby);
+            response.warmup_tasks = Some(lists.warmup);
         }
 
-        let endpoint = self.member.user_endpoint.as_ref();
-        let old =
-            group.stored.members.get(&self.stored_id).and_then(|it| it.user_endpoint.as_ref());
-        if (endpoint != old || is_changed && endpoint.is_some()) && group.stored.metadata.is_some()
-        {
-            self.volatile.endpoint_epoch = self.volatile.endpoint_epoch.wrapping_add(1);
-        }
-        response.endpoint_information_epoch = self.volatile.endpoint_epoch;
-        let is_outdated = request.endpoint_information_epoch != self.volatile.endpoint_epoch;
-        // An epoch from another coordinator may be equal by chance.
-        if is_outdated || !group.progress.contains_key(&self.id) {
-            let others = group.stored.others(&self.stored_id);
-            let others = others.filter_map(|(id, it)| Some((it, group.stored.currents.get(id)?)));
-            let members = others.chain([(&self.member, current)]);
-            let endpoints = super::describe::endpoints(members, self.topology, &self.cx.image);
-            response.partitions_by_user_endpoint =
-                (is_outdated || !endpoints.is_empty()).then_some(endpoints);
-        }
+        self.add_endpoints(&mut response, current, is_changed);
         response
     }
 
+    /// Updates the epoch of the mapping from endpoints to partitions, and adds the mapping to the
+    /// response unless the member has it already.
+    fn add_endpoints(&mut self, response: &mut Response, current: &Current, tasks_changed: bool) {
+        let group = self.group;
+        let endpoint = self.member.user_endpoint.as_ref();
+        let old = group
+            .stored
+            .members
+            .get(&self.stored_id)
+            .and_then(|member| member.user_endpoint.as_ref());
+        let mapping_changed = endpoint != old || (tasks_changed && endpoint.is_some());
+        if mapping_changed && group.stored.metadata.is_some() {
+            self.volatile.endpoint_epoch = self.volatile.endpoint_epoch.wrapping_add(1);
+        }
+        response.endpoint_information_epoch = self.volatile.endpoint_epoch;
+
+        let is_outdated = self.request.endpoint_information_epoch != self.volatile.endpoint_epoch;
+        // An epoch from another coordinator may be equal by chance.
+        if is_outdated || !group.progress.contains_key(&self.id) {
+            let others = group.stored.others(&self.stored_id);
+            let others =
+                others.filter_map(|(id, member)| Some((member, group.stored.currents.get(id)?)));
+            let members = others.chain([(&self.member, current)]);
+            let endpoints = super::describe::endpoints(members, self.topology, &self.cx.image);
+            if is_outdated || !endpoints.is_empty() {
+                response.partitions_by_user_endpoint = Some(endpoints);
+            }
+        }
+    }
+
     fn statuses(&self, version: i16) -> Vec<Status> {
-        let mut all = Vec::new();
+        let mut statuses = Vec::new();
         let mut add = |status: StreamsStatus, status_detail| {
-            all.push(Status { status_code: status as i8, status_detail });
+            statuses.push(Status { status_code: status as i8, status_detail });
         };
-        let (own, epoch) = (self.member.topology_epoch, self.topology.epoch);
-        if own < epoch {
+
+        let member_epoch = self.member.topology_epoch;
+        let group_epoch = self.topology.epoch;
+        if member_epoch < group_epoch {
             let detail = format!(
-                "The member's topology epoch {own} is behind the group's topology epoch {epoch}."
+                "The member's topology epoch {member_epoch} is behind the group's topology epoch \
+                 {group_epoch}."
             );
             add(StreamsStatus::StaleTopology, detail);
         }
@@ -399,6 +460,7 @@ impl Plan<'_> {
             );
             add(StreamsStatus::ShutdownApplication, detail);
         }
+
         let tags = self.settings.rack_aware_tags.iter().map(String::as_str);
         let missing: Vec<&str> = tags.filter(|key| tag(&self.member, key).is_none()).collect();
         if version >= MISSING_TAGS_FROM && !missing.is_empty() {
@@ -409,7 +471,7 @@ impl Plan<'_> {
             );
             add(StreamsStatus::MissingClientTags, detail);
         }
-        all
+        statuses
     }
 }
 
@@ -427,35 +489,45 @@ fn assign<'a>(
     layout: &Layout,
     settings: &StreamsSettings,
 ) -> BTreeMap<Arc<str>, Target> {
-    let candidates = members.map(|it| {
-        let offsets = it.progress.into_iter().flat_map(|it| &it.offsets);
+    let candidates = members.map(|assignee| {
+        let offsets = assignee.progress.into_iter().flat_map(|progress| &progress.offsets);
         let candidate = Candidate {
-            process: &it.member.process_id,
-            tags: settings.rack_aware_tags.iter().map(|key| tag(it.member, key)).collect(),
-            before: it.target.map(Target::tasks).unwrap_or_default(),
-            on_disk: offsets.map(|it| ((&*it.subtopology_id, it.partition), it.offset)).collect(),
+            process: &assignee.member.process_id,
+            tags: settings.rack_aware_tags.iter().map(|key| tag(assignee.member, key)).collect(),
+            before: assignee.target.map(Target::tasks).unwrap_or_default(),
+            on_disk: offsets
+                .map(|task| ((&*task.subtopology_id, task.partition), task.offset))
+                .collect(),
         };
-        (Arc::clone(it.id), candidate)
+        (Arc::clone(assignee.id), candidate)
     });
+
     // The result must not depend on which member's heartbeat causes it.
     let (ids, candidates): (Vec<_>, Vec<_>) =
         candidates.collect::<BTreeMap<_, _>>().into_iter().unzip();
-    let tasks = topology.by_id().into_iter().flat_map(|(id, it)| {
+
+    let tasks = topology.by_id().into_iter().flat_map(|(id, subtopology)| {
         let count = layout.tasks.get(id).copied().unwrap_or(0);
-        (0..count).map(move |index| ((id, index), !it.state_changelog_topics.is_empty()))
+        let is_stateful = !subtopology.state_changelog_topics.is_empty();
+        (0..count).map(move |index| ((id, index), is_stateful))
     });
+
     let targets = assignor::assign(&candidates, &tasks.collect(), settings.standby_replicas);
     ids.into_iter().zip(targets.iter().map(Target::of)).collect()
 }
 
 fn tag<'a>(member: &'a Member, key: &str) -> Option<&'a str> {
-    member.client_tags.iter().find(|it| it.key == key).map(|it| it.value.as_str())
+    member.client_tags.iter().find(|tag| tag.key == key).map(|tag| tag.value.as_str())
 }
 
 /// Returns the tasks that a member reports, or `None` if they are unchanged.
 fn owned(request: &Request) -> Option<Tasks<'_>> {
-    let (active, standby) = (request.active_tasks.as_ref()?, request.standby_tasks.as_ref()?);
-    Some(tasks::read([active, standby, request.warmup_tasks.as_ref()?], 0).collect())
+    let lists = ByRole {
+        active: request.active_tasks.as_ref()?,
+        standby: request.standby_tasks.as_ref()?,
+        warmup: request.warmup_tasks.as_ref()?,
+    };
+    Some(tasks::read(lists, 0).collect())
 }
 
 /// Rejects reported tasks that are outside the topology. A member may still hold such a task if its
@@ -465,9 +537,14 @@ fn check_tasks(
     owned: Option<&Tasks<'_>>,
     current: &Current,
 ) -> Result<(), Refusal> {
-    let Some(owned) = owned.filter(|_| layout.problem.is_none()) else { return Ok(()) };
+    let Some(owned) = owned else { return Ok(()) };
+    if layout.problem.is_some() {
+        // The task counts are not known.
+        return Ok(());
+    }
+
     let held: BTreeSet<_> = current.held().map(|((_, task), _)| task).collect();
-    for (_, (id, index)) in owned.keys().filter(|it| !held.contains(&it.1)) {
+    for (_, (id, index)) in owned.keys().filter(|(_, task)| !held.contains(task)) {
         let Some(count) = layout.tasks.get(*id) else {
             return Err(invalid(format!("Subtopology {id} does not exist in the topology.")));
         };
@@ -482,26 +559,34 @@ fn check_tasks(
 }
 
 /// Applies the fields that a heartbeat sets, and leaves the others unchanged.
-fn updated(known: Option<&Member>, request: &Request, requester: &Requester) -> Member {
-    let known = known.cloned().unwrap_or_default();
-    let endpoint =
-        request.user_endpoint.clone().map(|it| Endpoint { host: it.host, port: it.port });
+fn updated(old: Option<&Member>, request: &Request, requester: &Requester) -> Member {
+    let old = old.cloned().unwrap_or_default();
+    let endpoint = request
+        .user_endpoint
+        .clone()
+        .map(|endpoint| Endpoint { host: endpoint.host, port: endpoint.port });
+    // A joining member does not keep its old endpoint.
+    let old_endpoint = if request.member_epoch == 0 { None } else { old.user_endpoint };
     let tags = request.client_tags.clone().map(|tags| {
-        let sorted: BTreeMap<_, _> = tags.into_iter().map(|it| (it.key, it.value)).collect();
+        let sorted: BTreeMap<_, _> = tags.into_iter().map(|tag| (tag.key, tag.value)).collect();
         sorted.into_iter().map(|(key, value)| KeyValue { key, value }).collect()
     });
+
     Member {
-        instance_id: request.instance_id.clone().or(known.instance_id),
-        rack_id: request.rack_id.clone().or(known.rack_id),
+        instance_id: request.instance_id.clone().or(old.instance_id),
+        rack_id: request.rack_id.clone().or(old.rack_id),
         client_id: requester.client_id.clone(),
         client_host: requester.client_host.clone(),
         rebalance_timeout_ms: match request.rebalance_timeout_ms {
-            -1 => known.rebalance_timeout_ms,
+            -1 => old.rebalance_timeout_ms,
             ms => ms,
         },
-        topology_epoch: request.topology.as_ref().map_or(known.topology_epoch, |it| it.epoch),
-        process_id: request.process_id.clone().unwrap_or(known.process_id),
-        user_endpoint: endpoint.or(known.user_endpoint.filter(|_| request.member_epoch != 0)),
-        client_tags: tags.unwrap_or(known.client_tags),
+        topology_epoch: request
+            .topology
+            .as_ref()
+            .map_or(old.topology_epoch, |topology| topology.epoch),
+        process_id: request.process_id.clone().unwrap_or(old.process_id),
+        user_endpoint: endpoint.or(old_endpoint),
+        client_tags: tags.unwrap_or(old.client_tags),
     }
 }

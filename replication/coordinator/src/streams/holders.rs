@@ -15,8 +15,9 @@ type Holder = (Arc<str>, Role);
 pub(super) struct Holders(BTreeMap<String, BTreeMap<i32, Vec<Holder>>>);
 
 impl Holders {
-    pub(super) fn of(&self, (subtopology, index): Task<'_>) -> &[Holder] {
-        self.0.get(subtopology).and_then(|it| it.get(&index)).map_or(&[], Vec::as_slice)
+    pub(super) fn of(&self, task: Task<'_>) -> &[Holder] {
+        let (subtopology, index) = task;
+        self.0.get(subtopology).and_then(|tasks| tasks.get(&index)).map_or(&[], Vec::as_slice)
     }
 
     /// Replaces the current assignment of a member.
@@ -37,6 +38,7 @@ impl Holders {
                 self.0.remove(subtopology);
             }
         }
+
         for ((role, (subtopology, index)), _) in new.into_iter().flat_map(Current::held) {
             let holders =
                 self.0.entry(subtopology.to_owned()).or_default().entry(index).or_default();

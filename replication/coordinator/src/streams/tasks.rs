@@ -27,6 +27,14 @@ pub(crate) enum Role {
 
 const ROLES: [Role; 3] = [Role::Active, Role::Standby, Role::Warmup];
 
+/// One value for each [`Role`].
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ByRole<T> {
+    pub active: T,
+    pub standby: T,
+    pub warmup: T,
+}
+
 /// A subtopology id and a partition index.
 pub(crate) type Task<'a> = (&'a str, i32);
 /// Tasks with their roles. In a current assignment, each has the epoch in which it was assigned.
@@ -36,6 +44,8 @@ type Entry<'a> = ((Role, Task<'a>), i32);
 /// The tasks of one subtopology in a message or a record.
 pub(crate) trait TaskIds {
     fn new(subtopology_id: String, partitions: Vec<i32>, epochs: Option<Vec<i32>>) -> Self;
+    /// Returns the subtopology id, the partitions and their assignment epochs, if the format has
+    /// any.
     fn parts(&self) -> (&str, &[i32], &[i32]);
 }
 
@@ -66,8 +76,17 @@ impl TaskIds for HeldIds {
 }
 
 /// Reads one list for each role. A task without an epoch of its own gets `epoch`.
-pub(crate) fn read<T: TaskIds>(lists: [&Vec<T>; 3], epoch: i32) -> impl Iterator<Item = Entry<'_>> {
-    ROLES.into_iter().zip(lists).flat_map(move |(role, list)| {
+pub(crate) fn read<T: TaskIds>(
+    lists: ByRole<&Vec<T>>,
+    epoch: i32,
+) -> impl Iterator<Item = Entry<'_>> {
+    let lists = [
+        (Role::Active, lists.active),
+        (Role::Standby, lists.standby),
+        (Role::Warmup, lists.warmup),
+    ];
+
+    lists.into_iter().flat_map(move |(role, list)| {
         list.iter().map(T::parts).flat_map(move |(id, partitions, epochs)| {
             let epochs = epochs.iter().copied().chain(std::iter::repeat(epoch));
             partitions.iter().map(move |index| (role, (id, *index))).zip(epochs)
@@ -76,33 +95,56 @@ pub(crate) fn read<T: TaskIds>(lists: [&Vec<T>; 3], epoch: i32) -> impl Iterator
 }
 
 /// Writes one list for each role.
-pub(super) fn write<T: TaskIds>(tasks: &Tasks<'_>) -> [Vec<T>; 3] {
-    ROLES.map(|role| {
-        let mut by_id: BTreeMap<&str, (Vec<i32>, Vec<i32>)> = BTreeMap::new();
-        for ((_, (id, index)), epoch) in tasks.iter().filter(|((it, _), _)| *it == role) {
-            by_id.entry(id).or_default().extend([(*index, *epoch)]);
+pub(super) fn write<T: TaskIds>(tasks: &Tasks<'_>) -> ByRole<Vec<T>> {
+    ByRole {
+        active: write_role(tasks, Role::Active),
+        standby: write_role(tasks, Role::Standby),
+        warmup: write_role(tasks, Role::Warmup),
+    }
+}
+
+/// Lists the tasks of one role by subtopology. Only active tasks keep their assignment epochs.
+fn write_role<T: TaskIds>(tasks: &Tasks<'_>, role: Role) -> Vec<T> {
+    let mut by_subtopology: BTreeMap<&str, (Vec<i32>, Vec<i32>)> = BTreeMap::new();
+    for (&(task_role, (id, index)), &epoch) in tasks {
+        if task_role == role {
+            let (partitions, epochs) = by_subtopology.entry(id).or_default();
+            partitions.push(index);
+            epochs.push(epoch);
         }
-        let lists = by_id.into_iter().map(|(id, (partitions, epochs))| {
-            T::new(id.to_owned(), partitions, (role == Role::Active).then_some(epochs))
-        });
-        lists.collect()
-    })
+    }
+
+    let lists = by_subtopology.into_iter().map(|(id, (partitions, epochs))| {
+        let epochs = if role == Role::Active { Some(epochs) } else { None };
+        T::new(id.to_owned(), partitions, epochs)
+    });
+    lists.collect()
 }
 
 impl Target {
     pub(super) fn of(tasks: &Tasks<'_>) -> Self {
-        let [active_tasks, standby_tasks, warmup_tasks] = write(tasks);
-        Self { active_tasks, standby_tasks, warmup_tasks }
+        let ByRole { active, standby, warmup } = write(tasks);
+        Self { active_tasks: active, standby_tasks: standby, warmup_tasks: warmup }
     }
 
     pub(super) fn tasks(&self) -> Tasks<'_> {
-        read([&self.active_tasks, &self.standby_tasks, &self.warmup_tasks], 0).collect()
+        let lists = ByRole {
+            active: &self.active_tasks,
+            standby: &self.standby_tasks,
+            warmup: &self.warmup_tasks,
+        };
+        read(lists, 0).collect()
     }
 }
 
 impl Current {
     fn assigned_entries(&self) -> impl Iterator<Item = Entry<'_>> {
-        read([&self.active_tasks, &self.standby_tasks, &self.warmup_tasks], self.member_epoch)
+        let lists = ByRole {
+            active: &self.active_tasks,
+            standby: &self.standby_tasks,
+            warmup: &self.warmup_tasks,
+        };
+        read(lists, self.member_epoch)
     }
 
     pub(super) fn assigned(&self) -> Tasks<'_> {
@@ -110,11 +152,11 @@ impl Current {
     }
 
     fn pending(&self) -> impl Iterator<Item = Entry<'_>> {
-        let lists = [
-            &self.active_tasks_pending_revocation,
-            &self.standby_tasks_pending_revocation,
-            &self.warmup_tasks_pending_revocation,
-        ];
+        let lists = ByRole {
+            active: &self.active_tasks_pending_revocation,
+            standby: &self.standby_tasks_pending_revocation,
+            warmup: &self.warmup_tasks_pending_revocation,
+        };
         read(lists, self.member_epoch)
     }
 
@@ -131,6 +173,7 @@ impl Current {
         self.state == STABLE && self.member_epoch == epoch
     }
 
+    /// Builds the assignment that succeeds this one.
     fn next(
         &self,
         member_epoch: i32,
@@ -138,18 +181,18 @@ impl Current {
         assigned: &Tasks<'_>,
         pending: &Tasks<'_>,
     ) -> Self {
-        let [active_tasks, standby_tasks, warmup_tasks] = write(assigned);
-        let [active, standby, warmup] = write(pending);
+        let assigned = write(assigned);
+        let pending = write(pending);
         Self {
             member_epoch,
             previous_member_epoch: self.member_epoch,
             state,
-            active_tasks,
-            standby_tasks,
-            warmup_tasks,
-            active_tasks_pending_revocation: active,
-            standby_tasks_pending_revocation: standby,
-            warmup_tasks_pending_revocation: warmup,
+            active_tasks: assigned.active,
+            standby_tasks: assigned.standby,
+            warmup_tasks: assigned.warmup,
+            active_tasks_pending_revocation: pending.active,
+            standby_tasks_pending_revocation: pending.standby,
+            warmup_tasks_pending_revocation: pending.warmup,
         }
     }
 
@@ -172,33 +215,48 @@ impl Current {
         if self.is_reconciled_to(target_epoch) {
             return self.clone();
         }
+
         let assigned = self.assigned();
         // A member that has missed a promotion still reports the task in its old role.
         let owns = |&(role, task): &(Role, Task<'a>)| {
-            let mut roles =
-                ROLES.into_iter().filter(|it| *it == role || !assigned.contains_key(&(*it, task)));
-            owned.is_none_or(|owned| roles.any(|it| owned.contains_key(&(it, task))))
+            let Some(owned) = owned else { return true };
+            ROLES
+                .into_iter()
+                .filter(|&reported| reported == role || !assigned.contains_key(&(reported, task)))
+                .any(|reported| owned.contains_key(&(reported, task)))
         };
         if self.pending().any(|(task, _)| owns(&task)) {
             return self.clone();
         }
-        let mut wanted = target.map(Target::tasks).unwrap_or_default();
-        let (mut kept, revoked): (Tasks<'_>, Tasks<'_>) =
-            self.assigned_entries().partition(|(key, _)| {
-                wanted.remove(key).is_some() || wanted.contains_key(&(Role::Active, key.1))
-            });
+
+        let mut missing = target.map(Target::tasks).unwrap_or_default();
+        let mut kept = Tasks::new();
+        let mut revoked = Tasks::new();
+        for ((role, task), epoch) in self.assigned_entries() {
+            let is_in_target = missing.remove(&(role, task)).is_some();
+            let awaits_promotion = missing.contains_key(&(Role::Active, task));
+            if is_in_target || awaits_promotion {
+                kept.insert((role, task), epoch);
+            } else {
+                revoked.insert((role, task), epoch);
+            }
+        }
         if revoked.keys().any(owns) {
             return self.next(self.member_epoch, UNREVOKED, &kept, &revoked);
         }
-        let count = wanted.len();
-        wanted.retain(|&(role, task), _| {
+
+        let missing_count = missing.len();
+        let mut added = missing;
+        added.retain(|&(role, task), _| {
             !others(task).any(|(held_as, is_same_process)| {
                 is_same_process || (role, held_as) == (Role::Active, Role::Active)
             })
         });
-        let state = if wanted.len() < count { UNRELEASED } else { STABLE };
-        kept.retain(|(_, task), _| !wanted.contains_key(&(Role::Active, *task)));
-        kept.extend(wanted.into_keys().map(|task| (task, target_epoch)));
+        let state = if added.len() < missing_count { UNRELEASED } else { STABLE };
+
+        // A promoted task gives up its old role.
+        kept.retain(|(_, task), _| !added.contains_key(&(Role::Active, *task)));
+        kept.extend(added.into_keys().map(|task| (task, target_epoch)));
         self.next(target_epoch, state, &kept, &Tasks::new())
     }
 }

@@ -31,7 +31,7 @@ pub(super) fn invalid_topology(message: impl Into<String>) -> Refusal {
 impl Subtopology {
     /// Returns the topics that the subtopology reads.
     pub(super) fn inputs(&self) -> impl Iterator<Item = &str> {
-        let repartitioned = self.repartition_source_topics.iter().map(|it| &it.name);
+        let repartitioned = self.repartition_source_topics.iter().map(|topic| &topic.name);
         self.source_topics.iter().chain(repartitioned).map(String::as_str)
     }
 
@@ -42,40 +42,48 @@ impl Subtopology {
 
 impl Topology {
     pub(super) fn of(topology: request::Topology) -> Self {
-        let topic = |it: request::TopicInfo| {
-            let configs = it.topic_configs.into_iter();
+        let topic = |topic: request::TopicInfo| {
+            let configs = topic.topic_configs.into_iter();
             TopicInfo {
-                name: it.name,
-                partitions: it.partitions,
-                replication_factor: it.replication_factor,
+                name: topic.name,
+                partitions: topic.partitions,
+                replication_factor: topic.replication_factor,
                 topic_configs: configs
-                    .map(|it| TopicConfig { key: it.key, value: it.value })
+                    .map(|config| TopicConfig { key: config.key, value: config.value })
                     .collect(),
             }
         };
-        let group = |it: request::CopartitionGroup| CopartitionGroup {
-            source_topics: it.source_topics,
-            source_topic_regex: it.source_topic_regex,
-            repartition_source_topics: it.repartition_source_topics,
+        let group = |group: request::CopartitionGroup| CopartitionGroup {
+            source_topics: group.source_topics,
+            source_topic_regex: group.source_topic_regex,
+            repartition_source_topics: group.repartition_source_topics,
         };
-        let subtopologies = topology.subtopologies.into_iter().map(|it| Subtopology {
-            subtopology_id: it.subtopology_id,
-            source_topics: it.source_topics,
-            source_topic_regex: it.source_topic_regex,
-            state_changelog_topics: it.state_changelog_topics.into_iter().map(topic).collect(),
-            repartition_sink_topics: it.repartition_sink_topics,
-            repartition_source_topics: it
+
+        let subtopologies = topology.subtopologies.into_iter().map(|subtopology| Subtopology {
+            subtopology_id: subtopology.subtopology_id,
+            source_topics: subtopology.source_topics,
+            source_topic_regex: subtopology.source_topic_regex,
+            state_changelog_topics: subtopology
+                .state_changelog_topics
+                .into_iter()
+                .map(topic)
+                .collect(),
+            repartition_sink_topics: subtopology.repartition_sink_topics,
+            repartition_source_topics: subtopology
                 .repartition_source_topics
                 .into_iter()
                 .map(topic)
                 .collect(),
-            copartition_groups: it.copartition_groups.into_iter().map(group).collect(),
+            copartition_groups: subtopology.copartition_groups.into_iter().map(group).collect(),
         });
         Self { epoch: topology.epoch, subtopologies: subtopologies.collect() }
     }
 
     pub(super) fn by_id(&self) -> BTreeMap<&str, &Subtopology> {
-        self.subtopologies.iter().map(|it| (it.subtopology_id.as_str(), it)).collect()
+        self.subtopologies
+            .iter()
+            .map(|subtopology| (subtopology.subtopology_id.as_str(), subtopology))
+            .collect()
     }
 }
 
@@ -97,48 +105,76 @@ pub(super) struct Layout {
 
 impl Layout {
     pub(super) fn of(topology: &Topology, image: &Image) -> Result<Self, Refusal> {
-        let all: Vec<&Subtopology> = topology.by_id().into_values().collect();
-        let internal = all.iter().flat_map(|it| it.internal_topics());
-        let internal: BTreeMap<&str, _> = internal.map(|it| (it.name.as_str(), it)).collect();
-        let sources = all.iter().flat_map(|it| &it.source_topics).map(String::as_str);
+        let subtopologies: Vec<&Subtopology> = topology.by_id().into_values().collect();
+        let internal = subtopologies.iter().flat_map(|subtopology| subtopology.internal_topics());
+        let internal: BTreeMap<&str, _> =
+            internal.map(|topic| (topic.name.as_str(), topic)).collect();
+        let sources = subtopologies
+            .iter()
+            .flat_map(|subtopology| &subtopology.source_topics)
+            .map(String::as_str);
         let names: BTreeSet<&str> = sources.clone().chain(internal.keys().copied()).collect();
         let hash = topics_hash(names.into_iter(), image);
         let mut layout = Self { image_offset: image.offset(), hash, ..Self::default() };
 
-        if let Some(names) = summary(sources.filter(|it| image.topic(it).is_none())) {
+        if let Some(names) = list_names(sources.filter(|name| image.topic(name).is_none())) {
             let detail = format!("Source topics {names} are missing.");
             return Ok(Self {
                 problem: Some((StreamsStatus::MissingSourceTopics, detail)),
                 ..layout
             });
         }
+
         let mut counts = Counts { image, decided: BTreeMap::new() };
-        counts.decide_repartition_topics(&all)?;
-        if let Err(detail) = counts.decide_rest(&all, &internal) {
-            let problem = Some((StreamsStatus::IncorrectlyPartitionedTopics, detail));
+        counts.decide_repartition_topics(&subtopologies)?;
+        if let Err(mismatch) = counts.decide_rest(&subtopologies, &internal) {
+            let problem = Some((StreamsStatus::IncorrectlyPartitionedTopics, mismatch.to_string()));
             return Ok(Self { problem, ..layout });
         }
-        let tasks: i64 = all.iter().map(|it| i64::from(counts.tasks(it))).sum();
+
+        let tasks: i64 =
+            subtopologies.iter().map(|subtopology| i64::from(counts.tasks(subtopology))).sum();
         if tasks > TASKS_MAX {
             return Err(invalid_topology(format!(
                 "The topology has {tasks} tasks, and the limit is {TASKS_MAX}."
             )));
         }
+
         for (name, topic) in internal {
             layout.partitions.insert(name.to_owned(), counts.decided[name]);
             if image.topic(name).is_none() {
                 layout.missing.push(new_topic(topic, counts.decided[name]));
             }
         }
-        if let Some(names) = summary(layout.missing.iter().map(|it| it.name.as_str())) {
+
+        if let Some(names) = list_names(layout.missing.iter().map(|topic| topic.name.as_str())) {
             let detail = format!("Internal topics are missing: {names}");
             layout.problem = Some((StreamsStatus::MissingInternalTopics, detail));
         } else {
-            layout.tasks =
-                all.iter().map(|it| (it.subtopology_id.clone(), counts.tasks(it))).collect();
+            layout.tasks = subtopologies
+                .iter()
+                .map(|subtopology| (subtopology.subtopology_id.clone(), counts.tasks(subtopology)))
+                .collect();
         }
         Ok(layout)
     }
+}
+
+/// A conflict between the partition counts of a topology's topics, with Kafka's message.
+#[derive(Debug, thiserror::Error)]
+enum CountMismatch {
+    #[error(
+        "Existing topic {name} has different number of partitions: expected {expected}, found \
+         {actual}"
+    )]
+    ExistingTopic { name: String, expected: i32, actual: i32 },
+    #[error("Following topics do not have the same number of partitions: [{{{counts}}}]")]
+    CopartitionedTopics { counts: String },
+    #[error(
+        "Number of partitions [{partitions}] of repartition topic [{name}] doesn't match number of \
+         partitions [{expected}] of the source topic."
+    )]
+    RepartitionTopic { name: String, partitions: i32, expected: i32 },
 }
 
 /// The partition counts of existing topics, and those decided for internal topics.
@@ -157,44 +193,57 @@ impl<'a> Counts<'a> {
     }
 
     fn tasks(&self, subtopology: &Subtopology) -> i32 {
-        subtopology.inputs().map(|it| self.get(it)).max().unwrap_or(0)
+        subtopology.inputs().map(|name| self.get(name)).max().unwrap_or(0)
     }
 
-    fn decide_repartition_topics(&mut self, all: &[&'a Subtopology]) -> Result<(), Refusal> {
+    /// Gives each repartition topic its fixed count, or else the largest input of its writer.
+    fn decide_repartition_topics(
+        &mut self,
+        subtopologies: &[&'a Subtopology],
+    ) -> Result<(), Refusal> {
         const FAILED: &str = "Failed to compute number of partitions for all repartition topics";
         let mut readers: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
-        for (at, subtopology) in all.iter().enumerate() {
+        for (index, subtopology) in subtopologies.iter().enumerate() {
             for topic in &subtopology.repartition_source_topics {
-                readers.entry(&topic.name).or_default().push(at);
+                readers.entry(&topic.name).or_default().push(index);
                 if topic.partitions > 0 {
                     self.decided.insert(&topic.name, topic.partitions);
                 }
             }
         }
+
         // Kafka passes over the subtopologies until all are decided. The queue has the same order,
         // and so the same result, but revisits only those with a newly decided input.
-        let mut queue: BTreeSet<(usize, usize)> = (0..all.len()).map(|at| (0, at)).collect();
-        let mut is_done = vec![false; all.len()];
-        while let Some((pass, at)) = queue.pop_first() {
-            let sources = all[at].source_topics.iter().filter_map(|it| self.existing(it));
-            let repartitioned = all[at].repartition_source_topics.iter();
-            let repartitioned = repartitioned.filter_map(|it| self.decided.get(it.name.as_str()));
+        let mut queue: BTreeSet<(usize, usize)> =
+            (0..subtopologies.len()).map(|index| (0, index)).collect();
+        let mut is_done = vec![false; subtopologies.len()];
+        while let Some((pass, index)) = queue.pop_first() {
+            let sources =
+                subtopologies[index].source_topics.iter().filter_map(|name| self.existing(name));
+            let repartitioned = subtopologies[index].repartition_source_topics.iter();
+            let repartitioned =
+                repartitioned.filter_map(|topic| self.decided.get(topic.name.as_str()));
             let Some(count) = sources.chain(repartitioned.copied()).max() else { continue };
-            is_done[at] = true;
-            for sink in &all[at].repartition_sink_topics {
+
+            is_done[index] = true;
+            for sink in &subtopologies[index].repartition_sink_topics {
                 self.decided.entry(sink).or_insert(count);
                 let waiting = readers.remove(sink.as_str()).into_iter().flatten();
-                let waiting = waiting.filter(|it| !is_done[*it]);
-                queue.extend(waiting.map(|it| (pass + usize::from(it < at), it)));
+                for reader in waiting.filter(|reader| !is_done[*reader]) {
+                    let reader_pass = if reader < index { pass + 1 } else { pass };
+                    queue.insert((reader_pass, reader));
+                }
             }
         }
-        let mut sinks = all.iter().flat_map(|it| &it.repartition_sink_topics);
-        if sinks.any(|it| !self.decided.contains_key(it.as_str())) {
+
+        let mut sinks =
+            subtopologies.iter().flat_map(|subtopology| &subtopology.repartition_sink_topics);
+        if sinks.any(|name| !self.decided.contains_key(name.as_str())) {
             return Err(invalid_topology(format!(
                 "{FAILED}. There may be loops in the topology that cannot be resolved."
             )));
         }
-        if readers.keys().any(|it| !self.decided.contains_key(it)) {
+        if readers.keys().any(|name| !self.decided.contains_key(name)) {
             return Err(invalid_topology(format!(
                 "{FAILED}, because a repartition source topic is never used as a sink topic."
             )));
@@ -205,59 +254,73 @@ impl<'a> Counts<'a> {
     /// Applies copartitioning, decides the changelogs, and compares with the existing topics.
     fn decide_rest(
         &mut self,
-        all: &[&'a Subtopology],
+        subtopologies: &[&'a Subtopology],
         internal: &BTreeMap<&str, &TopicInfo>,
-    ) -> Result<(), String> {
-        for subtopology in all {
+    ) -> Result<(), CountMismatch> {
+        for subtopology in subtopologies {
             for group in &subtopology.copartition_groups {
                 self.copartition(subtopology, group)?;
             }
         }
-        for subtopology in all {
+
+        for subtopology in subtopologies {
             let tasks = self.tasks(subtopology);
             for topic in &subtopology.state_changelog_topics {
                 let count = self.decided.entry(&topic.name).or_default();
                 *count = tasks.max(*count);
             }
         }
-        for name in internal.keys() {
-            let (expected, found) = (self.decided[name], self.get(name));
-            if expected != found {
-                return Err(format!(
-                    "Existing topic {name} has different number of partitions: expected \
-                     {expected}, found {found}"
-                ));
+
+        for &name in internal.keys() {
+            let expected = self.decided[name];
+            let actual = self.get(name);
+            if expected != actual {
+                return Err(CountMismatch::ExistingTopic {
+                    name: name.to_owned(),
+                    expected,
+                    actual,
+                });
             }
         }
         Ok(())
     }
 
-    fn copartition(&mut self, of: &'a Subtopology, group: &CopartitionGroup) -> Result<(), String> {
+    /// Gives the repartition topics of a copartition group one count: that of its source topics, or
+    /// else that of its topics with a fixed count, or else the largest.
+    fn copartition(
+        &mut self,
+        subtopology: &'a Subtopology,
+        group: &CopartitionGroup,
+    ) -> Result<(), CountMismatch> {
         fn picked<'a, T>(items: &'a [T], indexes: &[i16]) -> Vec<&'a T> {
-            indexes.iter().filter_map(|at| items.get(usize::try_from(*at).ok()?)).collect()
+            indexes.iter().filter_map(|index| items.get(usize::try_from(*index).ok()?)).collect()
         }
-        let repartitioned = picked(&of.repartition_source_topics, &group.repartition_source_topics);
-        let mut deciding = picked(&of.source_topics, &group.source_topics);
+
+        let repartitioned =
+            picked(&subtopology.repartition_source_topics, &group.repartition_source_topics);
+        let mut deciding = picked(&subtopology.source_topics, &group.source_topics);
         if deciding.is_empty() {
-            deciding.extend(repartitioned.iter().filter(|it| it.partitions > 0).map(|it| &it.name));
+            deciding.extend(
+                repartitioned.iter().filter(|topic| topic.partitions > 0).map(|topic| &topic.name),
+            );
         }
         deciding.sort_unstable();
-        let largest = repartitioned.iter().map(|it| self.get(&it.name)).max().unwrap_or(0);
-        let count = deciding.first().map_or(largest, |it| self.get(it));
-        if deciding.iter().any(|it| self.get(it) != count) {
+
+        let largest = repartitioned.iter().map(|topic| self.get(&topic.name)).max().unwrap_or(0);
+        let count = deciding.first().map_or(largest, |name| self.get(name));
+        if deciding.iter().any(|name| self.get(name) != count) {
             let counts: Vec<_> =
-                deciding.iter().map(|it| format!("{it}={}", self.get(it))).collect();
-            return Err(format!(
-                "Following topics do not have the same number of partitions: [{{{}}}]",
-                counts.join(", ")
-            ));
+                deciding.iter().map(|name| format!("{name}={}", self.get(name))).collect();
+            return Err(CountMismatch::CopartitionedTopics { counts: counts.join(", ") });
         }
+
         for TopicInfo { name, partitions, .. } in repartitioned {
-            if ![0, count].contains(partitions) {
-                return Err(format!(
-                    "Number of partitions [{partitions}] of repartition topic [{name}] doesn't \
-                     match number of partitions [{count}] of the source topic."
-                ));
+            if *partitions != 0 && *partitions != count {
+                return Err(CountMismatch::RepartitionTopic {
+                    name: name.clone(),
+                    partitions: *partitions,
+                    expected: count,
+                });
             }
             self.decided.insert(name, count);
         }
@@ -266,7 +329,8 @@ impl<'a> Counts<'a> {
 }
 
 fn new_topic(topic: &TopicInfo, partitions: i32) -> NewTopic {
-    let configs = topic.topic_configs.iter().map(|it| (it.key.clone(), Some(it.value.clone())));
+    let configs =
+        topic.topic_configs.iter().map(|config| (config.key.clone(), Some(config.value.clone())));
     NewTopic {
         name: topic.name.clone(),
         id: Uuid::ZERO,
@@ -282,7 +346,7 @@ fn new_topic(topic: &TopicInfo, partitions: i32) -> NewTopic {
 }
 
 /// Lists the first few names, or returns `None` if there are none.
-fn summary<'a>(names: impl Iterator<Item = &'a str>) -> Option<String> {
+fn list_names<'a>(names: impl Iterator<Item = &'a str>) -> Option<String> {
     let names = Vec::from_iter(names.collect::<BTreeSet<_>>());
     let (shown, rest) = names.split_at(names.len().min(NAMES_MAX));
     match rest.len() {

@@ -13,7 +13,7 @@ use millrace_net::messages::consumer_group_heartbeat::{
 };
 use millrace_replication::random::Random;
 
-use super::consumers::{beat, joining};
+use super::consumers::{heartbeat_request, joining};
 use super::*;
 
 const TOPICS: [&str; 3] = ["t", "u", "w"];
@@ -22,15 +22,14 @@ const TOPICS: [&str; 3] = ["t", "u", "w"];
 struct Client {
     id: String,
     instance: Option<String>,
-    /// 0 while it is out.
+    /// The member epoch, or 0 while the client is not a member.
     epoch: i32,
-    holds: BTreeSet<(Uuid, i32)>,
+    owned: BTreeSet<(Uuid, i32)>,
     topics: Vec<&'static str>,
     regex: Option<&'static str>,
-    /// When it was last answered, ms.
-    heard: u64,
-    /// Its last request was not answered: it says all again in the next.
-    lost: bool,
+    last_response_ms: u64,
+    /// Whether the last response was lost, so that the next request must repeat all fields.
+    has_lost_response: bool,
 }
 
 struct Run {
@@ -53,8 +52,9 @@ impl Run {
             names: 0,
         };
         for (name, count) in TOPICS.iter().zip([3, 4, 2]) {
-            run.bench.topic(name, count);
+            run.bench.set_topic(name, count);
         }
+
         let count = 2 + run.below(4);
         for index in 0..count {
             let instance = (index % 2 == 0).then(|| format!("i{index}"));
@@ -66,34 +66,37 @@ impl Run {
     fn request(&self, index: usize) -> ConsumerGroupHeartbeatRequest {
         let client = &self.clients[index];
         let mut owned: BTreeMap<Uuid, Vec<i32>> = BTreeMap::new();
-        for (topic, partition) in &client.holds {
+        for (topic, partition) in &client.owned {
             owned.entry(*topic).or_default().push(*partition);
         }
         let owned = owned
             .into_iter()
             .map(|(topic_id, partitions)| TopicPartitions { topic_id, partitions })
             .collect();
+
         let mut request = if client.epoch == 0 {
             joining(&client.id, &client.topics)
         } else {
             ConsumerGroupHeartbeatRequest {
                 topic_partitions: Some(owned),
-                ..beat(&client.id, client.epoch)
+                ..heartbeat_request(&client.id, client.epoch)
             }
         };
-        if client.epoch == 0 || client.lost {
+
+        if client.epoch == 0 || client.has_lost_response {
             request.subscribed_topic_names =
-                Some(client.topics.iter().map(|it| (*it).to_owned()).collect());
+                Some(client.topics.iter().map(|name| (*name).to_owned()).collect());
             request.subscribed_topic_regex = Some(client.regex.unwrap_or_default().to_owned());
-            // Beyond the session's: a member whose answers get lost cannot know of the other one.
+            // This exceeds the session timeout, because a member that loses its responses cannot
+            // know that the rebalance timer runs.
             request.rebalance_timeout_ms = 300_000;
         }
         request.instance_id.clone_from(&client.instance);
         request
     }
 
-    /// A member beats; one that is out joins. Its answer may get lost.
-    fn beat(&mut self, index: usize) {
+    /// Sends a client's heartbeat, which joins if it is not a member. The response may get lost.
+    fn heartbeat(&mut self, index: usize) {
         if self.clients[index].epoch == 0 {
             let topics = TOPICS.into_iter().filter(|_| self.random.u64().is_multiple_of(2));
             let topics = topics.collect();
@@ -104,20 +107,23 @@ impl Run {
             client.topics = topics;
             client.regex = regex.then_some("[tu]");
         }
+
         let request = self.request(index);
         let ticket =
             self.bench.request(GroupRequest::ConsumerHeartbeat(Box::new(request), requester(1)));
-        if self.bench.is_open(ticket) || self.below(6) == 0 {
-            self.clients[index].lost = true;
+        if self.bench.is_pending(ticket) || self.below(6) == 0 {
+            self.clients[index].has_lost_response = true;
             return;
         }
-        let response = self.bench.beaten(ticket);
-        self.take(index, &response);
+
+        let response = self.bench.heartbeat_response(ticket);
+        self.on_response(index, &response);
     }
 
-    fn take(&mut self, index: usize, response: &ConsumerGroupHeartbeatResponse) {
+    fn on_response(&mut self, index: usize, response: &ConsumerGroupHeartbeatResponse) {
         let client = &mut self.clients[index];
-        client.lost = false;
+        client.has_lost_response = false;
+
         #[expect(clippy::wildcard_enum_match_arm, reason = "any other code is a failure")]
         match code(response.error_code) {
             ErrorCode::None => {}
@@ -129,33 +135,41 @@ impl Run {
             | ErrorCode::FencedInstanceId
             | ErrorCode::GroupIdNotFound => {
                 client.epoch = 0;
-                client.holds.clear();
+                client.owned.clear();
                 return;
             }
             error => panic!("{error:?}: {response:?}"),
         }
+
         assert!(response.member_epoch >= client.epoch, "epoch of {} went back", client.id);
         client.epoch = response.member_epoch;
-        client.heard = self.bench.now_ms;
+        client.last_response_ms = self.bench.now_ms;
         if let Some(assignment) = &response.assignment {
             let topics = assignment.topic_partitions.iter();
-            client.holds = topics
-                .flat_map(|it| it.partitions.iter().map(|partition| (it.topic_id, *partition)))
+            client.owned = topics
+                .flat_map(|topic| {
+                    topic.partitions.iter().map(|partition| (topic.topic_id, *partition))
+                })
                 .collect();
         }
+
         self.check_holders();
     }
 
-    /// A member that was not heard for its session's time knows that it is out.
+    /// Checks that no partition has two owners. A client whose session has expired owns nothing.
     fn check_holders(&self) {
         let mut seen = BTreeMap::new();
         for client in &self.clients {
-            if self.bench.now_ms - client.heard >= 45_000 {
+            if self.bench.now_ms - client.last_response_ms >= 45_000 {
                 continue;
             }
-            for place in &client.holds {
-                let before = seen.insert(*place, &client.id);
-                assert!(before.is_none(), "{place:?}: {before:?} and {}", client.id);
+            for partition in &client.owned {
+                let other_holder = seen.insert(*partition, &client.id);
+                assert!(
+                    other_holder.is_none(),
+                    "{partition:?}: {other_holder:?} and {}",
+                    client.id
+                );
             }
         }
     }
@@ -165,38 +179,40 @@ impl Run {
         if client.epoch == 0 {
             return;
         }
+
         let epoch = if client.instance.is_some() { -2 } else { -1 };
-        let mut request = beat(&client.id, epoch);
+        let mut request = heartbeat_request(&client.id, epoch);
         request.instance_id.clone_from(&client.instance);
         client.epoch = 0;
-        client.holds.clear();
+        client.owned.clear();
         self.bench.request(GroupRequest::ConsumerHeartbeat(Box::new(request), requester(1)));
     }
 
     fn step(&mut self) {
         let count = u64::try_from(self.clients.len()).expect("few");
         let index = usize::try_from(self.below(count)).expect("few");
+
         match self.below(24) {
-            0..=13 => self.beat(index),
+            0..=13 => self.heartbeat(index),
             14 => self.leave(index),
             15 => {
-                // The process dies without a word.
+                // The process dies without leaving the group.
                 self.clients[index].epoch = 0;
-                self.clients[index].holds.clear();
+                self.clients[index].owned.clear();
             }
             16..=19 => {
                 let ms = self.below(6_000);
-                self.bench.pass(ms);
+                self.bench.advance_ms(ms);
                 self.expire();
             }
             20 => {
                 let partitions = i32::try_from(self.below(6)).expect("few");
                 let topic = usize::try_from(self.below(3)).expect("few");
-                let grown = self.bench.topics.get(TOPICS[topic]).copied().unwrap_or(0);
-                self.bench.topic(TOPICS[topic], grown.max(partitions));
+                let current = self.bench.topics.get(TOPICS[topic]).copied().unwrap_or(0);
+                self.bench.set_topic(TOPICS[topic], current.max(partitions));
             }
             21 => {
-                self.bench.holds = !self.bench.holds;
+                self.bench.holds_appends = !self.bench.holds_appends;
                 if self.below(3) == 0 {
                     self.bench.fail_held(ErrorCode::NotEnoughReplicas);
                 }
@@ -208,52 +224,58 @@ impl Run {
         }
     }
 
-    /// Clients know by their own clocks that their session is over.
+    /// Lets the clients notice by their own clocks that their sessions have expired.
     fn expire(&mut self) {
         let now = self.bench.now_ms;
         for client in &mut self.clients {
-            if client.epoch > 0 && now - client.heard >= 45_000 {
+            if client.epoch > 0 && now - client.last_response_ms >= 45_000 {
                 client.epoch = 0;
-                client.holds.clear();
+                client.owned.clear();
             }
         }
     }
 
     fn check_replay(&mut self) {
         let before = self.bench.described();
+
         let mut other = GroupCoordinator::new(GroupConfig::default(), 9);
         for record in &self.bench.log {
             other.replay(record);
         }
         other.set_image(Arc::clone(&self.bench.image));
         other.loaded(self.bench.now());
+
         let GroupResponse::ConsumerDescribed(after) = other.describe_consumer("g") else {
             panic!("a description")
         };
         assert_eq!(after, before);
     }
 
-    fn calm(&mut self) {
-        self.bench.holds = false;
+    /// Runs without faults, and checks that the group becomes stable with all partitions assigned.
+    fn settle(&mut self) {
+        self.bench.holds_appends = false;
         self.bench.commit_held();
         self.bench.pump();
+
         for _ in 0..60 {
             for index in 0..self.clients.len() {
                 let request = self.request(index);
-                let response = self.bench.beats(request);
-                self.take(index, &response);
+                let response = self.bench.consumer_heartbeat(request);
+                self.on_response(index, &response);
                 if self.clients[index].epoch == 0 {
                     self.names += 1;
                     self.clients[index].id = format!("m{}", self.names);
                     self.clients[index].topics = TOPICS.to_vec();
                 }
             }
-            self.bench.pass(2_500);
+            self.bench.advance_ms(2_500);
         }
+
         let group = self.bench.described();
         assert_eq!(group.group_state, "Stable", "{group:#?}");
-        let held: usize = self.clients.iter().map(|client| client.holds.len()).sum();
-        let wanted: BTreeSet<&str> = self
+
+        let held: usize = self.clients.iter().map(|client| client.owned.len()).sum();
+        let subscribed: BTreeSet<&str> = self
             .clients
             .iter()
             .flat_map(|client| {
@@ -262,20 +284,21 @@ impl Run {
             })
             .collect();
         let topics = self.bench.topics.iter();
-        let wanted = topics.filter(|(name, _)| wanted.contains(name.as_str()));
-        let wanted: i32 = wanted.map(|(_, count)| *count).sum();
-        assert_eq!(i32::try_from(held).expect("few"), wanted, "partitions without a holder");
+        let subscribed = topics.filter(|(name, _)| subscribed.contains(name.as_str()));
+        let expected: i32 = subscribed.map(|(_, count)| *count).sum();
+        assert_eq!(i32::try_from(held).expect("few"), expected, "partitions without a holder");
     }
 }
 
 #[test]
-fn members_never_share_a_partition_and_a_calm_group_gets_stable() {
+fn members_never_share_a_partition_and_the_group_settles() {
     for seed in 0..150 {
         let mut run = Run::new(seed);
         for _ in 0..300 {
             run.step();
         }
-        run.calm();
+
+        run.settle();
         run.check_replay();
     }
 }

@@ -24,11 +24,12 @@ impl Bench {
         self.offset_deleted(ticket)
     }
 
+    /// Returns the errors of the request and of its first partition.
     fn offset_deleted(&self, ticket: u32) -> (ErrorCode, ErrorCode) {
         let Some(GroupResponse::DeletedOffsets(response)) = self.responses.get(&ticket) else {
             panic!("no deletion was answered")
         };
-        let partition = response.topics.first().map_or(0, |it| it.partitions[0].error_code);
+        let partition = response.topics.first().map_or(0, |topic| topic.partitions[0].error_code);
         (code(response.error_code), code(partition))
     }
 }
@@ -37,14 +38,17 @@ impl Bench {
 fn a_commit_is_read_once_it_is_committed_and_survives_a_restart() {
     let mut bench = Bench::without_delay();
     assert_eq!(bench.fetch(), -1);
-    bench.holds = true;
+
+    bench.holds_appends = true;
     let ticket = bench.commit("", -1, 7);
-    assert!(bench.is_open(ticket));
+    assert!(bench.is_pending(ticket));
     assert_eq!(bench.fetch(), -1);
+
     bench.commit_held();
     bench.pump();
     assert_eq!(bench.committed(ticket), ErrorCode::None);
     assert_eq!(bench.fetch(), 7);
+
     bench.restart();
     assert_eq!(bench.fetch(), 7);
     assert_eq!(bench.state(), "Empty");
@@ -54,9 +58,11 @@ fn a_commit_is_read_once_it_is_committed_and_survives_a_restart() {
 fn a_commit_that_the_log_refuses_changes_nothing() {
     let mut bench = Bench::without_delay();
     bench.commit("", -1, 7);
-    bench.holds = true;
+
+    bench.holds_appends = true;
     let ticket = bench.commit("", -1, 8);
     bench.fail_held(ErrorCode::KafkaStorageError);
+
     assert_eq!(bench.committed(ticket), ErrorCode::NotCoordinator);
     assert_eq!(bench.fetch(), 7);
 }
@@ -66,6 +72,7 @@ fn only_members_of_the_generation_commit_to_a_group_that_has_members() {
     let mut bench = Bench::without_delay();
     let members = bench.stable(1);
     let generation = bench.generation();
+
     for (member, generation, expected) in [
         (members[0].as_str(), generation, ErrorCode::None),
         (members[0].as_str(), generation - 1, ErrorCode::IllegalGeneration),
@@ -76,9 +83,11 @@ fn only_members_of_the_generation_commit_to_a_group_that_has_members() {
         let ticket = bench.commit(member, generation, 5);
         assert_eq!(bench.committed(ticket), expected, "{member} {generation}");
     }
-    let (_, _) = bench.enter();
+
+    bench.join_new_member();
     let ticket = bench.commit(&members[0], generation, 6);
     assert_eq!(bench.committed(ticket), ErrorCode::None, "before it joins again");
+
     bench.join(&members[0]);
     let ticket = bench.commit(&members[0], generation + 1, 7);
     assert_eq!(bench.committed(ticket), ErrorCode::RebalanceInProgress);
@@ -89,6 +98,7 @@ fn a_generation_of_a_group_that_does_not_exist_is_refused() {
     let mut bench = Bench::without_delay();
     let ticket = bench.commit("m", 1, 5);
     assert_eq!(bench.committed(ticket), ErrorCode::GroupIdNotFound);
+
     let request = GroupRequest::Commit(commit_request("m", 1, 5), requester(8));
     let ticket = bench.request(request);
     assert_eq!(bench.committed(ticket), ErrorCode::IllegalGeneration);
@@ -104,86 +114,99 @@ fn long_metadata_is_refused_partition_by_partition() {
     long.committed_metadata = Some("é".repeat(4_097));
     request.topics[0].partitions[0].committed_metadata = Some("é".repeat(4_096));
     request.topics[0].partitions.push(long);
+
     let ticket = bench.request(GroupRequest::Commit(request, requester(9)));
+
     let Some(GroupResponse::Committed(response)) = bench.responses.get(&ticket) else { panic!() };
     let codes: Vec<_> =
-        response.topics[0].partitions.iter().map(|it| code(it.error_code)).collect();
+        response.topics[0].partitions.iter().map(|partition| code(partition.error_code)).collect();
     assert_eq!(codes, [ErrorCode::None, ErrorCode::OffsetMetadataTooLarge]);
     assert_eq!(bench.fetch(), 5);
 }
 
 #[test]
-fn a_deleted_group_is_gone_with_its_offsets_those_under_way_included() {
+fn deleting_a_group_removes_committed_and_in_flight_offsets() {
     let mut bench = Bench::without_delay();
     assert_eq!(bench.delete_group(), ErrorCode::GroupIdNotFound);
+
     let members = bench.stable(1);
     let generation = bench.generation();
     bench.commit(&members[0], generation, 5);
     assert_eq!(bench.delete_group(), ErrorCode::NonEmptyGroup);
     bench.leave(&members[0], None);
-    bench.holds = true;
+
+    bench.holds_appends = true;
     let late = bench.commit("", -1, 6);
     let delete = bench.request(GroupRequest::Delete { group_id: "g".to_owned() });
     bench.commit_held();
     bench.pump();
+
     assert_eq!(bench.committed(late), ErrorCode::None);
     assert_eq!(bench.responses[&delete], GroupResponse::Deleted(ErrorCode::None));
     assert_eq!(bench.fetch(), -1);
     assert_eq!(bench.coordinator.group_count(), 0);
+
     bench.restart();
     assert_eq!(bench.coordinator.group_count(), 0);
 }
 
-/// Who looks before the tombstones are in the log must not see what a crash would take back.
+/// A fetch must not observe a deletion that a crash would undo.
 #[test]
-fn a_group_that_is_being_deleted_has_its_offsets_until_the_log_knows() {
+fn deleted_group_keeps_its_offsets_until_the_tombstones_are_committed() {
     let mut bench = Bench::without_delay();
     bench.commit("", -1, 5);
-    bench.holds = true;
+
+    bench.holds_appends = true;
     let late = bench.commit("", -1, 6);
     let delete = bench.request(GroupRequest::Delete { group_id: "g".to_owned() });
     assert_eq!(bench.fetch(), 5);
+
     bench.commit_first_held();
     assert_eq!(bench.committed(late), ErrorCode::None);
     assert_eq!(bench.fetch(), 6);
+
     bench.commit_held();
     bench.pump();
     assert_eq!(bench.responses[&delete], GroupResponse::Deleted(ErrorCode::None));
     assert_eq!(bench.fetch(), -1);
 }
 
-/// That an offset is gone must not be told while look-ups find it, and a crash brings it back.
+/// An offset must not be reported as deleted while fetches return it and a crash restores it.
 #[test]
-fn a_deletion_behind_that_of_its_group_waits_for_it() {
-    for restarts in [false, true] {
+fn offset_deletion_waits_for_an_in_flight_group_deletion() {
+    for is_recreated in [false, true] {
         let mut bench = Bench::without_delay();
         bench.commit("", -1, 5);
-        bench.holds = true;
+        bench.holds_appends = true;
         bench.request(GroupRequest::Delete { group_id: "g".to_owned() });
-        if restarts {
+        if is_recreated {
             bench.commit("", -1, 6);
         }
+
         let offset = bench.begin_delete_offset();
         assert!(!bench.responses.contains_key(&offset));
         assert_eq!(bench.fetch(), 5);
+
         bench.commit_first_held();
         assert_eq!(bench.fetch(), -1);
-        let expected = if restarts { ErrorCode::None } else { ErrorCode::GroupIdNotFound };
+        let expected = if is_recreated { ErrorCode::None } else { ErrorCode::GroupIdNotFound };
         assert_eq!(bench.offset_deleted(offset).0, expected);
     }
 }
 
 #[test]
-fn a_deletion_behind_one_of_its_group_that_fails_is_done() {
+fn waiting_deletions_run_after_a_failed_group_deletion() {
     let mut bench = Bench::without_delay();
     bench.commit("", -1, 5);
-    bench.holds = true;
+    bench.holds_appends = true;
     bench.request(GroupRequest::Delete { group_id: "g".to_owned() });
     let offset = bench.begin_delete_offset();
     let group = bench.request(GroupRequest::Delete { group_id: "g".to_owned() });
+
     bench.fail_held(ErrorCode::NotEnoughReplicas);
     assert_eq!(bench.fetch(), 5);
     assert!(!bench.responses.contains_key(&offset));
+
     bench.commit_held();
     bench.pump();
     assert_eq!(bench.offset_deleted(offset), (ErrorCode::None, ErrorCode::None));
@@ -195,9 +218,11 @@ fn a_deletion_behind_one_of_its_group_that_fails_is_done() {
 fn a_group_whose_deletion_fails_is_still_there() {
     let mut bench = Bench::without_delay();
     bench.commit("", -1, 5);
-    bench.holds = true;
+
+    bench.holds_appends = true;
     let delete = bench.request(GroupRequest::Delete { group_id: "g".to_owned() });
     bench.fail_held(ErrorCode::NotEnoughReplicas);
+
     let expected = GroupResponse::Deleted(ErrorCode::CoordinatorNotAvailable);
     assert_eq!(bench.responses[&delete], expected);
     assert_eq!(bench.fetch(), 5);
@@ -207,10 +232,12 @@ fn a_group_whose_deletion_fails_is_still_there() {
 fn offsets_of_a_subscribed_topic_cannot_be_deleted() {
     let mut bench = Bench::without_delay();
     assert_eq!(bench.delete_offset().0, ErrorCode::GroupIdNotFound);
+
     let members = bench.stable(1);
     let generation = bench.generation();
     bench.commit(&members[0], generation, 5);
     assert_eq!(bench.delete_offset(), (ErrorCode::None, ErrorCode::GroupSubscribedToTopic));
+
     bench.leave(&members[0], None);
     assert_eq!(bench.delete_offset(), (ErrorCode::None, ErrorCode::None));
     assert_eq!(bench.fetch(), -1);
@@ -218,41 +245,46 @@ fn offsets_of_a_subscribed_topic_cannot_be_deleted() {
 }
 
 #[test]
-fn a_deleted_topic_takes_its_offsets_along() {
+fn deleting_a_topic_deletes_its_offsets() {
     let mut bench = Bench::without_delay();
     bench.commit("", -1, 5);
+
     bench.coordinator.on_topics_deleted(bench.now(), &[("other", Uuid::ZERO)]);
     assert_eq!(bench.fetch(), 5);
+
     bench.coordinator.on_topics_deleted(bench.now(), &[("t", Uuid::ZERO)]);
     bench.pump();
     assert_eq!(bench.fetch(), -1);
 }
 
-/// A topic was deleted while a coordinator had read half of its log: it wrote tombstones for what it knew,
-/// and passed over everything between there and those, acknowledged offsets of other topics among it.
+/// If the tombstones were appended during the load, the loader would skip the records before them,
+/// including acknowledged offsets of other topics.
 #[test]
-fn a_topic_that_is_deleted_while_offsets_are_loaded_takes_them_along_once_they_are() {
+fn topic_deletion_during_the_load_is_applied_after_it() {
     let mut bench = Bench::without_delay();
     bench.commit("", -1, 5);
     bench.drop_snapshot();
+
     let mut coordinator = GroupCoordinator::new(GroupConfig::default(), 9);
     coordinator.set_image(Arc::clone(&bench.image));
     for record in &bench.log {
         coordinator.replay(record);
     }
+
     coordinator.on_topics_deleted(bench.now(), &[("t", Uuid::ZERO)]);
     assert!(coordinator.take_outputs().is_empty(), "nothing is written into a log that is read");
+
     coordinator.loaded(bench.now());
     bench.coordinator = coordinator;
     bench.pump();
     assert_eq!(bench.fetch(), -1);
 }
 
-/// A coordinator that died between a topic's deletion and the tombstones keeps what was committed
-/// for it: the next topic of that name is another one. And one that hears late of the deletion does
-/// not take along what was committed for the next one.
+/// A crash between a topic's deletion and the tombstones leaves offsets that must not apply to the
+/// next topic with that name. A deletion that is observed late must not remove that topic's
+/// offsets.
 #[test]
-fn an_offset_is_that_of_one_topic_and_not_of_the_next_of_its_name() {
+fn offsets_belong_to_a_topic_id() {
     let mut bench = Bench::without_delay();
     let fetched = |bench: &mut Bench, id: u128| {
         let topic = OffsetFetchRequestTopics {
@@ -268,17 +300,20 @@ fn an_offset_is_that_of_one_topic_and_not_of_the_next_of_its_name() {
         let Some(GroupResponse::Fetched(response)) = bench.responses.get(&ticket) else { panic!() };
         response.topics[0].partitions[0].committed_offset
     };
+
     let mut request = commit_request("", -1, 5);
     request.topics[0].topic_id = Uuid(1);
     bench.request(GroupRequest::Commit(request.clone(), requester(10)));
     assert_eq!([0, 1, 2].map(|id| fetched(&mut bench, id)), [5, 5, -1]);
+
     request.topics[0].topic_id = Uuid(2);
     bench.request(GroupRequest::Commit(request.clone(), requester(10)));
     bench.coordinator.on_topics_deleted(bench.now(), &[("t", Uuid(1))]);
     bench.pump();
     assert_eq!([1, 2].map(|id| fetched(&mut bench, id)), [-1, 5]);
-    // The commit for a third one is on its way when the coordinator hears that the second is gone.
-    bench.holds = true;
+
+    // The commit for a third topic is in flight when the deletion of the second is observed.
+    bench.holds_appends = true;
     request.topics[0].topic_id = Uuid(3);
     bench.request(GroupRequest::Commit(request, requester(10)));
     bench.coordinator.on_topics_deleted(bench.now(), &[("t", Uuid(2))]);
@@ -288,14 +323,15 @@ fn an_offset_is_that_of_one_topic_and_not_of_the_next_of_its_name() {
 }
 
 #[test]
-fn offsets_of_a_lone_consumer_expire_a_week_after_the_commit_and_the_group_with_them() {
+fn offsets_without_members_expire_a_week_after_the_commit() {
     let mut bench = Bench::without_delay();
     bench.commit("", -1, 5);
-    bench.pass(6 * DAY_MS);
+    bench.advance_ms(6 * DAY_MS);
     bench.commit("", -1, 6);
-    bench.pass(6 * DAY_MS);
+    bench.advance_ms(6 * DAY_MS);
     assert_eq!(bench.fetch(), 6);
-    bench.pass(DAY_MS + 600_000);
+
+    bench.advance_ms(DAY_MS + 600_000);
     assert_eq!(bench.fetch(), -1);
     assert_eq!(bench.coordinator.group_count(), 0);
     assert!(matches!(bench.log.last(), Some(GroupRecord::Group(_, None))));
@@ -307,16 +343,19 @@ fn offsets_of_a_group_expire_a_week_after_its_last_member_left() {
     let members = bench.stable(1);
     let generation = bench.generation();
     bench.commit(&members[0], generation, 5);
+
     for _ in 0..(8 * DAY_MS / 9_000) {
-        bench.pass(9_000);
+        bench.advance_ms(9_000);
         bench.heartbeat(&members[0], generation);
     }
     assert_eq!(bench.fetch(), 5, "members use it");
+
     bench.leave(&members[0], None);
-    bench.pass(7 * DAY_MS - 1);
+    bench.advance_ms(7 * DAY_MS - 1);
     assert_eq!(bench.fetch(), 5);
+
     bench.restart();
-    bench.pass(600_001);
+    bench.advance_ms(600_001);
     assert_eq!(bench.fetch(), -1, "the log knows when it left");
 }
 
@@ -326,9 +365,11 @@ fn a_client_can_choose_when_its_offset_expires() {
     let mut request = commit_request("", -1, 5);
     request.retention_time_ms = 1_000;
     bench.request(GroupRequest::Commit(request, requester(2)));
+
     bench.restart();
     assert_eq!(bench.fetch(), 5);
-    bench.pass(600_001);
+
+    bench.advance_ms(600_001);
     assert_eq!(bench.fetch(), -1);
 }
 
@@ -336,11 +377,13 @@ fn a_client_can_choose_when_its_offset_expires() {
 fn all_offsets_of_a_group_are_fetched_without_naming_them() {
     let mut bench = Bench::without_delay();
     bench.commit("", -1, 5);
+
     let ticket = bench.request(GroupRequest::Fetch(OffsetFetchRequestGroup {
         group_id: "g".to_owned(),
         topics: None,
         ..OffsetFetchRequestGroup::default()
     }));
+
     let Some(GroupResponse::Fetched(response)) = bench.responses.get(&ticket) else { panic!() };
     assert_eq!(response.topics.len(), 1);
     assert_eq!(response.topics[0].name, "t");

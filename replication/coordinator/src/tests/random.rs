@@ -21,10 +21,11 @@ struct Run {
     random: Random,
     clients: Vec<Client>,
     leaders: BTreeMap<i32, String>,
-    /// Who got which assignment in which generation.
+    /// The member that got each assignment of each generation.
     owners: BTreeMap<(i32, Bytes), String>,
+    /// The latest generation in which a member received its assignment.
     assigned: i32,
-    /// The group's, as last seen.
+    /// The group's generation after the last step.
     generation: i32,
     offset: i64,
     commits: Vec<(u32, i64)>,
@@ -38,6 +39,7 @@ impl Run {
     fn step(&mut self) {
         let count = u64::try_from(self.clients.len()).expect("few");
         let index = usize::try_from(self.below(count)).expect("few");
+
         match self.below(12) {
             0..=3 => self.join(index),
             4..=6 => self.heartbeat(index),
@@ -45,10 +47,10 @@ impl Run {
             8 => self.commit(index),
             9 => {
                 let ms = self.below(15_000);
-                self.bench.pass(ms);
+                self.bench.advance_ms(ms);
             }
             10 => {
-                self.bench.holds = !self.bench.holds;
+                self.bench.holds_appends = !self.bench.holds_appends;
                 if self.below(4) == 0 {
                     self.bench.fail_held(ErrorCode::NotEnoughReplicas);
                 }
@@ -61,6 +63,7 @@ impl Run {
                 }
             }
         }
+
         self.collect();
         let generation = self.bench.generation().max(0);
         assert!(generation >= self.generation, "generation {generation} after {}", self.generation);
@@ -72,6 +75,7 @@ impl Run {
         if client.waiting.is_some() {
             return;
         }
+
         let request = join_request(&client.member_id, client.instance.as_deref());
         let ticket = self.bench.request(GroupRequest::Join(Box::new(request), requester(9)));
         self.clients[index].waiting = Some(ticket);
@@ -106,18 +110,20 @@ impl Run {
         assert_eq!(self.bench.fetch(), before, "a restart changed an offset");
         let generation = self.bench.generation().max(0);
         assert!(generation >= self.assigned, "generation {generation} after {}", self.assigned);
-        // Whoever waited has lost its connection.
+
+        // The waiting clients have lost their connections.
         for client in &mut self.clients {
             client.waiting = None;
         }
         self.commits.clear();
-        // A generation that was assigned nothing is not in the log: its number comes again.
+
+        // A generation without assignments is not in the log, so its number is reused.
         let assigned = self.assigned;
         self.generation = assigned;
         self.leaders.retain(|generation, _| *generation <= assigned);
     }
 
-    /// Clients take their answers and go on from them.
+    /// Passes the responses that have arrived to their clients.
     fn collect(&mut self) {
         for index in 0..self.clients.len() {
             let Some(ticket) = self.clients[index].waiting else { continue };
@@ -128,6 +134,7 @@ impl Run {
                 Some(other) => panic!("{other:?}"),
             }
         }
+
         let responses = &self.bench.responses;
         self.commits.retain(|(ticket, _)| !responses.contains_key(ticket));
     }
@@ -143,19 +150,22 @@ impl Run {
             self.clients[index].member_id = String::new();
             return;
         }
+
         let generation = response.generation_id;
         let client = &mut self.clients[index];
         client.member_id.clone_from(&response.member_id);
         client.generation = generation;
         let member = client.member_id.clone();
+
         let mut members = Vec::new();
         if response.leader == member && !response.skip_assignment {
             if client.instance.is_none() {
                 let leader = self.leaders.entry(generation).or_insert_with(|| member.clone());
                 assert_eq!(*leader, member, "two leaders of generation {generation}");
             }
-            members = response.members.iter().map(|it| it.member_id.clone()).collect();
+            members = response.members.iter().map(|member| member.member_id.clone()).collect();
         }
+
         let ticket = self.bench.sync(&member, generation, &members);
         self.clients[index].waiting = Some(ticket);
     }
@@ -166,11 +176,13 @@ impl Run {
         if response.error_code != 0 {
             return;
         }
+
         self.assigned = self.assigned.max(client.generation);
-        // A static member keeps what its former self was given; the others own theirs alone.
+        // A static member keeps its assignment under a new member id.
         if response.assignment.is_empty() || client.instance.is_some() {
             return;
         }
+
         let key = (client.generation, response.assignment.clone());
         let owner = self.owners.entry(key).or_insert_with(|| client.member_id.clone());
         assert_eq!(*owner, client.member_id, "two owners in generation {}", client.generation);
@@ -200,27 +212,30 @@ fn run(seed: u64) {
         offset: 0,
         commits: Vec::new(),
     };
+
     let mut last = -1;
     for _ in 0..400 {
         run.step();
-        let now = run.bench.fetch();
-        assert!(now >= last, "offset {now} after {last}");
-        last = now;
+        let offset = run.bench.fetch();
+        assert!(offset >= last, "offset {offset} after {last}");
+        last = offset;
     }
-    run.bench.holds = false;
+
+    run.bench.holds_appends = false;
     run.bench.commit_held();
     run.bench.pump();
-    run.bench.pass(600_000);
+    run.bench.advance_ms(600_000);
     run.collect();
+
     for client in &run.clients {
-        let open = client.waiting.is_some_and(|ticket| run.bench.is_open(ticket));
-        assert!(!open, "an ask was never answered");
+        let open = client.waiting.is_some_and(|ticket| run.bench.is_pending(ticket));
+        assert!(!open, "a request got no response");
     }
     assert!(run.commits.is_empty(), "a commit was never answered");
 }
 
 #[test]
-fn whatever_members_do_generations_have_one_owner_and_offsets_stay() {
+fn random_members_keep_assignments_exclusive_and_offsets_stable() {
     for seed in 0..300 {
         let result = std::panic::catch_unwind(|| run(seed));
         if let Err(panic) = result {

@@ -51,30 +51,32 @@ const fn initialize(state_epoch: i32, start_offset: i64) -> StateChange {
 }
 
 impl Bench {
-    fn answer_state(&mut self, at: usize, error: ErrorCode) -> StateChange {
-        let (partition, change) = self.state_changes.remove(at);
+    fn complete_state_change(&mut self, index: usize, error: ErrorCode) -> StateChange {
+        let (partition, change) = self.state_changes.remove(index);
         self.coordinator.on_share_state(self.now(), &Arc::from("g"), partition, error);
         self.pump();
         change
     }
 
-    fn answer_states(&mut self, error: ErrorCode) -> Vec<StateChange> {
-        (0..self.state_changes.len()).map(|_| self.answer_state(0, error)).collect()
+    fn complete_state_changes(&mut self, error: ErrorCode) -> Vec<StateChange> {
+        (0..self.state_changes.len()).map(|_| self.complete_state_change(0, error)).collect()
     }
 
-    fn shared(&self) -> BTreeSet<(Uuid, i32)> {
-        let share = self.coordinator.groups.get("g").and_then(|it| it.share.as_ref());
+    fn assigned_share_partitions(&self) -> BTreeSet<(Uuid, i32)> {
+        let share = self.coordinator.groups.get("g").and_then(|group| group.share.as_ref());
         let topics = share
             .into_iter()
-            .flat_map(|it| it.stored.currents.values())
-            .flat_map(|it| &it.assigned_partitions);
-        topics.flat_map(|it| it.partitions.iter().map(|index| (it.topic_id, *index))).collect()
+            .flat_map(|share| share.stored.currents.values())
+            .flat_map(|current| &current.assigned_partitions);
+        topics
+            .flat_map(|topic| topic.partitions.iter().map(|index| (topic.topic_id, *index)))
+            .collect()
     }
 }
 
-fn joined(partitions: i32) -> Bench {
+fn with_member(partitions: i32) -> Bench {
     let mut bench = Bench::without_delay();
-    bench.topic("t", partitions);
+    bench.set_topic("t", partitions);
     bench.request(heartbeat("a", 0));
     bench
 }
@@ -82,64 +84,76 @@ fn joined(partitions: i32) -> Bench {
 /// KAFKA-19204 and KAFKA-20742.
 #[test]
 fn state_is_initialized_once_and_added_partitions_start_at_zero() {
-    let mut bench = joined(1);
+    let mut bench = with_member(1);
     bench.request(heartbeat("b", 0));
-    assert_eq!(bench.answer_states(ErrorCode::None), [initialize(2, -1)]);
-    bench.topic("t", 2);
+    assert_eq!(bench.complete_state_changes(ErrorCode::None), [initialize(2, -1)]);
+
+    bench.set_topic("t", 2);
     bench.request(heartbeat("a", 0));
-    assert_eq!(bench.answer_states(ErrorCode::None), [initialize(4, 0)]);
+    assert_eq!(bench.complete_state_changes(ErrorCode::None), [initialize(4, 0)]);
 }
 
 #[test]
 fn an_interrupted_initialization_is_repeated_for_the_whole_topic() {
-    let mut bench = joined(2);
-    bench.answer_state(0, ErrorCode::None);
-    bench.answer_state(0, ErrorCode::CoordinatorNotAvailable);
+    let mut bench = with_member(2);
+    bench.complete_state_change(0, ErrorCode::None);
+    bench.complete_state_change(0, ErrorCode::CoordinatorNotAvailable);
+
     bench.request(heartbeat("a", 2));
     assert_eq!(bench.state_changes.len(), 2);
+
     bench.restart();
     bench.request(heartbeat("a", 2));
-    assert_eq!(bench.answer_states(ErrorCode::None), [initialize(2, -1); 2]);
+    assert_eq!(bench.complete_state_changes(ErrorCode::None), [initialize(2, -1); 2]);
 }
 
 /// KAFKA-20910.
 #[test]
 fn each_reset_has_a_new_state_epoch_and_holds_back_joins() {
     let mut bench = Bench::without_delay();
-    bench.topic("t", 1);
-    let tickets = [reset(7), reset(8), heartbeat("a", 0)].map(|it| bench.request(it));
-    assert_eq!(bench.answer_states(ErrorCode::None), [initialize(2, 7)]);
-    assert_eq!(tickets.map(|it| bench.is_open(it)), [false, true, true]);
-    assert_eq!(bench.answer_states(ErrorCode::None), [initialize(3, 8)]);
-    assert_eq!((bench.shared().len(), bench.state_changes.len()), (1, 0));
+    bench.set_topic("t", 1);
+
+    let tickets = [reset(7), reset(8), heartbeat("a", 0)].map(|request| bench.request(request));
+    assert_eq!(bench.complete_state_changes(ErrorCode::None), [initialize(2, 7)]);
+    assert_eq!(tickets.map(|ticket| bench.is_pending(ticket)), [false, true, true]);
+
+    assert_eq!(bench.complete_state_changes(ErrorCode::None), [initialize(3, 8)]);
+    assert_eq!((bench.assigned_share_partitions().len(), bench.state_changes.len()), (1, 0));
 }
 
 #[test]
 fn a_deletion_waits_for_the_initialization_and_can_be_repeated() {
-    let mut bench = joined(1);
+    let mut bench = with_member(1);
     bench.request(heartbeat("a", -1));
-    let tickets = [delete(), delete(), delete()].map(|it| bench.request(it));
-    assert_eq!(bench.answer_states(ErrorCode::None), [initialize(2, -1)]);
+
+    let tickets = [delete(), delete(), delete()].map(|request| bench.request(request));
+    assert_eq!(bench.complete_state_changes(ErrorCode::None), [initialize(2, -1)]);
+
     let errors = [ErrorCode::CoordinatorNotAvailable, ErrorCode::None, ErrorCode::GroupIdNotFound];
     for error in &errors[..2] {
-        assert_eq!(bench.answer_states(*error), [StateChange::Delete]);
+        assert_eq!(bench.complete_state_changes(*error), [StateChange::Delete]);
     }
-    assert_eq!(tickets.map(|it| bench.responses[&it].clone()), errors.map(GroupResponse::Deleted));
+
+    assert_eq!(
+        tickets.map(|ticket| bench.responses[&ticket].clone()),
+        errors.map(GroupResponse::Deleted)
+    );
     assert_eq!(bench.coordinator.group_count(), 0);
 }
 
 #[test]
 fn silent_members_expire_but_the_group_does_not() {
-    let mut bench = joined(1);
+    let mut bench = with_member(1);
     bench.restart();
-    bench.pass(8 * 24 * 3_600_000);
+    bench.advance_ms(8 * 24 * 3_600_000);
     assert_eq!(bench.coordinator.groups["g"].summary().state, "Empty");
 }
 
 #[test]
 fn a_full_group_refuses_only_new_members() {
-    let mut bench = joined(1);
+    let mut bench = with_member(1);
     bench.coordinator.cx.config.share.size_max = 1;
+
     for (member, error) in [("b", ErrorCode::GroupMaxSizeReached), ("a", ErrorCode::None)] {
         let ticket = bench.request(heartbeat(member, 0));
         let GroupResponse::ShareHeartbeat(response) = &bench.responses[&ticket] else { panic!() };
@@ -149,12 +163,13 @@ fn a_full_group_refuses_only_new_members() {
 
 #[test]
 fn a_long_queue_is_served_without_recursion() {
-    let mut bench = joined(1);
-    bench.holds = true;
+    let mut bench = with_member(1);
+    bench.holds_appends = true;
     bench.request(heartbeat("b", 0));
     let tickets: Vec<u32> = (0..5_000).map(|_| bench.request(heartbeat("a", 2))).collect();
+
     bench.commit_first_held();
-    assert!(!tickets.iter().any(|it| bench.is_open(*it)));
+    assert!(!tickets.iter().any(|ticket| bench.is_pending(*ticket)));
 }
 
 #[test]
@@ -174,8 +189,9 @@ fn assignments_cover_all_partitions_and_are_even_and_stable() {
             });
             share::assignor::assign(&members.collect(), &partitions)
         };
+
         before = assign(&before);
-        let held = || before.values().map(|it| &it[&Uuid(1)]);
+        let held = || before.values().map(|target| &target[&Uuid(1)]);
         assert_eq!(held().flatten().copied().collect::<BTreeSet<_>>(), partitions[&Uuid(1)]);
         let loads: BTreeSet<usize> = held().map(BTreeSet::len).collect();
         assert!(loads.last().unwrap() - loads.first().unwrap() <= 1, "round {round}");
@@ -187,31 +203,34 @@ fn assignments_cover_all_partitions_and_are_even_and_stable() {
 #[test]
 fn random_histories_keep_the_group_and_its_state_consistent() {
     for seed in 0..100 {
-        let (mut random, mut bench, mut count) = (Random::new(seed), joined(1), 1);
+        let mut random = Random::new(seed);
+        let mut bench = with_member(1);
+        let mut count = 1;
         let mut states = BTreeSet::new();
-        bench.topic("u", 2);
+        bench.set_topic("u", 2);
+
         for step in 0..400 {
             // The last steps have no faults, so that the group settles.
-            bench.holds = step < 300;
+            bench.holds_appends = step < 300;
             let member = ["a", "b"][random.u32() as usize % 2];
             let action = random.u32() % 24;
             match action {
                 0..6 if !bench.held.is_empty() => bench.commit_first_held(),
-                6.. if !bench.state_changes.is_empty() && (action < 14 || !bench.holds) => {
-                    let at = random.u32() as usize % bench.state_changes.len();
+                6.. if !bench.state_changes.is_empty() && (action < 14 || !bench.holds_appends) => {
+                    let index = random.u32() as usize % bench.state_changes.len();
                     // A request that fails may have taken effect.
-                    match bench.state_changes[at] {
+                    match bench.state_changes[index] {
                         (partition, StateChange::Delete) => states.remove(&partition),
                         (partition, StateChange::Initialize { .. }) => states.insert(partition),
                     };
-                    let fails = bench.holds && action == 6;
-                    bench.answer_state(
-                        at,
+                    let fails = bench.holds_appends && action == 6;
+                    bench.complete_state_change(
+                        index,
                         if fails { ErrorCode::RequestTimedOut } else { ErrorCode::None },
                     );
                 }
-                _ if !bench.holds => {
-                    bench.pass(1_000);
+                _ if !bench.holds_appends => {
+                    bench.advance_ms(1_000);
                     bench.request(heartbeat(member, 0));
                 }
                 14..18 => _ = bench.request(heartbeat(member, if action == 14 { 0 } else { -1 })),
@@ -220,14 +239,16 @@ fn random_histories_keep_the_group_and_its_state_consistent() {
                 20 if step % 3 == 0 => bench.fail_over(),
                 21 if count < 4 => {
                     count += 1;
-                    bench.topic("t", count);
+                    bench.set_topic("t", count);
                 }
-                _ => bench.pass(1_500),
+                _ => bench.advance_ms(1_500),
             }
-            assert!(bench.shared().is_subset(&states), "seed {seed}");
+
+            assert!(bench.assigned_share_partitions().is_subset(&states), "seed {seed}");
             assert!(bench.coordinator.group_count() > 0 || states.is_empty(), "seed {seed}");
         }
-        assert_eq!(bench.shared().len(), count as usize + 2, "seed {seed}");
+
+        assert_eq!(bench.assigned_share_partitions().len(), count as usize + 2, "seed {seed}");
         assert_eq!(bench.responses.len(), bench.next_ticket as usize, "seed {seed}");
     }
 }
@@ -235,10 +256,11 @@ fn random_histories_keep_the_group_and_its_state_consistent() {
 /// KAFKA-20291.
 #[test]
 fn a_delayed_assignment_raises_the_epoch_once() {
-    let mut bench = joined(1);
-    bench.answer_states(ErrorCode::None);
+    let mut bench = with_member(1);
+    bench.complete_state_changes(ErrorCode::None);
+
     for count in 1..4 {
-        bench.topic("unrelated", count);
+        bench.set_topic("unrelated", count);
         bench.request(heartbeat("a", 2));
         assert_eq!(bench.coordinator.groups["g"].share.as_ref().unwrap().stored.epoch(), 3);
     }

@@ -11,66 +11,75 @@ use millrace_replication::random::Random;
 
 use super::*;
 
-/// A whole comparison after so many snapshots that were not compared: they take their time.
+/// Only every so many snapshots are compared, because a comparison is slow.
 const COMPARED_EVERY: u64 = 7;
 
-/// A finished snapshot: where its log goes on, and its records.
-type Taken = (usize, Vec<(Vec<u8>, Vec<u8>)>);
+/// An encoded key and value.
+type EncodedRecord = (Vec<u8>, Vec<u8>);
 
-/// See the file's head.
-#[derive(Default)]
-pub(super) struct Taker {
-    pumps: u64,
-    taking: Option<Taking>,
-    taken: Option<Taken>,
-    pub count: u64,
-    given_up: u64,
+struct Snapshot {
+    /// The position in the log from which replay continues.
+    from: usize,
+    records: Vec<EncodedRecord>,
 }
 
-struct Taking {
+/// Takes one snapshot after another while a test runs.
+#[derive(Default)]
+pub(super) struct Snapshotter {
+    pumps: u64,
+    partial: Option<PartialSnapshot>,
+    latest: Option<Snapshot>,
+    pub count: u64,
+}
+
+struct PartialSnapshot {
     from: usize,
     walk: SnapshotWalk,
-    records: Vec<(Vec<u8>, Vec<u8>)>,
+    records: Vec<EncodedRecord>,
+    /// The number of appends that had failed when the walk began.
     failed: u64,
-    /// Appends begun when all was told.
+    /// The number of appends that had begun when the walk ended.
     begun: Option<u64>,
 }
 
-fn replayed(bench: &Bench, taken: &Taken, log: &[GroupRecord]) -> GroupCoordinator {
+fn replayed(bench: &Bench, snapshot: &[EncodedRecord], log: &[GroupRecord]) -> GroupCoordinator {
     let mut loaded = GroupCoordinator::new(bench.config.clone(), 5);
-    for (key, value) in &taken.1 {
+    for (key, value) in snapshot {
         loaded.replay_bytes(key, Some(value)).expect("our own record");
     }
+
     for record in log {
-        let (key, value) = (record.encode_key(), record.encode_value());
+        let key = record.encode_key();
+        let value = record.encode_value();
         loaded.replay_bytes(&key, value.as_deref()).expect("our own record");
     }
     loaded
 }
 
-/// The log as compaction leaves it while its tombstones are needed: the last record of each key.
+/// Compacts a log to the last record of each key, including tombstones.
 fn compacted(log: &[GroupRecord]) -> Vec<GroupRecord> {
     let mut last = BTreeMap::new();
     for (index, record) in log.iter().enumerate() {
         last.insert(record.encode_key(), index);
     }
+
     let is_last = |index: usize, record: &GroupRecord| last[&record.encode_key()] == index;
     let kept = log.iter().enumerate().filter(|(index, record)| is_last(*index, record));
     kept.map(|(_, record)| record.clone()).collect()
 }
 
-/// All that was replayed, as text.
-fn known(coordinator: &GroupCoordinator) -> String {
+fn state_text(coordinator: &GroupCoordinator) -> String {
     format!("{:#?}", coordinator.groups)
 }
 
 impl Bench {
-    /// Takes a snapshot's next piece, or begins one; compares what was finished now and then.
+    /// Begins a snapshot, takes its next piece, or finishes it.
     pub(super) fn advance_snapshot(&mut self) {
-        self.taker.pumps += 1;
-        let records_max = usize::try_from(self.taker.pumps % 3 + 1).expect("few");
-        let Some(taking) = &mut self.taker.taking else {
-            self.taker.taking = Some(Taking {
+        self.snapshotter.pumps += 1;
+        let records_max = usize::try_from(self.snapshotter.pumps % 3 + 1).expect("few");
+
+        let Some(partial) = &mut self.snapshotter.partial else {
+            self.snapshotter.partial = Some(PartialSnapshot {
                 from: self.log.len(),
                 walk: SnapshotWalk::default(),
                 records: Vec::new(),
@@ -79,41 +88,45 @@ impl Bench {
             });
             return;
         };
-        let Some(begun) = taking.begun else {
-            let records = &mut taking.records;
+
+        let Some(begun) = partial.begun else {
+            let records = &mut partial.records;
             let take = |key: &[u8], value: &[u8]| records.push((key.to_vec(), value.to_vec()));
-            if !self.coordinator.snapshot_piece(&mut taking.walk, records_max, take) {
-                taking.begun = Some(self.coordinator.appends_begun());
+            if !self.coordinator.snapshot_piece(&mut partial.walk, records_max, take) {
+                partial.begun = Some(self.coordinator.appends_begun());
             }
             return;
         };
-        if self.coordinator.appends_failed() != taking.failed {
-            self.taker.taking = None;
-            self.taker.given_up += 1;
+
+        if self.coordinator.appends_failed() != partial.failed {
+            self.snapshotter.partial = None;
         } else if self.coordinator.has_decided(begun)
-            && let Some(taking) = self.taker.taking.take()
+            && let Some(partial) = self.snapshotter.partial.take()
         {
-            self.taker.taken = Some((taking.from, taking.records));
-            self.taker.count += 1;
-            if self.taker.count.is_multiple_of(COMPARED_EVERY) {
+            self.snapshotter.latest =
+                Some(Snapshot { from: partial.from, records: partial.records });
+            self.snapshotter.count += 1;
+            if self.snapshotter.count.is_multiple_of(COMPARED_EVERY) {
                 self.compare_snapshot();
             }
         }
     }
 
-    /// The process has died: what was not finished is gone.
+    /// Discards the unfinished snapshot, as a crash does.
     pub(super) fn drop_snapshot(&mut self) {
-        self.taker.taking = None;
+        self.snapshotter.partial = None;
     }
 
-    /// The last snapshot and the log behind it, compacted or not, against the whole log.
+    /// Compares the whole log with the last snapshot plus the log after it, compacted or not.
     pub(super) fn compare_snapshot(&self) {
-        let Some(taken) = &self.taker.taken else { return };
-        let whole = known(&replayed(self, &(0, self.loaded.clone()), &self.log));
-        let tail = &self.log[taken.0..];
-        assert_eq!(known(&replayed(self, taken, tail)), whole, "from {}", taken.0);
+        let Some(Snapshot { from, records }) = &self.snapshotter.latest else { return };
+        let expected = state_text(&replayed(self, &self.loaded, &self.log));
+
+        let tail = &self.log[*from..];
+        assert_eq!(state_text(&replayed(self, records, tail)), expected, "from {from}");
+
         let tail = compacted(tail);
-        assert_eq!(known(&replayed(self, taken, &tail)), whole, "compacted from {}", taken.0);
+        assert_eq!(state_text(&replayed(self, records, &tail)), expected, "compacted from {from}");
     }
 }
 
@@ -135,7 +148,7 @@ fn delete_offset(bench: &mut Bench, group: &str, topic: &str, partition_index: i
     }));
 }
 
-/// Many groups of both kinds that come, commit, expire and are deleted.
+/// Creates, commits to, expires and deletes groups at random. Returns the number of snapshots.
 fn run(seed: u64) -> u64 {
     let mut random = Random::new(seed);
     let mut below = |limit: u64| random.u64() % limit;
@@ -145,11 +158,13 @@ fn run(seed: u64) -> u64 {
         offsets_retention_check_ms: 20_000,
         ..GroupConfig::default()
     });
-    bench.topic("t", 4);
+    bench.set_topic("t", 4);
+
     for step in 0..600 {
         let group = ["a", "b", "c", "d", "e"][usize::try_from(below(5)).expect("few")];
         let topic = ["t", "u"][usize::try_from(below(2)).expect("few")];
         let partition = i32::try_from(below(3)).expect("few");
+
         match below(20) {
             0..=9 => commit(&mut bench, group, topic, partition, step),
             10 | 11 => delete_offset(&mut bench, group, topic, partition),
@@ -160,7 +175,7 @@ fn run(seed: u64) -> u64 {
                 let mut request = join_request("", None);
                 group.clone_into(&mut request.group_id);
                 let ticket = bench.request(GroupRequest::Join(Box::new(request), requester(9)));
-                if !bench.is_open(ticket) {
+                if !bench.is_pending(ticket) {
                     let mut request = join_request(&bench.joined(ticket).member_id.clone(), None);
                     group.clone_into(&mut request.group_id);
                     bench.request(GroupRequest::Join(Box::new(request), requester(9)));
@@ -177,7 +192,7 @@ fn run(seed: u64) -> u64 {
                 bench.pump();
             }
             16 | 17 => {
-                bench.holds = !bench.holds;
+                bench.holds_appends = !bench.holds_appends;
                 if below(4) == 0 {
                     bench.fail_held(ErrorCode::NotEnoughReplicas);
                 }
@@ -187,16 +202,17 @@ fn run(seed: u64) -> u64 {
             18 if below(10) == 0 => bench.restart(),
             _ => {
                 let ms = below(15_000);
-                bench.pass(ms);
+                bench.advance_ms(ms);
             }
         }
     }
+
     bench.compare_snapshot();
-    bench.taker.count
+    bench.snapshotter.count
 }
 
 #[test]
-fn a_snapshot_and_the_log_behind_it_tell_what_the_whole_log_tells() {
+fn snapshot_and_log_tail_equal_the_whole_log() {
     let mut count = 0;
     for seed in 0..80 {
         let result = std::panic::catch_unwind(|| run(seed));
@@ -208,11 +224,12 @@ fn a_snapshot_and_the_log_behind_it_tell_what_the_whole_log_tells() {
             }
         }
     }
+
     assert!(count > 1_000, "{count} snapshots were finished");
 }
 
 #[test]
-fn a_walk_in_pieces_tells_each_record_once() {
+fn walk_in_pieces_writes_each_record_once() {
     let mut bench = Bench::without_delay();
     for (group, topic, partition) in
         [("a", "t", 0), ("a", "t", i32::MAX), ("a", "u", 7), ("b", "t", 3), ("c", "s", 1)]
@@ -220,28 +237,32 @@ fn a_walk_in_pieces_tells_each_record_once() {
         commit(&mut bench, group, topic, partition, 5);
     }
     bench.stable(2);
+
     let mut whole = Vec::new();
     let all = |key: &[u8], _: &[u8]| whole.push(key.to_vec());
     assert!(!bench.coordinator.snapshot_piece(&mut SnapshotWalk::default(), 1_000, all));
     assert_eq!(whole.len(), 6, "five offsets and a group");
-    let (mut walk, mut pieces) = (SnapshotWalk::default(), Vec::new());
+
+    let mut walk = SnapshotWalk::default();
+    let mut pieces = Vec::new();
     let mut add = |key: &[u8], _: &[u8]| pieces.push(key.to_vec());
     while bench.coordinator.snapshot_piece(&mut walk, 1, &mut add) {}
     assert_eq!(pieces, whole);
 }
 
 #[test]
-fn a_group_in_a_rebalance_is_told_as_it_was_committed_last() {
+fn rebalancing_group_is_written_as_last_committed() {
     let mut bench = Bench::without_delay();
     bench.stable(2);
     let committed = bench.log.clone();
     bench.join("");
-    bench.enter();
+    bench.join_new_member();
     assert_eq!(bench.state(), "PreparingRebalance");
+
     let mut records = Vec::new();
     let take = |key: &[u8], value: &[u8]| records.push((key.to_vec(), value.to_vec()));
     bench.coordinator.snapshot_piece(&mut SnapshotWalk::default(), 10, take);
-    let taken = (committed.len(), records);
-    let whole = replayed(&bench, &(0, Vec::new()), &committed);
-    assert_eq!(known(&replayed(&bench, &taken, &[])), known(&whole));
+
+    let from_log = replayed(&bench, &[], &committed);
+    assert_eq!(state_text(&replayed(&bench, &records, &[])), state_text(&from_log));
 }

@@ -1,5 +1,5 @@
-//! Streams groups: the assignor, timers, endpoints, and random histories of members that behave like
-//! Kafka Streams.
+//! Streams groups: the assignor, timers, endpoints, and random histories of members that behave
+//! like Kafka Streams.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use millrace_replication::random::Random;
 
 use super::*;
 use crate::streams::assignor::{Candidate, assign};
-use crate::streams::tasks::{self, Role, Task, Tasks};
+use crate::streams::tasks::{self, ByRole, Role, Task, Tasks};
 
 /// A stream thread. Its process is named by the first letter of its id.
 #[derive(Default)]
@@ -19,7 +19,7 @@ struct Thread {
     id: &'static str,
     epoch: i32,
     endpoint_epoch: i32,
-    owned: [Vec<TaskIds>; 3],
+    owned: ByRole<Vec<TaskIds>>,
 }
 
 impl Thread {
@@ -34,41 +34,44 @@ impl Thread {
             state_changelog_topics: vec![TopicInfo { name: "c".to_owned(), ..Default::default() }],
             ..Default::default()
         };
-        let [active_tasks, standby_tasks, warmup_tasks] = self.owned.clone().map(Some);
+        let topology = Topology { epoch: 0, subtopologies: vec![subtopology] };
+
         Request {
             group_id: "g".to_owned(),
             member_id: self.id.to_owned(),
             member_epoch: self.epoch,
             endpoint_information_epoch: self.endpoint_epoch,
             rebalance_timeout_ms: 20_000,
-            topology: (self.epoch == 0)
-                .then(|| Topology { epoch: 0, subtopologies: vec![subtopology] }),
+            topology: if self.epoch == 0 { Some(topology) } else { None },
             process_id: Some(self.id[..1].to_owned()),
             user_endpoint: Some(Endpoint { host: self.id[..1].to_owned(), port: 1 }),
-            active_tasks,
-            standby_tasks,
-            warmup_tasks,
+            active_tasks: Some(self.owned.active.clone()),
+            standby_tasks: Some(self.owned.standby.clone()),
+            warmup_tasks: Some(self.owned.warmup.clone()),
             ..Default::default()
         }
     }
 
-    fn beat(&mut self, bench: &mut Bench) -> Response {
+    fn heartbeat(&mut self, bench: &mut Bench) -> Response {
         let response = send(bench, self.request());
         if response.error_code != 0 || self.epoch < 0 {
             assert_ne!(code(response.error_code), ErrorCode::InvalidRequest, "{response:?}");
             *self = Self::new(self.id);
             return response;
         }
-        (self.epoch, self.endpoint_epoch) =
-            (response.member_epoch, response.endpoint_information_epoch);
+
+        self.epoch = response.member_epoch;
+        self.endpoint_epoch = response.endpoint_information_epoch;
         if let (Some(active), Some(standby)) = (&response.active_tasks, &response.standby_tasks) {
-            self.owned = [active.clone(), standby.clone(), Vec::new()];
+            self.owned =
+                ByRole { active: active.clone(), standby: standby.clone(), warmup: Vec::new() };
         }
         response
     }
 
     fn tasks(&self) -> Tasks<'_> {
-        tasks::read(self.owned.each_ref(), 0).collect()
+        let ByRole { active, standby, warmup } = &self.owned;
+        tasks::read(ByRole { active, standby, warmup }, 0).collect()
     }
 }
 
@@ -81,15 +84,15 @@ fn send(bench: &mut Bench, request: Request) -> Response {
 
 fn resize(bench: &mut Bench, partitions: i32) {
     for (name, count) in [("t", partitions), ("u", 1), ("c", partitions)] {
-        bench.topic(name, count);
+        bench.set_topic(name, count);
     }
 }
 
 fn settle(bench: &mut Bench, threads: &mut [Thread]) {
     for _ in 0..7 {
-        bench.pass(1_000);
+        bench.advance_ms(1_000);
         for thread in &mut *threads {
-            thread.beat(bench);
+            thread.heartbeat(bench);
         }
     }
     assert_eq!(bench.coordinator.groups["g"].summary().state, "Stable");
@@ -98,15 +101,19 @@ fn settle(bench: &mut Bench, threads: &mut [Thread]) {
 fn settled<const N: usize>(ids: [&'static str; N]) -> (Bench, [Thread; N]) {
     let mut config = GroupConfig::default();
     config.streams.standby_replicas.default = 1;
-    let (mut bench, mut threads) = (Bench::new(config), ids.map(Thread::new));
+    let mut bench = Bench::new(config);
+    let mut threads = ids.map(Thread::new);
+
     resize(&mut bench, 4);
     settle(&mut bench, &mut threads);
     (bench, threads)
 }
 
-/// Checks that no task is active twice or twice in one process, and counts the actives and standbys.
-fn checked<'a>(members: impl Iterator<Item = (&'a str, Tasks<'a>)>) -> (usize, usize) {
-    let (mut active, mut local) = (BTreeSet::new(), BTreeSet::new());
+/// Checks that no task is active twice or twice in one process, and counts the actives and
+/// standbys.
+fn check_exclusive<'a>(members: impl Iterator<Item = (&'a str, Tasks<'a>)>) -> (usize, usize) {
+    let mut active = BTreeSet::new();
+    let mut local = BTreeSet::new();
     for (process, tasks) in members {
         for (role, task) in tasks.into_keys() {
             assert!(role != Role::Active || active.insert(task), "{task:?} is active twice");
@@ -121,31 +128,35 @@ fn random_histories_never_share_a_task_and_settle() {
     for seed in 0..30 {
         let (mut bench, mut threads) = settled(["a1", "a2", "b1", "c1"]);
         let mut random = Random::new(seed);
-        let count =
-            |threads: &[Thread]| checked(threads.iter().map(|it| (&it.id[..1], it.tasks())));
+        let check_tasks = |threads: &[Thread]| {
+            check_exclusive(threads.iter().map(|thread| (&thread.id[..1], thread.tasks())))
+        };
+
         for _ in 0..200 {
             let thread = &mut threads[random.u32() as usize % 4];
             match random.u32() % 16 {
                 0 => {
                     thread.epoch = -1;
-                    thread.beat(&mut bench);
+                    thread.heartbeat(&mut bench);
                 }
                 // The append fails, or the response is lost.
                 action @ 1..5 => {
-                    bench.holds = action == 1;
+                    bench.holds_appends = action == 1;
                     send(&mut bench, thread.request());
-                    bench.holds = false;
+                    bench.holds_appends = false;
                 }
                 5 => bench.fail_over(),
                 6 => resize(&mut bench, (random.u32() % 7) as i32),
-                _ => _ = thread.beat(&mut bench),
+                _ => _ = thread.heartbeat(&mut bench),
             }
-            bench.pass(150);
-            count(&threads);
+
+            bench.advance_ms(150);
+            check_tasks(&threads);
         }
+
         resize(&mut bench, 5);
         settle(&mut bench, &mut threads);
-        assert_eq!(count(&threads), (5, 5), "seed {seed}");
+        assert_eq!(check_tasks(&threads), (5, 5), "seed {seed}");
     }
 }
 
@@ -155,27 +166,30 @@ fn a_new_coordinator_continues_without_a_rebalance_and_repeats_the_endpoints() {
     let (mut bench, [mut thread, _]) = settled(["a1", "a2"]);
     bench.restart();
     assert_eq!(bench.coordinator.groups["g"].summary().state, "Stable");
+
     let records = bench.log.len();
     thread.endpoint_epoch = 0;
-    let endpoints = thread.beat(&mut bench).partitions_by_user_endpoint.unwrap();
+    let endpoints = thread.heartbeat(&mut bench).partitions_by_user_endpoint.unwrap();
     let partitions: Vec<_> =
-        endpoints[0].active_partitions.iter().map(|it| &it.partitions[..]).collect();
+        endpoints[0].active_partitions.iter().map(|topic| &topic.partitions[..]).collect();
     assert_eq!(
         partitions,
         [&[0, 1, 2, 3][..], &[0]],
         "both threads, and only partitions that exist"
     );
-    assert_eq!(thread.beat(&mut bench).partitions_by_user_endpoint, None);
+
+    assert_eq!(thread.heartbeat(&mut bench).partitions_by_user_endpoint, None);
     assert_eq!(bench.log.len(), records);
 }
 
 #[test]
 fn a_member_that_does_not_revoke_in_time_is_removed() {
     let (mut bench, [slow]) = settled(["a1"]);
-    Thread::new("b1").beat(&mut bench);
+    Thread::new("b1").heartbeat(&mut bench);
+
     for error in [ErrorCode::None, ErrorCode::None, ErrorCode::UnknownMemberId] {
         assert_eq!(code(send(&mut bench, slow.request()).error_code), error);
-        bench.pass(10_000);
+        bench.advance_ms(10_000);
     }
 }
 
@@ -183,31 +197,37 @@ fn a_member_that_does_not_revoke_in_time_is_removed() {
 fn offsets_expire_with_the_empty_group_and_transactions_are_fenced() {
     let (mut bench, [thread]) = settled(["a1"]);
     bench.commit("a1", thread.epoch, 5);
+
     let request = commit_request("a1", thread.epoch - 1, 6);
     let ticket = bench.request(GroupRequest::CommitInTransaction { producer: (1, 0), request });
     assert_eq!(bench.committed(ticket), ErrorCode::IllegalGeneration);
+
     bench.coordinator.cx.config.offsets_retention_ms = 0;
     bench.coordinator.expire();
     bench.pump();
     assert_eq!(bench.fetch(), 5);
-    bench.pass(3_600_000);
+
+    bench.advance_ms(3_600_000);
     assert_eq!(bench.coordinator.group_count(), 0);
 }
 
 #[test]
 fn malformed_topologies_are_refused_and_store_nothing() {
     let faults: [fn(&mut Vec<Subtopology>); 3] = [
-        |all| all.push(all[0].clone()),
-        |all| all[0].source_topics.clear(),
-        |all| {
-            all[0]
+        |subtopologies| subtopologies.push(subtopologies[0].clone()),
+        |subtopologies| subtopologies[0].source_topics.clear(),
+        |subtopologies| {
+            subtopologies[0]
                 .copartition_groups
                 .push(CopartitionGroup { source_topics: vec![2], ..Default::default() });
         },
     ];
+
     for fault in faults {
-        let (mut bench, mut request) = (Bench::without_delay(), Thread::new("a1").request());
+        let mut bench = Bench::without_delay();
+        let mut request = Thread::new("a1").request();
         fault(&mut request.topology.as_mut().unwrap().subtopologies);
+
         assert_eq!(code(send(&mut bench, request).error_code), ErrorCode::StreamsInvalidTopology);
         assert_eq!(bench.coordinator.group_count(), 0);
     }
@@ -215,12 +235,14 @@ fn malformed_topologies_are_refused_and_store_nothing() {
 
 #[test]
 fn a_topology_with_too_many_tasks_is_refused() {
-    let (mut bench, mut request) = (Bench::without_delay(), Thread::new("a1").request());
+    let mut bench = Bench::without_delay();
+    let mut request = Thread::new("a1").request();
     resize(&mut bench, 500);
-    let all = &mut request.topology.as_mut().unwrap().subtopologies;
-    *all = (0..501)
-        .map(|id| Subtopology { subtopology_id: id.to_string(), ..all[0].clone() })
+    let subtopologies = &mut request.topology.as_mut().unwrap().subtopologies;
+    *subtopologies = (0..501)
+        .map(|id| Subtopology { subtopology_id: id.to_string(), ..subtopologies[0].clone() })
         .collect();
+
     let message = send(&mut bench, request).error_message.unwrap();
     assert_eq!(message, "The topology has 250500 tasks, and the limit is 250000.");
     assert_eq!(bench.coordinator.group_count(), 0);
@@ -228,18 +250,20 @@ fn a_topology_with_too_many_tasks_is_refused() {
 
 #[test]
 fn every_task_of_a_large_group_has_a_copy_in_the_smaller_zone() {
-    let processes: Vec<_> = (0..1_000).map(|it| it.to_string()).collect();
-    let members = processes.iter().enumerate().map(|(at, process)| Candidate {
+    let processes: Vec<_> = (0..1_000).map(|index| index.to_string()).collect();
+    let members = processes.iter().enumerate().map(|(index, process)| Candidate {
         process,
-        tags: vec![Some(if at < 100 { "small" } else { "large" })],
+        tags: vec![Some(if index < 100 { "small" } else { "large" })],
         ..Candidate::default()
     });
+
     let targets = assign(&members.collect::<Vec<_>>(), &stateful(4_000), 2);
+
     for zone in [&targets[..100], &targets[100..]] {
-        let tasks: BTreeSet<_> = zone.iter().flat_map(Tasks::keys).map(|it| it.1).collect();
+        let tasks: BTreeSet<_> = zone.iter().flat_map(Tasks::keys).map(|(_, task)| *task).collect();
         assert_eq!(tasks.len(), 4_000);
     }
-    assert_eq!(checked(processes.iter().map(String::as_str).zip(targets)), (4_000, 8_000));
+    assert_eq!(check_exclusive(processes.iter().map(String::as_str).zip(targets)), (4_000, 8_000));
 }
 
 fn stateful(count: u32) -> BTreeMap<Task<'static>, bool> {
@@ -249,12 +273,15 @@ fn stateful(count: u32) -> BTreeMap<Task<'static>, bool> {
 /// KAFKA-20899: every task gets its standbys, wherever the previous ones were.
 #[test]
 fn assignments_are_complete_and_even_and_keep_active_tasks_in_place() {
-    let (mut random, mut targets) = (Random::new(2), Vec::new());
-    let active = |it: &Tasks<'static>| -> BTreeSet<_> {
-        it.keys().copied().filter(|it| it.0 == Role::Active).collect()
+    let mut random = Random::new(2);
+    let mut targets = Vec::new();
+    let active = |tasks: &Tasks<'static>| -> BTreeSet<_> {
+        tasks.keys().copied().filter(|(role, _)| *role == Role::Active).collect()
     };
+
     for round in 0..500 {
-        let (tasks, standbys) = (stateful(random.u32() % 20), round % 3);
+        let tasks = stateful(random.u32() % 20);
+        let standbys = round % 3;
         let members: Vec<_> = (0..=random.u32() % 8)
             .map(|_| Candidate {
                 process: ["a", "b", "c", "d"][random.u32() as usize % 4],
@@ -262,17 +289,21 @@ fn assignments_are_complete_and_even_and_keep_active_tasks_in_place() {
                 ..Candidate::default()
             })
             .collect();
+
         targets = assign(&members, &tasks, standbys);
-        let processes = || members.iter().map(|it| it.process);
+
+        let processes = || members.iter().map(|member| member.process);
         let standbys = standbys.min(processes().collect::<BTreeSet<_>>().len() - 1);
         assert_eq!(
-            checked(processes().zip(targets.clone())),
+            check_exclusive(processes().zip(targets.clone())),
             (tasks.len(), tasks.len() * standbys)
         );
+
         let quota = tasks.len() / members.len();
         for (member, target) in members.iter().zip(&targets) {
-            let (old, new) = (active(&member.before), active(target));
-            let keepable = old.iter().filter(|it| tasks.contains_key(&it.1)).count();
+            let old = active(&member.before);
+            let new = active(target);
+            let keepable = old.iter().filter(|(_, task)| tasks.contains_key(task)).count();
             assert!((quota..=quota + 1).contains(&new.len()), "round {round}");
             assert!(old.intersection(&new).count() >= keepable.min(quota), "round {round}");
         }
@@ -289,8 +320,10 @@ fn a_task_follows_its_state_and_its_standby_avoids_its_zone() {
             on_disk: vec![(("0", 0), offset)],
             before: Tasks::new(),
         });
+
     let targets = assign(&members, &stateful(1), 1);
-    let roles: Vec<_> = targets.iter().map(|it| it.keys().next().map(|it| it.0)).collect();
+    let roles: Vec<_> =
+        targets.iter().map(|tasks| tasks.keys().next().map(|(role, _)| *role)).collect();
     assert_eq!(roles, [None, Some(Role::Active), Some(Role::Standby)]);
 }
 
@@ -299,11 +332,13 @@ fn a_task_follows_its_state_and_its_standby_avoids_its_zone() {
 fn the_initial_delay_applies_whenever_the_group_was_empty() {
     let (mut bench, [mut thread]) = settled(["a1"]);
     thread.epoch = -1;
-    thread.beat(&mut bench);
-    let status = thread.beat(&mut bench).status.unwrap();
+    thread.heartbeat(&mut bench);
+
+    let status = thread.heartbeat(&mut bench).status.unwrap();
     assert_eq!(status[0].status_code, StreamsStatus::AssignmentDelayed as i8);
+
     for (ms, state) in [(2_999, "Assigning"), (1, "Reconciling")] {
-        bench.pass(ms);
+        bench.advance_ms(ms);
         assert_eq!(bench.coordinator.groups["g"].summary().state, state);
     }
 }

@@ -15,13 +15,13 @@ use super::queue::Outcome;
 
 /// What to do when an append commits or fails.
 #[derive(Debug)]
-pub(super) enum Then {
+pub(super) enum Continuation {
     /// Only replay the records.
     Nothing,
     /// Respond to an offset commit.
     Commit { ticket: Ticket, response: OffsetCommitResponse },
     /// Respond to a transactional offset commit.
-    CommitUndecided { ticket: Ticket, response: OffsetCommitResponse, producer_id: i64 },
+    CommitInTransaction { ticket: Ticket, response: OffsetCommitResponse, producer_id: i64 },
     /// Respond to OffsetDelete.
     DeleteOffsets { ticket: Ticket, response: OffsetDeleteResponse },
     /// Respond to DeleteGroups, if a client requested the deletion. The group is restored if the
@@ -38,7 +38,7 @@ pub(super) enum Then {
 /// Maps a log error to the code that clients get. Like Kafka's coordinator, it replaces codes that
 /// group clients cannot handle.
 pub(super) const fn append_error(error: ErrorCode) -> ErrorCode {
-    #[expect(clippy::wildcard_enum_match_arm, reason = "the codes are Kafka's, most stand as is")]
+    #[expect(clippy::wildcard_enum_match_arm, reason = "most of Kafka's codes are passed through")]
     match error {
         ErrorCode::UnknownTopicOrPartition
         | ErrorCode::NotEnoughReplicas

@@ -10,20 +10,30 @@ use millrace_net::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequ
 use millrace_net::messages::join_group::JoinGroupRequest;
 use millrace_net::messages::leave_group::LeaveGroupRequest;
 
+use super::classic::session_timer;
 use super::heartbeat::{Planner, check};
 use super::leave::Leaving;
 use super::pattern::{Resolved, Resolving};
 use super::record::ConsumerRecord;
 use super::{ConsumerGroup, MemberState, convert};
 use crate::GroupCoordinator;
-use crate::context::Output;
+use crate::context::{Output, non_negative_ms};
 use crate::group::{Group, GroupState};
-use crate::membership::{MemberTimer, Refusal, TimerChange, Timers, refusal};
-use crate::queue::{After, Outcome};
+use crate::membership::{MemberTimer, Refusal, Timers, refusal};
+use crate::queue::{FollowUp, Outcome};
 use crate::record::GroupRecord;
 use crate::request::{
     GroupRequest, GroupResponse, Requester, refuse_consumer_describe, refuse_consumer_heartbeat,
 };
+
+/// A consumer group that its first heartbeat creates.
+struct CreatedGroup {
+    group: ConsumerGroup,
+    /// The records that replace a classic group with the same id.
+    records: Vec<GroupRecord>,
+    /// Whether the group takes over the members of that classic group.
+    is_upgrade: bool,
+}
 
 impl GroupCoordinator {
     /// Calls `make` with a planner for the group. Returns `None` unless it is a consumer group.
@@ -64,11 +74,12 @@ impl GroupCoordinator {
             if request.member_epoch < 0 {
                 self.plan_leave(&name, ticket, request)
             } else {
-                self.plan_heartbeat(&name, ticket, (request, requester), &new_id)
+                self.plan_heartbeat(&name, ticket, request, requester, &new_id)
             }
         });
+
         match planned {
-            Ok(outcome) => self.finish(&name, outcome),
+            Ok(outcome) => self.submit(&name, outcome),
             Err(Refusal { error, message }) => {
                 let response = refuse_consumer_heartbeat(error, Some(message));
                 self.cx.reply(ticket, GroupResponse::ConsumerHeartbeat(response));
@@ -80,66 +91,60 @@ impl GroupCoordinator {
         &mut self,
         name: &Arc<str>,
         ticket: Ticket,
-        (request, requester): (&ConsumerGroupHeartbeatRequest, &Requester),
+        request: &ConsumerGroupHeartbeatRequest,
+        requester: &Requester,
         new_id: &str,
     ) -> Result<Outcome, Refusal> {
-        let mut records = Vec::new();
-        let mut timers = Vec::new();
-        let known = self.groups.get(name);
-        let fresh;
-        let mut is_new = false;
-        let mut is_upgrade = false;
-        let group = match known {
-            Some(Group { consumer: Some(consumer), .. }) => consumer,
-            Some(other) if !other.is_classic() => return Err(self.not_found(name, super::TYPE)),
-            Some(_) | None if request.member_epoch != 0 => {
-                let message = format!("Group {name} is not a consumer group, or does not exist.");
-                return Err(refusal(ErrorCode::GroupIdNotFound, message));
-            }
-            Some(classic) if classic.state() != GroupState::Empty => {
-                let Some(upgraded) = convert::upgraded(classic, &self.cx.config, &self.cx.image)
-                else {
-                    let message = format!("Group {name} is not a consumer group.");
-                    return Err(refusal(ErrorCode::GroupIdNotFound, message));
-                };
-                is_upgrade = true;
-                records.push(GroupRecord::Group(name.to_string(), None));
-                records.extend(upgraded.records().into_iter().map(|it| named(name, it)));
-                timers.extend(upgraded.members.values().map(|member| {
-                    let ms = member.classic.as_ref().map_or(0, |it| it.session_timeout_ms);
-                    let ms = u64::try_from(ms).unwrap_or(0);
-                    (Arc::clone(&member.id), MemberTimer::Session, TimerChange::Set(ms))
-                }));
-                fresh = upgraded;
-                &fresh
-            }
-            Some(_) | None => {
-                let has_record =
-                    known.is_some_and(|it| it.generation > 0 || !it.pending.is_empty());
-                if has_record {
-                    records.push(GroupRecord::Group(name.to_string(), None));
-                }
-                is_new = true;
-                fresh = ConsumerGroup::default();
-                &fresh
-            }
-        };
-        let planner = self.planner(name, group, is_new);
-        let (change, response) = planner.heartbeat(request, requester, new_id)?;
-        records.extend(change.records.into_iter().map(|it| named(name, it)));
-        timers.extend(change.timers);
-        if is_upgrade && let Some(group) = self.groups.get_mut(name) {
+        if let Some(group) = self.groups.get(name).and_then(|group| group.consumer.as_deref()) {
+            let planner = self.planner(name, group, false);
+            return heartbeat_outcome(&planner, ticket, request, requester, new_id);
+        }
+
+        let created = self.plan_creation(name, request.member_epoch)?;
+        let planner = self.planner(name, &created.group, !created.is_upgrade);
+        let mut outcome = heartbeat_outcome(&planner, ticket, request, requester, new_id)?;
+
+        // The creation takes effect before the heartbeat's own changes.
+        outcome.records.splice(0..0, created.records);
+        outcome.timers.splice(0..0, created.group.members.values().map(session_timer));
+
+        if created.is_upgrade
+            && let Some(group) = self.groups.get_mut(name)
+        {
             // Pending JoinGroup and SyncGroup requests cannot complete after the upgrade.
             group.refuse_all_waiting(&mut self.cx, ErrorCode::RebalanceInProgress);
         }
-        Ok(Outcome {
-            records,
-            reply: Some((ticket, GroupResponse::ConsumerHeartbeat(response))),
-            timers,
-            image_checked: Some(self.cx.image.offset()),
-            after: change.resolves.then_some(After::Resolve),
-            of_timer: None,
-        })
+        Ok(outcome)
+    }
+
+    /// Plans the creation of a consumer group for a heartbeat with `member_epoch`.
+    fn plan_creation(&self, name: &Arc<str>, member_epoch: i32) -> Result<CreatedGroup, Refusal> {
+        let existing = self.groups.get(name);
+        if existing.is_some_and(|group| !group.is_classic()) {
+            return Err(self.not_found(name, super::TYPE));
+        }
+        if member_epoch != 0 {
+            return Err(no_consumer_group(name));
+        }
+
+        let classic_tombstone = GroupRecord::Group(name.to_string(), None);
+        if let Some(classic) = existing
+            && classic.state() != GroupState::Empty
+        {
+            let Some(group) = convert::upgraded(classic, &self.cx.config, &self.cx.image) else {
+                let message = format!("Group {name} is not a consumer group.");
+                return Err(refusal(ErrorCode::GroupIdNotFound, message));
+            };
+            let mut records = vec![classic_tombstone];
+            records.extend(with_group_id(name, group.records()));
+            return Ok(CreatedGroup { group, records, is_upgrade: true });
+        }
+
+        let mut records = Vec::new();
+        if existing.is_some_and(|classic| classic.generation > 0 || !classic.pending.is_empty()) {
+            records.push(classic_tombstone);
+        }
+        Ok(CreatedGroup { group: ConsumerGroup::default(), records, is_upgrade: false })
     }
 
     fn plan_leave(
@@ -155,19 +160,19 @@ impl GroupCoordinator {
                 Leaving::Away(record) => {
                     let id = Arc::from(request.member_id.as_str());
                     Outcome {
-                        records: vec![named(name, *record)],
+                        records: with_group_id(name, vec![*record]),
                         reply: Some(reply),
-                        timers: vec![(id, MemberTimer::Rebalance, TimerChange::Cancel)],
+                        timers: vec![MemberTimer::Rebalance.cancel(&id)],
                         ..Outcome::default()
                     }
                 }
-                Leaving::Gone(gone) => Outcome { reply: Some(reply), ..removal(planner, &gone) },
+                Leaving::Gone(removed) => {
+                    Outcome { reply: Some(reply), ..removal(planner, &removed) }
+                }
             })
         });
-        planned.unwrap_or_else(|| {
-            let message = format!("Group {name} is not a consumer group, or does not exist.");
-            Err(refusal(ErrorCode::GroupIdNotFound, message))
-        })
+
+        planned.unwrap_or_else(|| Err(no_consumer_group(name)))
     }
 
     /// Handles a JoinGroup request for a consumer group.
@@ -180,43 +185,44 @@ impl GroupCoordinator {
         let name: Arc<str> = Arc::from(request.group_id.as_str());
         let new_id = self.cx.uuid();
         let planned = self.plan(&name, |planner| planner.join(request, requester, &new_id));
+
         let outcome = match planned {
             Some(Ok((change, response))) => Outcome {
-                records: change.records.into_iter().map(|it| named(&name, it)).collect(),
+                records: with_group_id(&name, change.records),
                 reply: Some((ticket, GroupResponse::Joined(response))),
                 timers: change.timers,
                 image_checked: Some(self.cx.image.offset()),
-                after: Some(After::MaybeDowngrade),
-                of_timer: None,
+                follow_up: Some(FollowUp::MaybeDowngrade),
+                source_timer: None,
             },
-            Some(Err(response)) => {
-                let reply = Some((ticket, GroupResponse::Joined(*response)));
-                Outcome { reply, ..Outcome::default() }
+            Some(Err(response)) => Outcome::reply(ticket, GroupResponse::Joined(*response)),
+            None => {
+                debug_assert!(false, "{name} is not a consumer group");
+                return;
             }
-            None => return,
         };
-        self.finish(&name, outcome);
+        self.submit(&name, outcome);
     }
 
     /// Handles a SyncGroup, Heartbeat or LeaveGroup request for a consumer group.
-    pub(crate) fn request_consumer(
+    pub(crate) fn serve_member_of_consumer_group(
         &mut self,
         name: &Arc<str>,
         ticket: Ticket,
-        query: &GroupRequest,
+        request: &GroupRequest,
     ) {
-        let outcome = self.plan(name, |planner| match query {
+        let outcome = self.plan(name, |planner| match request {
             GroupRequest::Sync(request) => {
                 let (response, timers) = planner.sync(request);
                 let reply = Some((ticket, GroupResponse::Synced(response)));
                 Outcome { reply, timers, ..Outcome::default() }
             }
             GroupRequest::Heartbeat(request) => {
-                let (response, timers) = planner.beat(request);
+                let (response, timers) = planner.classic_heartbeat(request);
                 let reply = Some((ticket, GroupResponse::Heartbeat(response)));
                 Outcome { reply, timers, ..Outcome::default() }
             }
-            GroupRequest::Leave(request) => leave_of_classic(planner, ticket, request),
+            GroupRequest::Leave(request) => plan_classic_leave(planner, ticket, request),
             GroupRequest::Join(..)
             | GroupRequest::Describe { .. }
             | GroupRequest::List { .. }
@@ -229,10 +235,14 @@ impl GroupCoordinator {
             | GroupRequest::Share(_)
             | GroupRequest::Streams(_)
             | GroupRequest::ConsumerHeartbeat(..)
-            | GroupRequest::ConsumerDescribe { .. } => Outcome::default(),
+            | GroupRequest::ConsumerDescribe { .. } => {
+                debug_assert!(false, "not a request of a classic member");
+                Outcome::default()
+            }
         });
+
         if let Some(outcome) = outcome {
-            self.finish(name, outcome);
+            self.submit(name, outcome);
         }
     }
 
@@ -255,31 +265,34 @@ impl GroupCoordinator {
 
     /// Plans the removal of a member whose timer has expired.
     pub(crate) fn consumer_removal(&self, name: &Arc<str>, id: &Arc<str>) -> Outcome {
-        let gone = BTreeSet::from([Arc::clone(id)]);
-        self.plan(name, |planner| removal(planner, &gone)).unwrap_or_default()
+        let removed = BTreeSet::from([Arc::clone(id)]);
+        self.plan(name, |planner| removal(planner, &removed)).unwrap_or_default()
     }
 
+    /// Converts the group to a classic group if only classic members remain.
     pub(crate) fn maybe_downgrade(&mut self, name: &Arc<str>) {
-        let outcome = self.plan(name, |it| it.downgrade(&BTreeSet::new()));
-        if let Some(records) = outcome.flatten() {
-            let after = Some(After::BecameClassic);
-            self.finish(name, Outcome { records, after, ..Outcome::default() });
+        let downgrade = self.plan(name, |planner| planner.downgrade(&BTreeSet::new()));
+        if let Some(records) = downgrade.flatten() {
+            let follow_up = Some(FollowUp::BecameClassic);
+            self.submit(name, Outcome { records, follow_up, ..Outcome::default() });
         }
     }
 
+    /// Requests the resolution of the group's regular expressions, and blocks its queue meanwhile.
     pub(crate) fn resolve_regexes(&mut self, name: &Arc<str>) {
         #[expect(
             clippy::redundant_closure_for_method_calls,
-            reason = "the method itself is of one lifetime, the plan is made in any"
+            reason = "the method path is not general enough over the planner's lifetime"
         )]
         let Some(expressions) = self.plan(name, |planner| planner.expressions()) else { return };
         if expressions.is_empty() {
             // The topic hash may still include topics that a removed expression matched.
-            self.take_resolved(name, &Resolved::default());
+            self.store_resolved(name, &Resolved::default());
             return;
         }
+
         if let Some(group) = self.groups.get_mut(name) {
-            group.line.is_busy = true;
+            group.queue.is_busy = true;
         }
         let requested = Resolving { expressions, image: Arc::clone(&self.cx.image) };
         self.cx.outputs.push(Output::Resolve { group: Arc::clone(name), requested });
@@ -289,30 +302,33 @@ impl GroupCoordinator {
     pub fn on_resolved(&mut self, now: Now, name: &Arc<str>, resolved: Option<&Resolved>) {
         self.cx.now = now;
         let Some(group) = self.groups.get_mut(name) else { return };
-        group.line.is_busy = false;
+        group.queue.is_busy = false;
+
         if let Some(resolved) = resolved {
-            self.take_resolved(name, resolved);
+            self.store_resolved(name, resolved);
         }
         self.advance(name);
     }
 
-    fn take_resolved(&mut self, name: &Arc<str>, resolved: &Resolved) {
+    /// Stores resolved regular expressions, unless the group is no longer a consumer group.
+    fn store_resolved(&mut self, name: &Arc<str>, resolved: &Resolved) {
         let Some(records) = self.plan(name, |planner| planner.resolve(resolved)) else { return };
-        let at = (self.cx.now.mono, resolved.image_offset);
-        if let Some(group) = self.groups.get_mut(name).and_then(|it| it.consumer.as_deref_mut()) {
-            group.regexes_resolved = Some(at);
+
+        let resolved_at = (self.cx.now.mono, resolved.image_offset);
+        if let Some(group) =
+            self.groups.get_mut(name).and_then(|group| group.consumer.as_deref_mut())
+        {
+            group.regexes_resolved = Some(resolved_at);
         }
-        let records = records.into_iter().map(|it| named(name, it)).collect();
-        self.finish(name, Outcome { records, ..Outcome::default() });
+
+        let records = with_group_id(name, records);
+        self.submit(name, Outcome { records, ..Outcome::default() });
     }
 
     /// Starts the members' sessions and a rebalance after a downgrade to a classic group.
     pub(crate) fn become_classic(&mut self, name: &Arc<str>) {
         let Some(group) = self.groups.get_mut(name) else { return };
-        let numbers: Vec<_> = group.members.keys().copied().collect();
-        for number in numbers {
-            group.renew_session(&mut self.cx, number);
-        }
+        group.renew_all_sessions(&mut self.cx);
         if group.state() != GroupState::Empty {
             group.maybe_prepare_rebalance(&mut self.cx);
         }
@@ -323,15 +339,17 @@ impl GroupCoordinator {
         self.plan(name, |planner| {
             let mut timers = Timers::new();
             for member in planner.group.members.values() {
-                let classic = member.classic.as_ref();
-                let session = classic.map_or(planner.settings.session_timeout_ms, |it| {
-                    u64::try_from(it.session_timeout_ms).unwrap_or(0)
-                });
-                let id = || Arc::clone(&member.id);
-                timers.push((id(), MemberTimer::Session, TimerChange::Set(session)));
-                if member.state == MemberState::Unrevoked && classic.is_none() {
-                    let ms = u64::try_from(member.rebalance_timeout_ms).unwrap_or(0);
-                    timers.push((id(), MemberTimer::Rebalance, TimerChange::Set(ms)));
+                if member.classic.is_some() {
+                    timers.push(session_timer(member));
+                    continue;
+                }
+
+                timers.push(
+                    MemberTimer::Session.set(&member.id, planner.settings.session_timeout_ms),
+                );
+                if member.state == MemberState::Unrevoked {
+                    let timeout_ms = non_negative_ms(member.rebalance_timeout_ms);
+                    timers.push(MemberTimer::Rebalance.set(&member.id, timeout_ms));
                 }
             }
             timers
@@ -339,29 +357,56 @@ impl GroupCoordinator {
     }
 }
 
-pub(crate) fn named(group: &Arc<str>, record: ConsumerRecord) -> GroupRecord {
-    GroupRecord::Consumer(group.to_string(), record)
+fn with_group_id(group: &str, records: Vec<ConsumerRecord>) -> Vec<GroupRecord> {
+    records.into_iter().map(|record| GroupRecord::Consumer(group.to_owned(), record)).collect()
+}
+
+fn no_consumer_group(name: &str) -> Refusal {
+    let message = format!("Group {name} is not a consumer group, or does not exist.");
+    refusal(ErrorCode::GroupIdNotFound, message)
+}
+
+fn heartbeat_outcome(
+    planner: &Planner<'_>,
+    ticket: Ticket,
+    request: &ConsumerGroupHeartbeatRequest,
+    requester: &Requester,
+    new_id: &str,
+) -> Result<Outcome, Refusal> {
+    let (change, response) = planner.heartbeat(request, requester, new_id)?;
+    Ok(Outcome {
+        records: with_group_id(planner.name, change.records),
+        reply: Some((ticket, GroupResponse::ConsumerHeartbeat(response))),
+        timers: change.timers,
+        image_checked: Some(planner.image.offset()),
+        follow_up: if change.needs_resolving { Some(FollowUp::Resolve) } else { None },
+        source_timer: None,
+    })
 }
 
 /// Plans the removal of members: either a new epoch for the remaining members, or a downgrade.
-fn removal(planner: &Planner<'_>, gone: &BTreeSet<Arc<str>>) -> Outcome {
-    if gone.is_empty() {
+fn removal(planner: &Planner<'_>, removed: &BTreeSet<Arc<str>>) -> Outcome {
+    if removed.is_empty() {
         return Outcome::default();
     }
-    match planner.downgrade(gone) {
+
+    match planner.downgrade(removed) {
         Some(records) => {
-            Outcome { records, after: Some(After::BecameClassic), ..Outcome::default() }
+            Outcome { records, follow_up: Some(FollowUp::BecameClassic), ..Outcome::default() }
         }
         None => {
-            let records = planner.fence(gone).into_iter();
-            let records = records.map(|it| named(planner.name, it)).collect();
+            let records = with_group_id(planner.name, planner.fence(removed));
             Outcome { records, ..Outcome::default() }
         }
     }
 }
 
-fn leave_of_classic(planner: &Planner<'_>, ticket: Ticket, request: &LeaveGroupRequest) -> Outcome {
-    let (response, gone) = planner.leave_classic(request);
+fn plan_classic_leave(
+    planner: &Planner<'_>,
+    ticket: Ticket,
+    request: &LeaveGroupRequest,
+) -> Outcome {
+    let (response, removed) = planner.leave_classic(request);
     let reply = Some((ticket, GroupResponse::Left(response)));
-    Outcome { reply, ..removal(planner, &gone) }
+    Outcome { reply, ..removal(planner, &removed) }
 }

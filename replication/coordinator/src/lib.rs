@@ -775,8 +775,8 @@ impl GroupCoordinator {
         };
 
         for record in records.iter() {
-            if let GroupRecord::Offset(key, value) = record {
-                self.end_commit(key, value.as_ref());
+            if let GroupRecord::Offset(key, Some(_)) = record {
+                self.end_failed_commit(key);
             }
         }
 
@@ -818,6 +818,22 @@ impl GroupCoordinator {
                 self.cx.reply(ticket, GroupResponse::Joined(response));
             }
         }
+    }
+
+    /// Marks a commit whose append has failed as no longer in flight.
+    fn end_failed_commit(&mut self, key: &OffsetKey) {
+        // A deletion that began after the commit has taken the group out of the map. If that
+        // deletion fails too, the group must not return with the commit still counted.
+        for append in self.cx.appends.values_mut() {
+            if let Continuation::DeleteGroup { group, .. } = &mut append.continuation
+                && *group.name == *key.group
+            {
+                group.offsets.end(key);
+                return;
+            }
+        }
+
+        self.end_commits(key, 1);
     }
 
     /// Restores a group whose deletion failed. If a group with the same id was created in the

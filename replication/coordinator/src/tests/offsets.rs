@@ -229,6 +229,22 @@ fn a_group_whose_deletion_fails_is_still_there() {
 }
 
 #[test]
+fn offset_expires_after_a_commit_and_the_groups_deletion_have_failed() {
+    let mut bench = Bench::without_delay();
+    bench.commit("", -1, 5);
+
+    bench.holds_appends = true;
+    bench.commit("", -1, 6);
+    bench.request(GroupRequest::Delete { group_id: "g".to_owned() });
+    bench.fail_held(ErrorCode::NotEnoughReplicas);
+    bench.holds_appends = false;
+    assert_eq!(bench.fetch(), 5);
+
+    bench.advance_ms(8 * DAY_MS);
+    assert_eq!(bench.fetch(), -1);
+}
+
+#[test]
 fn offsets_of_a_subscribed_topic_cannot_be_deleted() {
     let mut bench = Bench::without_delay();
     assert_eq!(bench.delete_offset().0, ErrorCode::GroupIdNotFound);

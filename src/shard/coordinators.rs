@@ -65,10 +65,10 @@ enum Timer {
 pub(crate) enum CoordinatorMessage {
     /// Requests the producer ids of the receiver's open transactions. The response repeats the
     /// number.
-    WhoseTransactions(u64),
-    /// The response to a [`Self::WhoseTransactions`]. It is sent only if all coordinators are
+    RequestOpenTransactions(u64),
+    /// The response to a [`Self::RequestOpenTransactions`]. It is sent only if all coordinators are
     /// loaded.
-    TransactionsOf(u64, BTreeSet<i64>),
+    OpenTransactions(u64, BTreeSet<i64>),
     /// Requests the offsets of the receiver's partitions. The response repeats `number`.
     RequestWatermarks { number: u64, partitions: Vec<PartitionId> },
     /// The log start offset and the high watermark of each requested partition that exists.
@@ -101,7 +101,7 @@ enum Pending {
     /// A marker is being appended to the partition of a group coordinator of this shard.
     Marker { partition: PartitionId, end: EndTransaction, requester: Ticket },
     /// A hanging transaction is being aborted. If that fails, the timer retries it.
-    Stray,
+    AbortHanging,
     /// A share coordinator's log is being pruned. If that fails, the next round covers it.
     Prune,
     /// A block of producer ids was requested from the controller.
@@ -112,7 +112,7 @@ pub(crate) struct Coordinators {
     groups: Runtime<GroupCoordinator>,
     group_memory: GroupMemory,
     /// The partition whose snapshot is being written. The shard writes one at a time.
-    snapshot_of: Option<PartitionId>,
+    snapshotting: Option<PartitionId>,
     lag: LagRounds,
     txns: Runtime<TxnCoordinator>,
     transactions: Transactions,
@@ -127,7 +127,7 @@ impl Coordinators {
         Self {
             groups: Runtime::new(),
             group_memory: GroupMemory::default(),
-            snapshot_of: None,
+            snapshotting: None,
             lag: LagRounds::default(),
             txns: Runtime::new(),
             transactions: Transactions::default(),
@@ -165,9 +165,10 @@ impl CoordinatorsMut<'_> {
         ticket: Ticket,
         request: OwnerRequest,
     ) {
-        let Some(request) = self.request_elsewhere(partition, ticket, request) else {
+        let Some(request) = self.forward_to_leader(partition, ticket, request) else {
             return;
         };
+
         let owner = owner_of(partition, self.cx.setup.shards);
         if owner == self.cx.id {
             self.serve(partition, ticket, request);
@@ -187,12 +188,15 @@ impl CoordinatorsMut<'_> {
         if self.is_overloaded() {
             return self.cx.respond(ticket, refuse(&request, ErrorCode::RequestTimedOut));
         }
+
         #[expect(clippy::wildcard_enum_match_arm, reason = "the log serves all other requests")]
         match request {
             OwnerRequest::Group(request) => self.run_group_request(id, ticket, *request),
             OwnerRequest::GroupInTransaction { request, producer, verified } => {
                 let partition = self.replicas.partitions().get(id);
-                match partition.and_then(|it| it.refuses_transaction(producer, None, verified)) {
+                match partition
+                    .and_then(|partition| partition.refuses_transaction(producer, None, verified))
+                {
                     Some(response) => self.cx.respond(ticket, response),
                     None => self.run_group_request(id, ticket, *request),
                 }
@@ -236,6 +240,7 @@ impl CoordinatorsMut<'_> {
             // The event is repeated when the wait ends.
             return;
         }
+
         self.load_groups(id);
         self.load_transactions(id);
         self.state.shares.coordinators.load(self.cx, self.replicas, id);
@@ -262,12 +267,16 @@ impl CoordinatorsMut<'_> {
     }
 
     pub(crate) fn apply_delta(&mut self, delta: &ImageDelta) {
-        self.show_groups_image();
-        self.show_transactions_image();
+        self.apply_image_to_groups();
+        self.apply_image_to_transactions();
         self.apply_share_delta(delta);
-        let deleted = delta.deleted_topics.iter().map(|it| (it.name.as_ref(), it.id));
+
+        let deleted = delta.deleted_topics.iter().map(|topic| (topic.name.as_ref(), topic.id));
         let deleted: Vec<_> = deleted.collect();
-        for id in self.state.groups.ids().into_iter().filter(|_| !deleted.is_empty()) {
+        if deleted.is_empty() {
+            return;
+        }
+        for id in self.state.groups.ids() {
             self.with_groups(id, |coordinator, now| coordinator.on_topics_deleted(now, &deleted));
         }
     }
@@ -284,12 +293,12 @@ impl CoordinatorsMut<'_> {
                     )) => Marked::Refused,
                     _ => Marked::NotYet,
                 };
-                self.with_transactions(coordinator, |it, now, _| {
-                    it.on_marked(now, &transactional_id, &place, marked);
+                self.with_transactions(coordinator, |coordinator, now, _| {
+                    coordinator.on_marked(now, &transactional_id, &place, marked);
                 });
             }
-            Some(Pending::GroupShareState(of, group, partition)) => {
-                self.on_group_share_state(of, &group, partition, response);
+            Some(Pending::GroupShareState(instance, group, partition)) => {
+                self.on_group_share_state(instance, &group, partition, response);
             }
             Some(Pending::ShareProgress(key)) => self.on_share_progress(&key, response),
             Some(Pending::Marker { partition, end, requester }) => {
@@ -308,25 +317,30 @@ impl CoordinatorsMut<'_> {
             }
             SHARES_OWNER => self.on_share_completion(completion),
             TRANSACTIONS_OWNER => self.state.txns.on_completion(self.cx, self.replicas, completion),
-            _ => match self
-                .state
-                .requests
-                .key_at(token.seq)
-                .and_then(|key| self.state.requests.remove(key))
+            _ => self.on_group_task_completion(token, completion),
+        }
+    }
+
+    fn on_group_task_completion(&mut self, token: Token, completion: Completion<MessageBatch>) {
+        // The removal of a snapshot may have no entry, because nothing waits for it.
+        let Some(key) = self.state.requests.key_at(token.seq) else { return };
+
+        match self.state.requests.remove(key) {
+            Some(Pending::GroupLoad(instance))
+                if self.state.groups.instance_mut(instance).is_some() =>
             {
-                Some(Pending::GroupLoad(of)) if self.state.groups.instance_mut(of).is_some() => {
-                    self.on_snapshot_load_completion(of.0, completion);
-                }
-                Some(Pending::GroupSnapshot(of))
-                    if self.state.groups.instance_mut(of).is_some() =>
-                {
-                    self.on_snapshot_completion(of.0, completion);
-                }
-                Some(Pending::GroupResolve(of, group)) => {
-                    self.on_groups_resolved(of, &group, completion);
-                }
-                _ => {}
-            },
+                self.on_snapshot_load_completion(instance.partition, completion);
+            }
+            Some(Pending::GroupSnapshot(instance))
+                if self.state.groups.instance_mut(instance).is_some() =>
+            {
+                self.on_snapshot_completion(instance.partition, completion);
+            }
+            Some(Pending::GroupResolve(instance, group)) => {
+                self.on_groups_resolved(instance, &group, completion);
+            }
+            // The coordinator has been removed or replaced meanwhile.
+            _ => {}
         }
     }
 
@@ -337,9 +351,11 @@ impl CoordinatorsMut<'_> {
             CoordinatorMessage::ShareSessionClosed(session) => {
                 self.on_share_session_closed(&session);
             }
-            CoordinatorMessage::WhoseTransactions(round) => self.report_transactions(from, round),
-            CoordinatorMessage::TransactionsOf(round, known) => {
-                self.on_transactions_of(from, round, known);
+            CoordinatorMessage::RequestOpenTransactions(round) => {
+                self.report_transactions(from, round);
+            }
+            CoordinatorMessage::OpenTransactions(round, producer_ids) => {
+                self.on_open_transactions(from, round, producer_ids);
             }
             CoordinatorMessage::RequestWatermarks { number, partitions } => {
                 self.report_watermarks(from, number, &partitions);
@@ -367,7 +383,7 @@ impl CoordinatorsMut<'_> {
         if let Some(id) = self.state.groups.on_timer(self.cx, self.replicas) {
             self.with_groups(id, GroupCoordinator::on_timer);
         } else if let Some(id) = self.state.txns.on_timer(self.cx, self.replicas) {
-            self.on_transactions_of_due(id);
+            self.on_txn_coordinator_due(id);
         } else if let Some(id) = self.state.shares.coordinators.on_timer(self.cx, self.replicas) {
             self.on_share_coordinator_due(id);
         } else if let Some(timer) = self.state.deadlines.pop_due(self.cx.now.mono) {

@@ -64,11 +64,13 @@ pub(crate) struct MirrorsMut<'a> {
 }
 
 impl MirrorsMut<'_> {
+    /// Runs `act` on a task, unless the task has ended, and updates the deadline.
     fn with_task(&mut self, number: u32, act: impl FnOnce(&mut Task, &mut Env<'_>)) {
         let Self { state, cx, network, replicas, coordinators } = self;
         if !cx.is_serving() {
             state.tasks.clear();
         }
+
         if let Some(task) = state.tasks.get_mut(&number) {
             let requests = &mut state.requests;
             act(task, &mut Env { number, cx, network, replicas, coordinators, requests });
@@ -81,14 +83,17 @@ impl MirrorsMut<'_> {
         if !self.cx.is_serving() || !self.cx.setup.has_broker() {
             return;
         }
+
         let mirrors: Vec<_> =
-            Mirror::all(&self.cx.image).filter(|it| it.state != State::Promoted).collect();
-        let is_outdated = |_: &u32, task: &mut Task| !mirrors.iter().any(|it| task.runs(it));
+            Mirror::all(&self.cx.image).filter(|mirror| mirror.state != State::Promoted).collect();
+        let is_outdated =
+            |_: &u32, task: &mut Task| !mirrors.iter().any(|mirror| task.runs(mirror));
         let mut ended = Vec::new();
         for (number, task) in self.state.tasks.extract_if(.., is_outdated) {
             self.network.close_source_channels(self.cx, number);
             ended.push(task);
         }
+
         for mirror in mirrors {
             let running = self.state.tasks.iter().find(|(_, task)| task.runs(&mirror));
             let number = running.map_or(self.state.last_number + 1, |(number, _)| *number);
@@ -98,6 +103,7 @@ impl MirrorsMut<'_> {
             }
             self.with_task(number, |task, env| task.apply_image(env, mirror));
         }
+
         self.publish();
     }
 
@@ -120,7 +126,7 @@ impl MirrorsMut<'_> {
     /// Handles the response of a partition or of a group coordinator.
     pub(crate) fn on_response(&mut self, key: Key, response: OwnerResponse) {
         if let Some((number, pending)) = self.state.requests.remove(key) {
-            self.with_task(number, |task, env| task.on_response(env, (key, pending), response));
+            self.with_task(number, |task, env| task.on_response(env, key, pending, response));
         }
     }
 

@@ -30,9 +30,8 @@ mod token_logins;
 mod unsent;
 
 pub(crate) use authorization::Need;
-pub(crate) use certificates::{Requested, wanted};
+pub(crate) use certificates::{ReloadRequest, desired_tls};
 pub(crate) use channels::{Channel, Route, Sent, SourceChannel, greeting};
-pub(crate) use client::Busy;
 pub(crate) use login::Handshake;
 pub(crate) use logins::scram_id;
 pub(crate) use peer_security::{ClientSecurity, can_dial};
@@ -40,7 +39,7 @@ pub(crate) use quotas::update_rules;
 pub(crate) use receiving::wake_granted;
 pub(crate) use reply::{ReplyTo, Request};
 pub(crate) use scheduler::{TURN_NS, request_work_ns};
-pub(crate) use shard_addresses::{Telling, led_here};
+pub(crate) use shard_addresses::{ListenerView, led_here};
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -59,7 +58,7 @@ use crate::shard::context::{CHANNEL_OWNER, ComponentMessage, Context};
 use crate::shard::network::acceptor::Acceptor;
 use crate::shard::network::audit::Audit;
 use crate::shard::network::authorization::Authorization;
-use crate::shard::network::certificates::Renewal;
+use crate::shard::network::certificates::Reload;
 use crate::shard::network::channels::Channels;
 use crate::shard::network::client::Client;
 use crate::shard::network::limiter::ConnectionId;
@@ -105,7 +104,7 @@ enum Timer {
     /// A channel to another node reconnects or times out.
     Channel(Channel),
     /// A socket is closed although its TLS close notification may not have been sent.
-    Parting(SocketId),
+    TlsShutdown(SocketId),
 }
 
 #[derive(Debug)]
@@ -156,7 +155,7 @@ pub(crate) enum PeerEvent {
 
 /// A login that is waiting for a timer or a computation.
 #[derive(Debug)]
-enum Pending {
+enum PendingLogin {
     /// The response to a failed login is delayed.
     Refusal(Box<Refusal>),
     /// The secret of a delegation token is being hashed.
@@ -170,7 +169,7 @@ pub(crate) struct Network {
     /// The principal of connections that have not logged in.
     anonymous: Principal,
     logins: Logins,
-    requests: Slab<Pending>,
+    pending_logins: Slab<PendingLogin>,
     audit: Audit,
     /// The authorizer, if one is configured.
     authorization: Option<Box<Authorization>>,
@@ -182,11 +181,11 @@ pub(crate) struct Network {
     /// A buffer for the frames of one receive. It is empty between calls.
     frames: Vec<Bytes>,
     /// Connections whose TLS channels have work to do.
-    channels: Vec<Key>,
-    channel_names: Names,
+    active_tls: Vec<Key>,
+    tls_tokens: Names,
     /// Sockets that are sending a TLS close notification, and when they are closed at the latest.
-    parting: BTreeMap<SocketId, Mono>,
-    renewals: Slab<Renewal>,
+    tls_shutdowns: BTreeMap<SocketId, Mono>,
+    reloads: Slab<Reload>,
     /// The most recently logged certificate reload error.
     logged_reload_error: Option<String>,
     /// Connections with requests that may run.
@@ -221,18 +220,21 @@ impl Network {
             sockets: Vec::new(),
             anonymous: Principal::anonymous(),
             logins: Logins::new(setup),
-            requests: Slab::new(REQUESTS_MAX),
+            pending_logins: Slab::new(REQUESTS_MAX),
             audit: Audit::default(),
-            authorization: setup.authorizer.clone().map(|it| Box::new(Authorization::new(it))),
+            authorization: setup
+                .authorizer
+                .clone()
+                .map(|config| Box::new(Authorization::new(config))),
             accepts_nodes: false,
             peers: Channels::default(),
             quotas: Quotas::new(setup),
             quota_use: QuotaReport::default(),
             frames: Vec::new(),
-            channels: Vec::new(),
-            channel_names: Names::new(CHANNEL_OWNER),
-            parting: BTreeMap::new(),
-            renewals: Slab::new(REQUESTS_MAX),
+            active_tls: Vec::new(),
+            tls_tokens: Names::new(CHANNEL_OWNER),
+            tls_shutdowns: BTreeMap::new(),
+            reloads: Slab::new(REQUESTS_MAX),
             logged_reload_error: None,
             runnable: VecDeque::new(),
             flushable: Vec::new(),
@@ -255,10 +257,6 @@ impl Network {
         self.clients.get(key)
     }
 
-    pub(crate) fn client_mut(&mut self, key: Key) -> Option<&mut Client> {
-        self.clients.get_mut(key)
-    }
-
     pub(crate) fn has_clients(&self) -> bool {
         !self.clients.is_empty()
     }
@@ -277,7 +275,7 @@ impl Network {
 
     /// Whether no TLS channel has work left in this turn.
     pub(crate) fn is_settled(&self) -> bool {
-        self.channels.is_empty() && self.peers.are_settled()
+        self.active_tls.is_empty() && self.peers.are_settled()
     }
 
     pub(crate) fn has_events(&self) -> bool {
@@ -307,6 +305,7 @@ impl Network {
     /// Runs the earliest timer, which must be due.
     pub(crate) fn on_timer(&mut self, cx: &mut Context) {
         let Some(timer) = self.deadlines.pop_due(cx.now.mono) else { return };
+
         match timer {
             Timer::IdleClients => self.close_idle_clients(cx),
             Timer::ConnectionLimiter => self.on_limiter_due(cx),
@@ -316,19 +315,19 @@ impl Network {
             Timer::Certificates => self.on_certificates_due(cx),
             Timer::Handshake(key) => self.on_handshake_due(cx, key),
             Timer::Refusal(key) => {
-                if let Some(Pending::Refusal(refusal)) = self.requests.remove(key) {
+                if let Some(PendingLogin::Refusal(refusal)) = self.pending_logins.remove(key) {
                     self.on_refusal_due(cx, *refusal);
                 }
             }
             Timer::Throttled(key) => self.on_throttle_due(cx, key),
             Timer::HeldSockets => self.close_held_sockets(cx),
-            Timer::HeldReplies => self.let_replies_go(),
+            Timer::HeldReplies => self.release_held_replies(),
             // Every turn runs waiting requests.
             Timer::Congestion => {}
             Timer::StalledClients => self.check_for_stalls(cx),
             Timer::Channel(channel) => self.on_channel_due(cx, channel),
-            Timer::Parting(socket) => {
-                self.end_parting(cx, socket);
+            Timer::TlsShutdown(socket) => {
+                self.end_tls_shutdown(cx, socket);
             }
         }
     }

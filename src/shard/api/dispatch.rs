@@ -33,6 +33,7 @@ impl Handler<'_> {
             self.refuse_frame(client, &frame);
             return;
         };
+
         let row = advertised(header.key);
         let served = table::row(header.key).is_some()
             && row.is_some_and(|row| {
@@ -53,13 +54,12 @@ impl Handler<'_> {
             self.refuse_frame(client, &frame);
             return;
         }
+
         let body_at = reader.position();
         let owes_reply =
             header.key != ApiKey::Produce || produce::owes_reply(&mut reader, header.version);
-        let slot = self.network.client_mut(client).and_then(|client| {
-            client.set_client_id(client_id);
-            owes_reply.then(|| client.connection.expect_reply())
-        });
+        let slot = self.network.begin_request(client, client_id, owes_reply);
+
         let to = ReplyTo {
             client,
             slot,
@@ -72,14 +72,17 @@ impl Handler<'_> {
             queue_ns: self.cx.now.mono.since(received),
             park_ns: 0,
         };
+
         self.cx.counters.stage(Stage::Queue).observe(to.queue_ns);
         self.cx.counters.requests.add(1);
         self.cx.work_ns += request_work_ns(to.api, to.frame_bytes);
+
         let mut request = Request { to, frame, body_at };
         // A request without a response cannot carry a throttle time, so Kafka exempts it.
         if owes_reply {
             request.to.throttle_ms = self.network.begin_quotas(self.cx, &request);
         }
+
         if row.is_some_and(|row| row.listeners == Listeners::Controller)
             && !self.network.admit_node_request(self.cx, self.cx.now.mono, client, request.to.api)
         {
@@ -88,6 +91,7 @@ impl Handler<'_> {
             }
             return;
         }
+
         if !self.cx.is_serving() && !self.is_served_early(&request) {
             return self.api.waiting.push(request);
         }
@@ -95,8 +99,8 @@ impl Handler<'_> {
     }
 
     /// Returns true if a controller request must be forwarded. It is never forwarded twice.
-    pub(super) fn is_to_forward(&self, request: &Request) -> bool {
-        self.cx.is_member() && !self.network.is_in_envelope(request.to.client)
+    pub(super) fn must_forward(&self, request: &Request) -> bool {
+        self.cx.is_member() && !self.network.is_forwarded(request.to.client)
     }
 
     fn refuse_frame(&mut self, client: Key, frame: &Bytes) {
@@ -110,6 +114,7 @@ impl Handler<'_> {
         if !self.cx.is_member() {
             return self.cx.is_stopping() || self.is_for_founding(request);
         }
+
         table::row(request.to.api).is_some_and(|row| row.when == When::Always)
             || request.to.api == ApiKey::Fetch
                 && request.decode::<FetchRequest>().is_ok_and(|body| names_metadata(&body))
@@ -136,14 +141,16 @@ impl Handler<'_> {
     pub(super) fn handle_if_authorized(&mut self, request: &Request) -> Result<(), WireError> {
         let row = table::row(request.to.api).ok_or(WireError::Invalid("no handler"))?;
         let has_authorizer = self.network.has_authorizer();
+
         let handled = if has_authorizer && !self.network.is_granted(request.to.client, row.need) {
             self.refuse_unauthorized(request)
-        } else if row.routing == Routing::Forwarded && self.is_to_forward(request) {
+        } else if row.routing == Routing::Forwarded && self.must_forward(request) {
             self.forward(request);
             Ok(())
         } else {
             (row.handler)(self, request)
         };
+
         if has_authorizer {
             self.network.report_denied(self.cx.now.mono, request.to.api);
         }
@@ -157,11 +164,14 @@ impl Handler<'_> {
         // A node that has no id yet connects with the command-line client.
         let awaits_peers = self.cx.setup.discovery.founding_peers > 0;
         let is_node = |name: &str| name == "millrace" || awaits_peers && name == "millrace-cli";
+
         if request.to.api == ApiKey::ApiVersions {
             let body = request.decode::<ApiVersionsRequest>();
-            return body.is_ok_and(|it| is_node(&it.client_software_name));
+            return body.is_ok_and(|body| is_node(&body.client_software_name));
         }
-        let software = self.network.client(request.to.client).and_then(|it| it.software.as_ref());
+
+        let software =
+            self.network.client(request.to.client).and_then(|client| client.software.as_ref());
         [ApiKey::SaslHandshake, ApiKey::SaslAuthenticate].contains(&request.to.api)
             && software.is_some_and(|(name, _)| is_node(name))
     }

@@ -15,7 +15,7 @@ use crate::shard::context::{
 };
 use crate::shard::coordinators::CoordinatorsMut;
 use crate::shard::metadata::{MetadataMessage, MetadataReply};
-use crate::shard::network::{Busy, ReplyTo, Request};
+use crate::shard::network::{ReplyTo, Request};
 
 /// The rest of a handler, which runs when the result that the request waits for has arrived.
 pub(crate) trait Then<T>: FnOnce(&mut Handler<'_>, &ReplyTo, T) + Send + 'static {}
@@ -136,17 +136,8 @@ impl Handler<'_> {
 
     pub(super) fn park(&mut self, reply_to: &ReplyTo, pending: Pending) -> Key {
         let key = self.api.requests.insert(pending);
-        self.attach(reply_to, key);
+        self.network.attach_request(reply_to.client, key);
         key
-    }
-
-    /// Stores a parked request's key in its connection, to cancel it if the client disconnects.
-    pub(super) fn attach(&mut self, reply_to: &ReplyTo, key: Key) {
-        if let Some(client) = self.network.client_mut(reply_to.client)
-            && client.busy == Busy::Exclusive(None)
-        {
-            client.busy = Busy::Exclusive(Some(key));
-        }
     }
 
     /// Discards a response whose request has completed, and removes any waiter that it registered.
@@ -167,7 +158,9 @@ impl Handler<'_> {
     /// Forwards a client's request to the active controller.
     pub(super) fn forward(&mut self, request: &Request) {
         let Some(client) = self.network.client(request.to.client) else { return };
-        let (principal, peer) = (client.principal.clone(), client.peer.ip());
+        let principal = client.principal.clone();
+        let peer = client.peer.ip();
+
         let key = self.park(&request.to, Pending::Forwarded(Box::new(request.to)));
         let ticket = self.cx.ticket(key, 0);
         let request = Forwarded { frame: request.frame.clone(), principal, peer };

@@ -190,13 +190,14 @@ mod tests {
     #[test]
     fn protocol_md_lists_what_is_served() {
         let document = include_str!("../../../docs/PROTOCOL.md");
-        let reported: Vec<String> = document
+        let documented: Vec<String> = document
             .lines()
             .skip_while(|line| !line.starts_with("| API | Key |"))
             .skip(2)
             .take_while(|line| line.starts_with('|'))
             .map(|line| line.split('|').take(4).collect::<Vec<_>>().join("|"))
             .collect();
+
         let served: Vec<String> = HANDLED
             .iter()
             .map(|key| {
@@ -204,7 +205,8 @@ mod tests {
                 format!("| {key:?} | {} | {}–{} ", key.code(), row.min, row.max)
             })
             .collect();
-        assert_eq!(reported, served);
+
+        assert_eq!(documented, served);
     }
 
     #[test]
@@ -214,6 +216,7 @@ mod tests {
             let row = document.lines().find(|line| line.starts_with(&format!("| {key:?} |")));
             let cells: Vec<_> =
                 row.expect("a row for each API").split('|').map(str::trim).collect();
+
             let listener = match advertised(*key).unwrap().listeners {
                 Listeners::Broker => "broker",
                 Listeners::All => "all",
@@ -224,6 +227,7 @@ mod tests {
                 Need::Cluster(one) => Some(one.name().to_owned()),
                 Need::Either(one, other) => Some(format!("{} or {}", one.name(), other.name())),
             };
+
             let stated = (cells[2], cells[4].strip_prefix("cluster: "));
             assert_eq!(stated, (listener, acl.as_deref()), "{key:?}");
         }

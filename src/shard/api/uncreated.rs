@@ -19,23 +19,24 @@ const NAME_CHARS_MAX: usize = 249;
 #[derive(Debug, Default)]
 pub(super) struct Uncreated {
     reported_at: Option<Mono>,
-    untold: u64,
+    suppressed: u64,
 }
 
 impl Uncreated {
     /// Returns the log line, or `None` if one was logged within [`REPORT_MS`].
-    fn line(&mut self, now: Mono, name: &str, why: &str) -> Option<String> {
+    fn line(&mut self, now: Mono, name: &str, reason: &str) -> Option<String> {
         if self.reported_at.is_some_and(|at| now < at.plus_ms(REPORT_MS)) {
-            self.untold += 1;
+            self.suppressed += 1;
             return None;
         }
+
         self.reported_at = Some(now);
         let name: String = name.chars().take(NAME_CHARS_MAX).collect();
-        let more = match std::mem::take(&mut self.untold) {
+        let more = match std::mem::take(&mut self.suppressed) {
             0 => String::new(),
-            untold => format!(" ({untold} more since the last report)"),
+            suppressed => format!(" ({suppressed} more since the last report)"),
         };
-        Some(format!("a client requested topic {name:?}, which was not created: {why}{more}"))
+        Some(format!("a client requested topic {name:?}, which was not created: {reason}{more}"))
     }
 }
 
@@ -45,18 +46,20 @@ impl Handler<'_> {
         if !body.allow_auto_topic_creation && version >= 4 {
             return;
         }
+
         let is_off = !self.cx.setup.auto_create_topics;
         let mut names = body.topics.iter().flatten().filter_map(|topic| topic.name.as_deref());
         let refused = names.find_map(|name| {
-            let why = match topic_name_check(name) {
-                Err(why) => why,
+            let reason = match topic_name_check(name) {
+                Err(reason) => reason,
                 Ok(()) if is_off => "auto.create.topics.enable is false".to_owned(),
                 Ok(()) => return None,
             };
-            self.cx.image.topic(name).is_none().then_some((name, why))
+            self.cx.image.topic(name).is_none().then_some((name, reason))
         });
-        if let Some((name, why)) = refused {
-            let line = self.api.uncreated.line(now, name, &why);
+
+        if let Some((name, reason)) = refused {
+            let line = self.api.uncreated.line(now, name, &reason);
             if let Some(line) = line {
                 info!(target: target::REQUESTS, "{line}");
             }
@@ -73,8 +76,10 @@ impl Handler<'_> {
         let AdminResponse::CreatedTopics(results) = response else { return };
         for (name, result) in names.zip(results) {
             // An existing topic is not a failure: a concurrent request created it.
-            let refusal =
-                result.as_ref().err().filter(|it| it.kind != RefusalKind::TopicAlreadyExists);
+            let refusal = result
+                .as_ref()
+                .err()
+                .filter(|refusal| refusal.kind != RefusalKind::TopicAlreadyExists);
             if let Some(refusal) = refusal
                 && let Some(line) = self.api.uncreated.line(now, name, &refusal.message)
             {
@@ -89,13 +94,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refusals_are_told_once_a_minute_and_counted() {
+    fn refusals_are_logged_once_a_minute_and_counted() {
         let mut uncreated = Uncreated::default();
         let start = Mono(5);
+
         let first = uncreated.line(start, "a b", "why").expect("the first");
         assert_eq!(first, "a client requested topic \"a b\", which was not created: why");
+
         assert_eq!(uncreated.line(start.plus_ms(1), "c", "why"), None);
         assert_eq!(uncreated.line(start.plus_ms(REPORT_MS - 1), "d", "why"), None);
+
         let next = uncreated.line(start.plus_ms(REPORT_MS), "e", "why").expect("a minute later");
         assert!(next.ends_with("why (2 more since the last report)"), "{next}");
     }

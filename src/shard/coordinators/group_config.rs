@@ -6,60 +6,71 @@ use millrace_coordinator::{
 
 use crate::config::View;
 
-/// The names of the default, the minimum and the maximum of each field of a [`Timing`].
-type TimingNames = [[&'static str; 3]; 3];
+/// The names of the settings of a [`Bounded`] value.
+struct BoundedNames {
+    default: &'static str,
+    min: &'static str,
+    max: &'static str,
+}
 
-const CONSUMER: TimingNames = [
-    [
-        "group.consumer.session.timeout.ms",
-        "group.consumer.min.session.timeout.ms",
-        "group.consumer.max.session.timeout.ms",
-    ],
-    [
-        "group.consumer.heartbeat.interval.ms",
-        "group.consumer.min.heartbeat.interval.ms",
-        "group.consumer.max.heartbeat.interval.ms",
-    ],
-    [
-        "group.consumer.assignment.interval.ms",
-        "group.consumer.min.assignment.interval.ms",
-        "group.consumer.max.assignment.interval.ms",
-    ],
-];
-const SHARE: TimingNames = [
-    [
-        "group.share.session.timeout.ms",
-        "group.share.min.session.timeout.ms",
-        "group.share.max.session.timeout.ms",
-    ],
-    [
-        "group.share.heartbeat.interval.ms",
-        "group.share.min.heartbeat.interval.ms",
-        "group.share.max.heartbeat.interval.ms",
-    ],
-    [
-        "group.share.assignment.interval.ms",
-        "group.share.min.assignment.interval.ms",
-        "group.share.max.assignment.interval.ms",
-    ],
-];
-const STREAMS: TimingNames = [
-    [
-        "group.streams.session.timeout.ms",
-        "group.streams.min.session.timeout.ms",
-        "group.streams.max.session.timeout.ms",
-    ],
-    [
-        "group.streams.heartbeat.interval.ms",
-        "group.streams.min.heartbeat.interval.ms",
-        "group.streams.max.heartbeat.interval.ms",
-    ],
-    [
-        "group.streams.assignment.interval.ms",
-        "group.streams.min.assignment.interval.ms",
-        "group.streams.max.assignment.interval.ms",
-    ],
-];
+/// The names of the settings of a [`Timing`].
+struct TimingNames {
+    session_timeout: BoundedNames,
+    heartbeat_interval: BoundedNames,
+    assignment_interval: BoundedNames,
+}
+
+const CONSUMER: TimingNames = TimingNames {
+    session_timeout: BoundedNames {
+        default: "group.consumer.session.timeout.ms",
+        min: "group.consumer.min.session.timeout.ms",
+        max: "group.consumer.max.session.timeout.ms",
+    },
+    heartbeat_interval: BoundedNames {
+        default: "group.consumer.heartbeat.interval.ms",
+        min: "group.consumer.min.heartbeat.interval.ms",
+        max: "group.consumer.max.heartbeat.interval.ms",
+    },
+    assignment_interval: BoundedNames {
+        default: "group.consumer.assignment.interval.ms",
+        min: "group.consumer.min.assignment.interval.ms",
+        max: "group.consumer.max.assignment.interval.ms",
+    },
+};
+const SHARE: TimingNames = TimingNames {
+    session_timeout: BoundedNames {
+        default: "group.share.session.timeout.ms",
+        min: "group.share.min.session.timeout.ms",
+        max: "group.share.max.session.timeout.ms",
+    },
+    heartbeat_interval: BoundedNames {
+        default: "group.share.heartbeat.interval.ms",
+        min: "group.share.min.heartbeat.interval.ms",
+        max: "group.share.max.heartbeat.interval.ms",
+    },
+    assignment_interval: BoundedNames {
+        default: "group.share.assignment.interval.ms",
+        min: "group.share.min.assignment.interval.ms",
+        max: "group.share.max.assignment.interval.ms",
+    },
+};
+const STREAMS: TimingNames = TimingNames {
+    session_timeout: BoundedNames {
+        default: "group.streams.session.timeout.ms",
+        min: "group.streams.min.session.timeout.ms",
+        max: "group.streams.max.session.timeout.ms",
+    },
+    heartbeat_interval: BoundedNames {
+        default: "group.streams.heartbeat.interval.ms",
+        min: "group.streams.min.heartbeat.interval.ms",
+        max: "group.streams.max.heartbeat.interval.ms",
+    },
+    assignment_interval: BoundedNames {
+        default: "group.streams.assignment.interval.ms",
+        min: "group.streams.min.assignment.interval.ms",
+        max: "group.streams.max.assignment.interval.ms",
+    },
+};
 
 /// Returns the group coordinator's settings.
 pub(super) fn group_config(view: &View<'_>) -> GroupConfig {
@@ -115,9 +126,14 @@ fn streams_config(view: &View<'_>) -> StreamsConfig {
 }
 
 fn timing(view: &View<'_>, names: TimingNames) -> Timing {
-    let [session_timeout, heartbeat_interval, assignment_interval] = names.map(|names| {
-        let [default, min, max] = names.map(|name| view.unsigned(name));
-        Bounded { default, min, max }
-    });
-    Timing { session_timeout, heartbeat_interval, assignment_interval }
+    let bounded = |names: BoundedNames| Bounded {
+        default: view.unsigned(names.default),
+        min: view.unsigned(names.min),
+        max: view.unsigned(names.max),
+    };
+    Timing {
+        session_timeout: bounded(names.session_timeout),
+        heartbeat_interval: bounded(names.heartbeat_interval),
+        assignment_interval: bounded(names.assignment_interval),
+    }
 }

@@ -33,6 +33,33 @@ pub(crate) struct ReadingSnapshot {
     records: u64,
 }
 
+/// Why a snapshot is unusable.
+#[derive(Debug, thiserror::Error)]
+enum SnapshotError {
+    #[error("{0}")]
+    Io(IoError),
+    #[error("{0}")]
+    Malformed(String),
+    #[error("it is too short")]
+    TooShort,
+    #[error("it ends within a batch")]
+    Truncated,
+    #[error("{read} of {expected} records")]
+    RecordCount { read: u64, expected: u64 },
+    #[error("it was taken at another log start offset")]
+    OtherLogStart,
+    #[error("it is ahead of the log end offset")]
+    AheadOfLog,
+    #[error("it is older than delete.retention.ms")]
+    Expired,
+}
+
+impl SnapshotError {
+    fn malformed(error: impl ToString) -> Self {
+        Self::Malformed(error.to_string())
+    }
+}
+
 impl CoordinatorsMut<'_> {
     fn on_snapshot_opened(&mut self, id: PartitionId, result: Result<(FileRef, u64), IoError>) {
         let Some(reading) = self.reading_snapshot(id) else { return };
@@ -41,67 +68,86 @@ impl CoordinatorsMut<'_> {
                 Some(bytes) => {
                     reading.bytes = bytes;
                     reading.file = Some(file.clone());
-                    let (position, length) = (bytes, TRAILER_BYTES);
-                    self.load_op(id, |token| Op::Read { token, file, position, length });
+                    self.load_op(id, |token| Op::Read {
+                        token,
+                        file,
+                        position: bytes,
+                        length: TRAILER_BYTES,
+                    });
                 }
-                None => self.ignore_snapshot(id, "it is too short"),
+                None => self.ignore_snapshot(id, &SnapshotError::TooShort),
             },
             Err(error) if error.kind == IoErrorKind::NotFound => self.load_log(id),
-            Err(error) => self.ignore_snapshot(id, &error.to_string()),
+            Err(error) => self.ignore_snapshot(id, &SnapshotError::Io(error)),
         }
     }
 
     fn on_snapshot_read(&mut self, id: PartitionId, result: Result<Bytes, IoError>) {
-        let taken = match result {
-            Ok(bytes) => self.take_snapshot_piece(id, &bytes),
-            Err(error) => Err(error.to_string()),
+        let applied = match result {
+            Ok(bytes) => self.apply_snapshot_chunk(id, &bytes),
+            Err(error) => Err(SnapshotError::Io(error)),
         };
-        if let Err(why) = taken {
-            self.ignore_snapshot(id, &why);
+        if let Err(error) = applied {
+            self.ignore_snapshot(id, &error);
         }
     }
 
     /// Applies the snapshot's trailer or a chunk, then reads the next chunk or the log.
-    fn take_snapshot_piece(&mut self, id: PartitionId, bytes: &Bytes) -> Result<(), String> {
+    fn apply_snapshot_chunk(
+        &mut self,
+        id: PartitionId,
+        bytes: &Bytes,
+    ) -> Result<(), SnapshotError> {
         let Some(hosted) = self.state.groups.hosted.get_mut(&id) else { return Ok(()) };
         let Some(reading) = hosted.snapshots.reading.as_deref_mut() else { return Ok(()) };
-        let mut wanted = None;
+
+        // This is set if the next batch is larger than the chunk that was read.
+        let mut batch_bytes = None;
         if reading.trailer.is_none() {
-            let trailer = Trailer::decode(bytes)?;
+            let trailer = Trailer::decode(bytes).map_err(SnapshotError::malformed)?;
             let Some(partition) = self.replicas.partitions().get(id) else { return Ok(()) };
             check_snapshot(&partition.log, self.cx.now.wall, &trailer)?;
             reading.trailer = Some(trailer);
         } else {
             let coordinator = &mut hosted.coordinator;
-            let take = |key: &[u8], value: &[u8]| coordinator.replay_bytes(key, Some(value));
-            let read = read_piece(bytes, reading.records, take)?;
+            let replay = |key: &[u8], value: &[u8]| coordinator.replay_bytes(key, Some(value));
+            let read =
+                read_piece(bytes, reading.records, replay).map_err(SnapshotError::malformed)?;
             reading.position += read.used as u64;
             reading.records = read.next;
 
             if read.used == 0 {
-                wanted = Some(read.wanted.ok_or("it ends within a batch")?);
+                batch_bytes = Some(read.wanted.ok_or(SnapshotError::Truncated)? as u64);
             }
         }
-        let left = reading.bytes - reading.position;
-        if left > 0 {
-            let bytes = match wanted {
-                Some(wanted) if wanted as u64 > left => {
-                    return Err("it ends within a batch".to_owned());
-                }
-                Some(wanted) => wanted as u64,
-                None => u64::from(LOAD_BYTES).min(left),
-            };
-            let length = u32::try_from(bytes).unwrap_or(u32::MAX);
-            let (Some(file), position) = (reading.file.clone(), reading.position) else {
+
+        let remaining = reading.bytes - reading.position;
+        if remaining > 0 {
+            let length = batch_bytes.unwrap_or(u64::from(LOAD_BYTES).min(remaining));
+            if length > remaining {
+                return Err(SnapshotError::Truncated);
+            }
+            let length = u32::try_from(length).unwrap_or(u32::MAX);
+            let position = reading.position;
+            let Some(file) = reading.file.clone() else {
+                debug_assert!(false, "a snapshot is opened before it is read");
                 return Ok(());
             };
             self.load_op(id, |token| Op::Read { token, file, position, length });
             return Ok(());
         }
-        let Some(trailer) = reading.trailer else { return Ok(()) };
+
+        let Some(trailer) = reading.trailer else {
+            debug_assert!(false, "the trailer is read first");
+            return Ok(());
+        };
         if reading.records != trailer.records {
-            return Err(format!("{} of {} records", reading.records, trailer.records));
+            return Err(SnapshotError::RecordCount {
+                read: reading.records,
+                expected: trailer.records,
+            });
         }
+
         hosted.next_offset = trailer.from;
         self.cx.counters.group_records_loaded.add(reading.records);
         let bytes = reading.bytes;
@@ -110,19 +156,21 @@ impl CoordinatorsMut<'_> {
             log.keep_tombstones_from(Some(Offset(trailer.from)));
         }
         self.cx.counters.group_snapshots_loaded.add(1);
+
         self.load_log(id);
         Ok(())
     }
 
     /// Discards an unusable snapshot and replays the whole log. The file is removed, because it
     /// could appear valid again once the log has grown.
-    fn ignore_snapshot(&mut self, id: PartitionId, why: &str) {
+    fn ignore_snapshot(&mut self, id: PartitionId, reason: &SnapshotError) {
         self.cx.counters.group_snapshots_ignored.add(1);
         warn!(
             target: target::COORDINATOR,
             partition = %format_args!("{OFFSETS_TOPIC}-{}", id.index),
-            "ignoring the group snapshot and replaying the whole log: {why}"
+            "ignoring the group snapshot and replaying the whole log: {reason}"
         );
+
         let coordinator = new_coordinator(self.cx);
         let path = snapshot_path(self.replicas, id);
         let Some(hosted) = self.state.groups.hosted.get_mut(&id) else { return };
@@ -139,17 +187,21 @@ impl CoordinatorsMut<'_> {
         if !hosted.clone().all(|hosted| hosted.coordinator.is_loaded()) {
             return;
         }
-        let names: Vec<&str> =
-            hosted.flat_map(|it| it.coordinator.foreign_groups()).map(|name| &**name).collect();
+
+        let names: Vec<&str> = hosted
+            .flat_map(|hosted| hosted.coordinator.foreign_groups())
+            .map(|name| &**name)
+            .collect();
         if names.is_empty() {
             return;
         }
+
         let more = names.len().saturating_sub(NAMES_REPORTED_MAX);
-        let some = names[..names.len() - more].join(", ");
+        let listed = names[..names.len() - more].join(", ");
         let more = if more > 0 { format!(" and {more} more") } else { String::new() };
         warn!(
             target: target::COORDINATOR,
-            "groups of an unknown type are not served, but their records are kept: {some}{more}"
+            "groups of an unknown type are not served, but their records are kept: {listed}{more}"
         );
     }
 
@@ -160,8 +212,10 @@ impl CoordinatorsMut<'_> {
         if !matches!(hosted.load, Load::NotBegun) || hosted.snapshots.reading.is_some() {
             return;
         }
+
         hosted.snapshots.reading = Some(Box::default());
         self.count_loads();
+
         // A replicated log may have been truncated and rewritten since its snapshot was taken.
         let log = &partition.log;
         if log.high_watermark() == log.log_start_offset() || partition.replica.is_some() {
@@ -174,7 +228,7 @@ impl CoordinatorsMut<'_> {
 
     fn load_op(&mut self, id: PartitionId, op: impl FnOnce(Token) -> Op<MessageBatch>) {
         let Some(hosted) = self.state.groups.hosted.get(&id) else { return };
-        let key = self.state.requests.insert(Pending::GroupLoad((id, hosted.incarnation)));
+        let key = self.state.requests.insert(Pending::GroupLoad(hosted.instance(id)));
         self.cx.ops.push(op(Token { owner: GROUP_TASKS_OWNER, seq: key.slot }));
     }
 
@@ -212,6 +266,7 @@ impl CoordinatorsMut<'_> {
         hosted.coordinator.loaded(self.cx.now);
         self.state.group_memory.charge(self.cx, hosted.coordinator.member_bytes());
         self.cx.counters.group_records_loaded.add(progress.records);
+
         self.count_loads();
         self.report_foreign_groups();
         self.drain_groups(id);
@@ -220,29 +275,29 @@ impl CoordinatorsMut<'_> {
     }
 
     pub(super) fn count_loads(&self) {
-        let loading = self
-            .state
-            .groups
-            .hosted
-            .values()
-            .filter(|it| it.snapshots.reading.is_some() || matches!(it.load, Load::Running(_)));
+        let loading = self.state.groups.hosted.values().filter(|hosted| {
+            hosted.snapshots.reading.is_some() || matches!(hosted.load, Load::Running(_))
+        });
         self.cx.counters.group_partitions_loading.set(loading.count() as u64);
     }
 }
 
 /// Checks that a snapshot matches a prefix of this log. The error gives the reason if it does not.
-fn check_snapshot(log: &Log, now: WallMs, trailer: &Trailer) -> Result<(), &'static str> {
+fn check_snapshot(log: &Log, now: WallMs, trailer: &Trailer) -> Result<(), SnapshotError> {
     if trailer.log_start != log.log_start_offset().0 {
-        return Err("it was taken at another log start offset");
+        return Err(SnapshotError::OtherLogStart);
     }
+
     let end = log.high_watermark().0;
     if !(trailer.log_start..=trailer.until).contains(&trailer.from) || trailer.until > end {
-        return Err("it is ahead of the log end offset");
+        return Err(SnapshotError::AheadOfLog);
     }
+
     let retention_ms = log.spec().config.delete_retention_ms;
+    // The age counts as 0 if the clock was set back.
     let age_ms = u64::try_from(now.0.saturating_sub(trailer.at.0)).unwrap_or(0);
     if age_ms >= retention_ms {
-        return Err("it is older than delete.retention.ms");
+        return Err(SnapshotError::Expired);
     }
     Ok(())
 }

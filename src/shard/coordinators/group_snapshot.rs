@@ -33,30 +33,37 @@ use crate::shard::coordinators::{CoordinatorsMut, Pending, Timer};
 use crate::shard::replicas::Replicas;
 
 /// The number of records in one chunk.
-const PIECE_RECORDS: usize = 256;
+const CHUNK_RECORDS: usize = 256;
 /// The interval at which a finished snapshot checks whether the log is durable.
-const SETTLE_MS: u64 = 1_000;
+const DURABILITY_CHECK_MS: u64 = 1_000;
 /// The delay before another snapshot is attempted after a failure.
 const PAUSE_MS: u64 = 60_000;
 
 /// The snapshot state of one partition.
 #[derive(Debug, Default)]
 pub(super) struct Snapshots {
-    /// The size of the snapshot on disk, and when it was started in ms since the Unix epoch.
-    stored: Option<(u64, i64)>,
+    stored: Option<StoredSnapshot>,
     /// Whether the coordinator was loaded from a snapshot.
     pub(super) was_loaded: bool,
     /// The bytes appended to the log since the snapshot.
     pub(super) tail_bytes: u64,
-    taking: Option<Box<Taking>>,
+    writing: Option<Box<WritingSnapshot>>,
     /// The snapshot that the coordinator is being loaded from.
     pub(super) reading: Option<Box<ReadingSnapshot>>,
     not_before: Mono,
 }
 
+/// The snapshot on disk.
+#[derive(Clone, Copy, Debug)]
+struct StoredSnapshot {
+    bytes: u64,
+    /// When it was started, in ms since the Unix epoch.
+    at_ms: i64,
+}
+
 /// A snapshot that is being taken.
 #[derive(Debug)]
-struct Taking {
+struct WritingSnapshot {
     trailer: Trailer,
     stage: Stage,
     walk: SnapshotWalk,
@@ -70,29 +77,30 @@ struct Taking {
     is_decided: bool,
 }
 
+/// The step that a snapshot is waiting for, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     Opening,
-    Emptying,
+    Truncating,
     Writing,
-    Settling,
-    Closing,
+    AwaitingDurability,
+    WritingTrailer,
     Syncing,
-    Naming,
-    Committing,
+    Renaming,
+    SyncingDirectory,
 }
 
 /// Why a snapshot is abandoned.
-pub(crate) enum Trouble {
+pub(crate) enum AbandonReason {
     Io(IoError),
     /// A shutdown or a failed append interrupted it, which is not logged.
-    Gone,
+    Interrupted,
 }
 
 impl Snapshots {
     /// Records the size and start time of the snapshot that was loaded.
     pub(super) const fn on_loaded(&mut self, bytes: u64, at_ms: i64) {
-        self.stored = Some((bytes, at_ms));
+        self.stored = Some(StoredSnapshot { bytes, at_ms });
         self.was_loaded = true;
     }
 }
@@ -107,21 +115,23 @@ impl CoordinatorsMut<'_> {
 
     /// Starts a snapshot if the log has grown enough since the last one, or if that one is old.
     pub(super) fn maybe_begin_snapshot(&mut self, id: PartitionId) {
-        if self.cx.is_stopping() || self.state.snapshot_of.is_some() {
+        if self.cx.is_stopping() || self.state.snapshotting.is_some() {
             return;
         }
         let Some(hosted) = self.state.groups.hosted.get(&id) else { return };
         let Some(partition) = self.replicas.partitions().get(id) else { return };
+
         let snapshots = &hosted.snapshots;
         let config = &partition.log.spec().config;
         let retention_ms = config.delete_retention_ms;
         let (bytes, is_old) = match snapshots.stored {
-            Some((bytes, at_ms)) => {
+            Some(StoredSnapshot { bytes, at_ms }) => {
                 let age_ms = u64::try_from(self.cx.now.wall.0.saturating_sub(at_ms)).unwrap_or(0);
                 (bytes, age_ms > retention_ms / 2)
             }
             None => (0, false),
         };
+
         let is_due = snapshots.tail_bytes >= bytes.max(self.cx.setup.group_snapshot_bytes)
             || (is_old && snapshots.tail_bytes > 0);
         let is_possible = hosted.coordinator.is_loaded()
@@ -138,13 +148,15 @@ impl CoordinatorsMut<'_> {
         let Some(path) = offsets_file(self.replicas, id, SNAPSHOT_ASIDE) else { return };
         let Some(log) = self.replicas.log_mut(id) else { return };
         let Some(hosted) = self.state.groups.hosted.get_mut(&id) else { return };
+
         // Records of open transactions are not in the coordinator's state yet.
         let from = hosted.next_offset.min(log.last_stable_offset().0);
         if hosted.snapshots.stored.is_none() {
             log.keep_tombstones_from(Some(Offset(from)));
         }
+
         hosted.snapshots.tail_bytes = 0;
-        hosted.snapshots.taking = Some(Box::new(Taking {
+        hosted.snapshots.writing = Some(Box::new(WritingSnapshot {
             trailer: Trailer {
                 from,
                 until: from,
@@ -160,13 +172,14 @@ impl CoordinatorsMut<'_> {
             begun: 0,
             is_decided: false,
         }));
-        self.state.snapshot_of = Some(id);
+
+        self.state.snapshotting = Some(id);
         self.snapshot_op(id, |token| Op::Open { token, path, mode: OpenMode::Create });
     }
 
     fn snapshot_op(&mut self, id: PartitionId, op: impl FnOnce(Token) -> Op<MessageBatch>) {
         let Some(hosted) = self.state.groups.hosted.get(&id) else { return };
-        let key = self.state.requests.insert(Pending::GroupSnapshot((id, hosted.incarnation)));
+        let key = self.state.requests.insert(Pending::GroupSnapshot(hosted.instance(id)));
         self.cx.ops.push(op(Token { owner: GROUP_TASKS_OWNER, seq: key.slot }));
     }
 
@@ -177,59 +190,66 @@ impl CoordinatorsMut<'_> {
         completion: Completion<MessageBatch>,
     ) {
         let Some(hosted) = self.state.groups.hosted.get_mut(&id) else { return };
-        let Some(taking) = &mut hosted.snapshots.taking else { return };
+        let Some(writing) = &mut hosted.snapshots.writing else { return };
+
         #[expect(clippy::wildcard_enum_match_arm, reason = "a snapshot has no other operations")]
         let result = match completion {
             Completion::Opened { result, .. } => result.map(|(file, length)| {
-                taking.file = Some(file);
+                writing.file = Some(file);
+                // An empty file counts as already truncated.
                 if length == 0 {
-                    taking.stage = Stage::Emptying;
+                    writing.stage = Stage::Truncating;
                 }
             }),
             Completion::Wrote { result, .. } | Completion::Done { result, .. } => result,
             _ => return,
         };
+
         match result {
-            Ok(()) => self.go_on_with_snapshot(id),
-            Err(error) => self.give_up_snapshot(id, Trouble::Io(error)),
+            Ok(()) => self.continue_snapshot(id),
+            Err(error) => self.abandon_snapshot(id, AbandonReason::Io(error)),
         }
     }
 
-    fn go_on_with_snapshot(&mut self, id: PartitionId) {
+    /// Starts the step that follows the current stage.
+    fn continue_snapshot(&mut self, id: PartitionId) {
         if self.cx.is_stopping() {
-            self.give_up_snapshot(id, Trouble::Gone);
+            self.abandon_snapshot(id, AbandonReason::Interrupted);
             return;
         }
+
         let Some(hosted) = self.state.groups.hosted.get_mut(&id) else { return };
-        let Some(taking) = &mut hosted.snapshots.taking else { return };
-        let Some(file) = taking.file.clone() else { return };
-        match taking.stage {
+        let Some(writing) = &mut hosted.snapshots.writing else { return };
+        let Some(file) = writing.file.clone() else { return };
+
+        match writing.stage {
             Stage::Opening => {
-                taking.stage = Stage::Emptying;
+                writing.stage = Stage::Truncating;
                 self.snapshot_op(id, |token| Op::Truncate { token, file, length: 0 });
             }
-            Stage::Emptying | Stage::Writing => self.write_next_piece(id, file),
-            Stage::Settling => self.settle_snapshot(id),
-            Stage::Closing => {
-                taking.stage = Stage::Syncing;
+            Stage::Truncating | Stage::Writing => self.write_next_chunk(id, file),
+            Stage::AwaitingDurability => self.write_trailer_if_durable(id),
+            Stage::WritingTrailer => {
+                writing.stage = Stage::Syncing;
                 self.snapshot_op(id, |token| Op::Sync { token, file });
             }
             Stage::Syncing => {
-                taking.stage = Stage::Naming;
+                writing.stage = Stage::Renaming;
                 let paths = offsets_file(self.replicas, id, SNAPSHOT_ASIDE)
                     .zip(snapshot_path(self.replicas, id));
                 let Some((from, to)) = paths else { return };
                 self.snapshot_op(id, |token| Op::Rename { token, from, to });
             }
-            Stage::Naming => {
-                taking.stage = Stage::Committing;
+            Stage::Renaming => {
+                writing.stage = Stage::SyncingDirectory;
                 let Some(path) = offsets_file(self.replicas, id, "") else { return };
                 self.snapshot_op(id, |token| Op::SyncDir { token, path });
             }
-            Stage::Committing => {
-                let Trailer { from, at, .. } = taking.trailer;
-                hosted.snapshots.stored = Some((taking.bytes, at.0));
-                hosted.snapshots.taking = None;
+            Stage::SyncingDirectory => {
+                let Trailer { from, at, .. } = writing.trailer;
+                hosted.snapshots.stored =
+                    Some(StoredSnapshot { bytes: writing.bytes, at_ms: at.0 });
+                hosted.snapshots.writing = None;
                 if let Some(log) = self.replicas.log_mut(id) {
                     log.keep_tombstones_from(Some(Offset(from)));
                 }
@@ -240,31 +260,35 @@ impl CoordinatorsMut<'_> {
     }
 
     /// Writes the next chunk, or moves on to the next stage after the last one.
-    fn write_next_piece(&mut self, id: PartitionId, file: FileRef) {
+    fn write_next_chunk(&mut self, id: PartitionId, file: FileRef) {
         let Some(hosted) = self.state.groups.hosted.get_mut(&id) else { return };
-        let Some(taking) = &mut hosted.snapshots.taking else { return };
-        let mut piece = Piece::new(taking.trailer.records);
+        let Some(writing) = &mut hosted.snapshots.writing else { return };
+
+        let mut piece = Piece::new(writing.trailer.records);
         let now = self.cx.now.wall;
         let add = |key: &[u8], value: &[u8]| piece.add(now, key, value);
-        let has_more = hosted.coordinator.snapshot_piece(&mut taking.walk, PIECE_RECORDS, add);
-        taking.stage = Stage::Writing;
+        let has_more = hosted.coordinator.snapshot_piece(&mut writing.walk, CHUNK_RECORDS, add);
+
+        writing.stage = Stage::Writing;
         if !has_more {
-            taking.stage = Stage::Settling;
-            taking.begun = hosted.coordinator.appends_begun();
+            writing.stage = Stage::AwaitingDurability;
+            writing.begun = hosted.coordinator.appends_begun();
         }
+
         let Some((bytes, records)) = piece.finish() else {
-            self.settle_snapshot(id);
+            self.write_trailer_if_durable(id);
             return;
         };
-        taking.trailer.records += records;
+        writing.trailer.records += records;
         self.write_snapshot(id, file, bytes);
     }
 
     fn write_snapshot(&mut self, id: PartitionId, file: FileRef, bytes: Bytes) {
         let Some(hosted) = self.state.groups.hosted.get_mut(&id) else { return };
-        let Some(taking) = &mut hosted.snapshots.taking else { return };
-        let position = taking.bytes;
-        taking.bytes += bytes.len() as u64;
+        let Some(writing) = &mut hosted.snapshots.writing else { return };
+
+        let position = writing.bytes;
+        writing.bytes += bytes.len() as u64;
         let chunks = vec![bytes];
         let write = |token| Op::WriteBehind { token, file, position, chunks };
         self.snapshot_op(id, write);
@@ -272,52 +296,59 @@ impl CoordinatorsMut<'_> {
 
     /// Writes the trailer once the appends that overlapped the snapshot have completed and the log
     /// is durable up to them.
-    fn settle_snapshot(&mut self, id: PartitionId) {
+    fn write_trailer_if_durable(&mut self, id: PartitionId) {
         let Some(hosted) = self.state.groups.hosted.get_mut(&id) else { return };
-        let Some(taking) = &mut hosted.snapshots.taking else { return };
-        let Some(file) = taking.file.clone() else { return };
-        if hosted.coordinator.appends_failed() != taking.failed {
+        let Some(writing) = &mut hosted.snapshots.writing else { return };
+        let Some(file) = writing.file.clone() else { return };
+
+        if hosted.coordinator.appends_failed() != writing.failed {
             // The snapshot may have missed a group whose deletion was then rolled back.
-            self.give_up_snapshot(id, Trouble::Gone);
+            self.abandon_snapshot(id, AbandonReason::Interrupted);
             return;
         }
-        if !taking.is_decided && hosted.coordinator.has_decided(taking.begun) {
-            taking.is_decided = true;
-            taking.trailer.until = hosted.next_offset;
+
+        if !writing.is_decided && hosted.coordinator.has_decided(writing.begun) {
+            writing.is_decided = true;
+            writing.trailer.until = hosted.next_offset;
         }
-        let durable = self.replicas.partitions().get(id).map_or(0, |it| it.log.safe_offset().0);
-        if !taking.is_decided || durable < taking.trailer.until {
-            let at = self.cx.now.mono.plus_ms(SETTLE_MS);
+
+        let durable =
+            self.replicas.partitions().get(id).map_or(0, |partition| partition.log.safe_offset().0);
+        if !writing.is_decided || durable < writing.trailer.until {
+            let at = self.cx.now.mono.plus_ms(DURABILITY_CHECK_MS);
             self.state.deadlines.add(at, Timer::GroupSnapshot(id));
             return;
         }
-        taking.stage = Stage::Closing;
-        let trailer = taking.trailer.encode();
+
+        writing.stage = Stage::WritingTrailer;
+        let trailer = writing.trailer.encode();
         self.write_snapshot(id, file, trailer);
     }
 
     /// Rechecks a snapshot that waits for its log to become durable.
     pub(super) fn on_group_snapshot_due(&mut self, id: PartitionId) {
         let hosted = self.state.groups.hosted.get(&id);
-        let taking = hosted.and_then(|hosted| hosted.snapshots.taking.as_ref());
-        if taking.is_some_and(|taking| taking.stage == Stage::Settling) {
-            self.go_on_with_snapshot(id);
+        let writing = hosted.and_then(|hosted| hosted.snapshots.writing.as_ref());
+        if writing.is_some_and(|writing| writing.stage == Stage::AwaitingDurability) {
+            self.continue_snapshot(id);
         }
     }
 
-    fn give_up_snapshot(&mut self, id: PartitionId, why: Trouble) {
-        if let Trouble::Io(error) = why {
+    fn abandon_snapshot(&mut self, id: PartitionId, reason: AbandonReason) {
+        if let AbandonReason::Io(error) = reason {
             warn!(
                 target: target::COORDINATOR,
                 partition = %format_args!("{OFFSETS_TOPIC}-{}", id.index),
                 "cannot write a group snapshot: {error}"
             );
         }
+
         if let Some(hosted) = self.state.groups.hosted.get_mut(&id) {
-            hosted.snapshots.taking = None;
+            hosted.snapshots.writing = None;
             hosted.snapshots.tail_bytes += self.cx.setup.group_snapshot_bytes;
             hosted.snapshots.not_before = self.cx.now.mono.plus_ms(PAUSE_MS);
         }
+
         if let Some(path) = offsets_file(self.replicas, id, SNAPSHOT_ASIDE) {
             // The result is ignored, because the next snapshot overwrites the file.
             let token = Token { owner: GROUP_TASKS_OWNER, seq: u32::MAX };
@@ -327,7 +358,7 @@ impl CoordinatorsMut<'_> {
     }
 
     pub(super) fn begin_next_snapshot(&mut self) {
-        self.state.snapshot_of = None;
+        self.state.snapshotting = None;
         for id in self.state.groups.ids() {
             self.maybe_begin_snapshot(id);
         }

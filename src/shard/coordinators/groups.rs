@@ -86,10 +86,12 @@ impl Coordinators {
             if !coordinator.is_loaded() || !is_quiet {
                 return None;
             }
+
             let mut records = BTreeMap::new();
             coordinator.snapshot_piece(&mut SnapshotWalk::default(), usize::MAX, |key, value| {
                 records.insert(key.to_vec(), value.to_vec());
             });
+
             let directory = partition.log.spec().dir.clone();
             let had_snapshot = hosted.snapshots.was_loaded;
             Some(GroupState { directory, next_offset: hosted.next_offset, had_snapshot, records })
@@ -113,16 +115,19 @@ impl CoordinatorsMut<'_> {
     pub(super) fn drop_groups(&mut self, id: PartitionId) {
         self.with_groups(id, GroupCoordinator::resign);
         let Some((mut coordinator, appends)) = self.state.groups.remove(id) else { return };
+
         for append in appends {
             coordinator.on_append_failed(self.cx.now, append, ErrorCode::NotLeaderOrFollower);
         }
+
         // Appends that these failures cause are dropped, because the coordinator is gone.
         for output in coordinator.take_outputs() {
             if let Output::Reply { ticket, response } = output {
                 self.cx.respond(ticket, OwnerResponse::Group(Box::new(response)));
             }
         }
-        if self.state.snapshot_of == Some(id) {
+
+        if self.state.snapshotting == Some(id) {
             self.begin_next_snapshot();
         }
         self.count_loads();
@@ -137,10 +142,14 @@ impl CoordinatorsMut<'_> {
             Event::Loaded(progress) => return self.end_load(id, progress),
             Event::Appended(append, result) => (append, result),
         };
-        if result.is_err() && self.replicas.partitions().get(id).is_some_and(|it| it.has_failed) {
+
+        if result.is_err()
+            && self.replicas.partitions().get(id).is_some_and(|partition| partition.has_failed)
+        {
             // Waiting requests must not be served from state that the log may not have.
             self.with_groups(id, GroupCoordinator::resign);
         }
+
         let Some(hosted) = self.state.groups.hosted.get_mut(&id) else { return };
         match result {
             Ok(base_offset) => {
@@ -150,13 +159,14 @@ impl CoordinatorsMut<'_> {
             }
             Err(error) => hosted.coordinator.on_append_failed(self.cx.now, append, error),
         }
+
         self.drain_groups(id);
         self.maybe_begin_snapshot(id);
     }
 
     /// Gives the group coordinators a new image. They use its topics for subscriptions, and its
     /// broker and group settings apply from their next request.
-    pub(super) fn show_groups_image(&mut self) {
+    pub(super) fn apply_image_to_groups(&mut self) {
         let view = self.cx.view();
         let config = group_config(&view);
         for hosted in self.state.groups.hosted.values_mut() {
@@ -200,8 +210,9 @@ impl CoordinatorsMut<'_> {
     pub(super) fn drain_groups(&mut self, id: PartitionId) {
         let Some(hosted) = self.state.groups.hosted.get_mut(&id) else { return };
         let outputs = hosted.coordinator.take_outputs();
-        let instance = (id, hosted.incarnation);
+        let instance = hosted.instance(id);
         self.state.groups.schedule(id);
+
         for output in outputs {
             match output {
                 Output::Append { id: append, records, producer } => {
@@ -231,7 +242,7 @@ impl CoordinatorsMut<'_> {
 
     fn change_share_state(
         &mut self,
-        of: Instance,
+        instance: Instance,
         group: Arc<str>,
         id: PartitionId,
         change: StateChange,
@@ -243,7 +254,8 @@ impl CoordinatorsMut<'_> {
             }
             StateChange::Delete => StateOperation::Delete,
         };
-        let pending = self.state.requests.insert(Pending::GroupShareState(of, group, id));
+
+        let pending = self.state.requests.insert(Pending::GroupShareState(instance, group, id));
         let ticket = self.cx.ticket(pending, Recipient::Coordinators.item());
         self.request_share_state(ticket, StateRequest { key, operation });
     }
@@ -251,16 +263,16 @@ impl CoordinatorsMut<'_> {
     /// Passes a group coordinator the response of a share coordinator.
     pub(super) fn on_group_share_state(
         &mut self,
-        of: Instance,
+        instance: Instance,
         group: &Arc<str>,
         id: PartitionId,
         response: OwnerResponse,
     ) {
         let OwnerResponse::ShareState(result) = response else { return };
-        let error = result.err().map_or(ErrorCode::None, |it| it.code);
-        if let Some(hosted) = self.state.groups.instance_mut(of) {
+        let error = result.err().map_or(ErrorCode::None, |error| error.code);
+        if let Some(hosted) = self.state.groups.instance_mut(instance) {
             hosted.coordinator.on_share_state(self.cx.now, group, (id.topic, id.index), error);
-            self.drain_groups(of.0);
+            self.drain_groups(instance.partition);
         }
     }
 
@@ -275,7 +287,7 @@ impl CoordinatorsMut<'_> {
         let resolved: Option<Resolved> = result.ok().and_then(Computed::take);
         if let Some(hosted) = self.state.groups.instance_mut(instance) {
             hosted.coordinator.on_resolved(self.cx.now, group, resolved.as_ref());
-            self.drain_groups(instance.0);
+            self.drain_groups(instance.partition);
         }
     }
 }
@@ -287,7 +299,7 @@ pub(crate) fn coordinator_of(cx: &Context, group_id: &str) -> Option<PartitionId
 
 /// Returns the partitions of the offsets topic that this broker leads.
 pub(crate) fn coordinators(cx: &Context) -> Vec<PartitionId> {
-    led_here(cx, offsets_topic::locations(&cx.image, OFFSETS_TOPIC))
+    led_here(cx, offsets_topic::partitions_of(&cx.image, OFFSETS_TOPIC))
 }
 
 /// Creates an empty group coordinator.

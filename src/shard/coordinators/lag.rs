@@ -23,7 +23,7 @@ struct Round {
     reports: Vec<GroupReport>,
     left_out: usize,
     watermarks: BTreeMap<PartitionId, Range<i64>>,
-    owners_left: usize,
+    pending_shards: usize,
 }
 
 /// The state of a shard's periodic lag computation.
@@ -53,11 +53,15 @@ impl CoordinatorsMut<'_> {
         let interval_ms = number("millrace.group.metrics.interval.ms");
         let series_max = number("millrace.group.metrics.max").div_ceil(self.cx.setup.shards.into());
         let series_max = usize::try_from(series_max).unwrap_or(0);
+
         if self.cx.is_stopping() {
             return;
         }
         self.set_lag_deadline(self.cx.now.mono.plus_ms(interval_ms));
-        let (mut series_left, mut reports, mut left_out) = (series_max, Vec::new(), 0);
+
+        let mut series_left = series_max;
+        let mut reports = Vec::new();
+        let mut left_out = 0;
         if series_max > 0 {
             for coordinator in self.state.groups.all() {
                 left_out +=
@@ -67,13 +71,15 @@ impl CoordinatorsMut<'_> {
             }
         }
         self.refresh_share_progress();
+
         let requests = lag_requests(self.cx, &reports);
         self.state.lag.number += 1;
         let number = self.state.lag.number;
-        let owners_left = requests.len();
+        let pending_shards = requests.len();
         self.state.lag.round =
-            Some(Round { number, reports, left_out, watermarks: BTreeMap::new(), owners_left });
-        if owners_left == 0 {
+            Some(Round { number, reports, left_out, watermarks: BTreeMap::new(), pending_shards });
+
+        if pending_shards == 0 {
             self.publish_lag();
         }
         for (owner, partitions) in requests {
@@ -91,9 +97,10 @@ impl CoordinatorsMut<'_> {
         else {
             return;
         };
+
         round.watermarks.extend(watermarks);
-        round.owners_left -= 1;
-        if round.owners_left == 0 {
+        round.pending_shards -= 1;
+        if round.pending_shards == 0 {
             self.publish_lag();
         }
     }
@@ -101,7 +108,8 @@ impl CoordinatorsMut<'_> {
     /// Sends another shard the log start offsets and high watermarks that it requested.
     pub(super) fn report_watermarks(&mut self, to: ShardId, number: u64, ids: &[PartitionId]) {
         let watermark = |id: &PartitionId| {
-            let log = &self.replicas.partitions().get(*id).filter(|it| it.is_ready)?.log;
+            let log =
+                &self.replicas.partitions().get(*id).filter(|partition| partition.is_ready)?.log;
             Some((*id, log.log_start_offset().0..log.high_watermark().0))
         };
         let watermarks = ids.iter().filter_map(watermark).collect();
@@ -110,6 +118,7 @@ impl CoordinatorsMut<'_> {
 
     fn publish_lag(&mut self) {
         let Some(round) = self.state.lag.round.take() else { return };
+
         let lag = |report: GroupReport| {
             let lags = report.offsets.iter().map(|(topic, index, offset)| {
                 let readable = round.watermarks.get(&self.cx.partition_id(topic, *index).ok()?)?;
@@ -117,6 +126,7 @@ impl CoordinatorsMut<'_> {
             });
             GroupLag { lags: lags.collect(), report }
         };
+
         let groups = round.reports.into_iter().map(lag).collect();
         let lags = GroupLags { groups, left_out: round.left_out };
         // If a reader holds the lock right now, the next round publishes the lag.
@@ -132,6 +142,7 @@ fn lag_requests(cx: &Context, reports: &[GroupReport]) -> BTreeMap<ShardId, Vec<
             requests.entry(owner_of(id, cx.setup.shards)).or_default().push(id);
         }
     }
+
     for partitions in requests.values_mut() {
         partitions.sort_unstable();
         partitions.dedup();

@@ -24,6 +24,7 @@ pub(crate) fn marker(now: Now, end: EndTransaction) -> ValidatedBatch {
         Protocol::V1 => ProducerRules::Numbered,
         Protocol::V2 => ProducerRules::Raised,
     };
+
     let marker = EndTxn { outcome, coordinator_epoch, timestamp: now.wall.0 };
     ValidatedBatch::own(end_txn_batch(stamp, marker), rules)
 }
@@ -44,6 +45,7 @@ impl CoordinatorsMut<'_> {
         } else {
             requester
         };
+
         let request = OwnerRequest::Append { batch: marker(self.cx.now, end), acks: Acks::All };
         self.replicas.request_locally(self.cx, partition, ticket, request);
     }

@@ -23,36 +23,44 @@ const BATCH_BYTES_MAX: usize = 100 << 20;
 
 /// Returns the specification with which the topic is created.
 pub(crate) fn new_topic(view: &View<'_>, image: &Image) -> NewTopic {
-    let size = [
-        "offsets.topic.num.partitions",
-        "offsets.topic.replication.factor",
-        "offsets.topic.segment.bytes",
-    ];
+    let size = SizeSettings {
+        partitions: "offsets.topic.num.partitions",
+        replication_factor: "offsets.topic.replication.factor",
+        segment_bytes: "offsets.topic.segment.bytes",
+    };
     let mut topic = internal_topic(view, image, OFFSETS_TOPIC, size);
     topic.configs.push(("compression.type".to_owned(), Some("producer".to_owned())));
     topic
 }
 
-/// Returns the specification of a compacted internal topic. The array names the settings for its
-/// partition count, replication factor and segment size.
+/// The names of the settings that determine the size of an internal topic.
+#[derive(Clone, Copy)]
+pub(crate) struct SizeSettings {
+    pub partitions: &'static str,
+    pub replication_factor: &'static str,
+    pub segment_bytes: &'static str,
+}
+
+/// Returns the specification of a compacted internal topic.
 pub(crate) fn internal_topic(
     view: &View<'_>,
     image: &Image,
     name: &str,
-    [partitions, replicas, segment_bytes]: [&'static str; 3],
+    size: SizeSettings,
 ) -> NewTopic {
     let brokers = i16::try_from(image.live_brokers().count()).unwrap_or(i16::MAX);
-    let wanted = i16::try_from(view.int(replicas)).unwrap_or(i16::MAX);
+    let wanted = i16::try_from(view.int(size.replication_factor)).unwrap_or(i16::MAX);
+
     let config = |name: &str, value: String| (name.to_owned(), Some(value));
     NewTopic {
         name: name.to_owned(),
         id: Uuid::ZERO,
-        partitions: view.int(partitions),
+        partitions: view.int(size.partitions),
         replication_factor: wanted.min(brokers).max(1),
         assignments: Vec::new(),
         configs: vec![
             config("cleanup.policy", "compact".to_owned()),
-            config("segment.bytes", view.int(segment_bytes).to_string()),
+            config("segment.bytes", view.int(size.segment_bytes).to_string()),
         ],
     }
 }
@@ -72,10 +80,12 @@ pub(crate) fn encode(
         producer: stamp.unwrap_or_default(),
         ..BatchSpec::default()
     });
+
     for record in records {
         let (key, value) = record.encode()?;
         builder.append(now.wall.0, Some(&key), value.as_deref(), &[]);
     }
+
     let bytes = builder.build().expect("an uncompressed batch always builds");
     Ok(ValidatedBatch::own(bytes, ProducerRules::Unnumbered))
 }
@@ -93,7 +103,7 @@ pub(crate) fn coordinator_partition_of(
 }
 
 /// Returns all partitions of an internal topic.
-pub(crate) fn locations(image: &Image, topic: &str) -> Vec<PartitionId> {
+pub(crate) fn partitions_of(image: &Image, topic: &str) -> Vec<PartitionId> {
     let Some(topic) = image.topic(topic) else { return Vec::new() };
     let id = |index| PartitionId { topic: topic.id, index };
     topic.partitions().map(|partition| id(partition.index)).collect()
@@ -113,16 +123,17 @@ pub(crate) enum Entry<'a> {
     End { producer_id: i64, is_committed: bool },
 }
 
-/// Passes the entries of complete batches to `take`, starting at offset `from`.
+/// Passes the entries of complete batches to `replay`, starting at offset `from`.
 ///
 /// Returns the offset after the last complete batch and the number of unreadable records, which are
 /// skipped as in Kafka.
 pub(crate) fn decode(
     bytes: &Bytes,
     from: i64,
-    mut take: impl FnMut(Entry<'_>) -> Result<(), WireError>,
+    mut replay: impl FnMut(Entry<'_>) -> Result<(), WireError>,
 ) -> (i64, u64) {
-    let (mut next, mut unread) = (from, 0);
+    let mut next = from;
+    let mut unreadable = 0;
     for batch in BatchIter::new(bytes) {
         next = batch.header.next_offset().0;
         let producer_id = batch.header.producer_id.0;
@@ -131,32 +142,34 @@ pub(crate) fn decode(
                 && let Ok(Some(marker)) = end_txn_of(&batch)
             {
                 let is_committed = marker.outcome == TxnOutcome::Committed;
-                let taken = take(Entry::End { producer_id, is_committed });
-                unread += u64::from(taken.is_err());
+                let result = replay(Entry::End { producer_id, is_committed });
+                unreadable += u64::from(result.is_err());
             }
             continue;
         }
+
         let Ok(open) = OpenBatch::open(&batch, BATCH_BYTES_MAX) else {
-            unread += 1;
+            unreadable += 1;
             continue;
         };
         let producer_id = batch.header.is_transactional().then_some(producer_id);
         for record in open.records() {
             let Ok(record) = record else {
-                unread += 1;
+                unreadable += 1;
                 break;
             };
             if record.offset.0 < from {
                 continue;
             }
+
             let key = record.record.key.unwrap_or_default();
             let value = record.record.value;
-            if take(Entry::Record { producer_id, key, value }).is_err() {
-                unread += 1;
+            if replay(Entry::Record { producer_id, key, value }).is_err() {
+                unreadable += 1;
             }
         }
     }
-    (next, unread)
+    (next, unreadable)
 }
 
 #[cfg(test)]
@@ -166,27 +179,29 @@ mod tests {
     use millrace_engine::{EndTxn, end_txn_batch};
 
     #[test]
-    fn what_is_encoded_is_decoded_from_an_offset_on() {
+    fn decode_skips_records_below_the_start_offset() {
         let tombstone = |partition| {
             let key = OffsetKey { group: "g".to_owned(), topic: "t".to_owned(), partition };
             GroupRecord::Offset(key, None)
         };
         let records: Vec<GroupRecord> = (0..4).map(tombstone).collect();
         let batch = encode(Now::default(), &records, None).unwrap();
+
         let mut read = Vec::new();
-        let (next, unread) = decode(&batch.bytes, 1, |entry| {
+        let (next, unreadable) = decode(&batch.bytes, 1, |entry| {
             let Entry::Record { producer_id: None, key, value } = entry else {
                 panic!("{entry:?}")
             };
             read.extend(GroupRecord::decode(key, value)?);
             Ok(())
         });
-        assert_eq!((next, unread), (4, 0));
+
+        assert_eq!((next, unreadable), (4, 0));
         assert_eq!(read, records[1..]);
     }
 
     #[test]
-    fn records_of_a_transaction_say_so_and_its_end_is_told_once() {
+    fn decode_reports_transactional_records_and_their_marker() {
         let key = OffsetKey { group: "g".to_owned(), topic: "t".to_owned(), partition: 0 };
         let batch =
             encode(Now::default(), &[GroupRecord::Offset(key, None)], Some((7, 2))).unwrap();
@@ -194,10 +209,11 @@ mod tests {
         let stamp = ProducerStamp { id: ProducerId(7), epoch: 2, base_sequence: -1 };
         let outcome = TxnOutcome::Committed;
         let marker = end_txn_batch(stamp, EndTxn { outcome, coordinator_epoch: 0, timestamp: 0 });
-        let reported = |bytes: &Bytes, from| {
-            let mut reported = Vec::new();
+
+        let decoded = |bytes: &Bytes, from| {
+            let mut decoded = Vec::new();
             decode(bytes, from, |entry| {
-                reported.push(match entry {
+                decoded.push(match entry {
                     Entry::Record { producer_id, .. } => (producer_id, None),
                     Entry::End { producer_id, is_committed } => {
                         (Some(producer_id), Some(is_committed))
@@ -205,10 +221,11 @@ mod tests {
                 });
                 Ok(())
             });
-            reported
+            decoded
         };
-        assert_eq!(reported(&batch.bytes, 0), [(Some(7), None)]);
-        assert_eq!(reported(&marker, 0), [(Some(7), Some(true))]);
-        assert_eq!(reported(&marker, 1), [], "it lies below");
+
+        assert_eq!(decoded(&batch.bytes, 0), [(Some(7), None)]);
+        assert_eq!(decoded(&marker, 0), [(Some(7), Some(true))]);
+        assert_eq!(decoded(&marker, 1), [], "it lies below");
     }
 }

@@ -51,7 +51,7 @@ pub(crate) struct Remotes {
 impl CoordinatorsMut<'_> {
     /// Sends an inter-broker request to the partition's leader if that is another broker. Otherwise
     /// it returns the request to be served locally.
-    pub(super) fn request_elsewhere(
+    pub(super) fn forward_to_leader(
         &mut self,
         partition: PartitionId,
         ticket: Ticket,
@@ -60,22 +60,27 @@ impl CoordinatorsMut<'_> {
         if !self.cx.has_peers {
             return Some(request);
         }
-        let is_requested = if let OwnerRequest::Transaction(request) = &request {
+
+        let is_routable = if let OwnerRequest::Transaction(request) = &request {
             matches!(**request, TxnRequest::Add { .. } | TxnRequest::Verify { .. })
         } else {
             matches!(request, OwnerRequest::EndTransaction(_) | OwnerRequest::Offset { .. })
         };
+
         let topic = self.cx.image.topic_by_id(partition.topic);
-        let leader = topic.and_then(|it| it.partition(partition.index)).map(|it| it.leader);
-        let me = BrokerId(self.cx.setup.node_id);
-        let Some(leader) = leader.filter(|id| is_requested && *id != me && *id != BrokerId::NONE)
+        let leader = topic.and_then(|topic| Some(topic.partition(partition.index)?.leader));
+        let this_broker = BrokerId(self.cx.setup.node_id);
+        let Some(leader) =
+            leader.filter(|id| is_routable && *id != this_broker && *id != BrokerId::NONE)
         else {
             return Some(request);
         };
+
         self.state.remotes.begun += 1;
         let remote = Remote { ticket, partition, request, is_sent: false };
         let requests = self.state.remotes.by_broker.entry(leader).or_default();
         requests.insert(self.state.remotes.begun, remote);
+
         self.network.open_channel(self.cx, Channel::Transactions(leader));
         self.request_from_broker(leader);
         None
@@ -86,11 +91,14 @@ impl CoordinatorsMut<'_> {
         if !self.network.peers().is_ready(Channel::Transactions(broker)) {
             return;
         }
+
         let Some(requests) = self.state.remotes.by_broker.get_mut(&broker) else { return };
         requests.retain(|number, remote| {
-            if std::mem::replace(&mut remote.is_sent, true) {
+            if remote.is_sent {
                 return true;
             }
+            remote.is_sent = true;
+
             let Some(topic) = self.cx.image.topic_by_id(remote.partition.topic).cloned() else {
                 // The topic was deleted while the channel was connecting.
                 self.cx.respond(
@@ -99,7 +107,7 @@ impl CoordinatorsMut<'_> {
                 );
                 return false;
             };
-            send_remote(self.cx, self.network, (broker, *number), &topic.name, remote);
+            send_remote(self.cx, self.network, broker, *number, &topic.name, remote);
             true
         });
     }
@@ -109,6 +117,7 @@ impl CoordinatorsMut<'_> {
         let Some(remote) = requests.and_then(|requests| requests.remove(&sent.number)) else {
             return;
         };
+
         let response = if sent.key == ApiKey::WriteTxnMarkers {
             marker_response(&remote, sent, frame)
         } else if sent.key == ApiKey::ListOffsets {
@@ -137,33 +146,46 @@ fn marker_response(remote: &Remote, sent: Sent, frame: &Bytes) -> Option<OwnerRe
     if error != ErrorCode::None {
         return Some(refuse(&remote.request, error));
     }
+
     let unknown = Appended { base_offset: -1, log_append_time_ms: -1, log_start_offset: -1 };
     Some(OwnerResponse::Appended(Ok(unknown)))
 }
 
 fn offset_response(sent: Sent, frame: &Bytes) -> Option<OwnerResponse> {
-    let it = sent.response::<ListOffsetsRequest>(frame)?.topics.pop()?.partitions.pop()?;
-    let found =
-        FoundOffset { offset: it.offset, timestamp: it.timestamp, leader_epoch: it.leader_epoch };
-    let error = ErrorCode::from_code(it.error_code)?;
+    let partition = sent.response::<ListOffsetsRequest>(frame)?.topics.pop()?.partitions.pop()?;
+    let found = FoundOffset {
+        offset: partition.offset,
+        timestamp: partition.timestamp,
+        leader_epoch: partition.leader_epoch,
+    };
+    let error = ErrorCode::from_code(partition.error_code)?;
     Some(OwnerResponse::Offset(if error.is_none() { Ok(found) } else { Err(error) }))
 }
 
 fn membership_response(remote: &Remote, sent: Sent, frame: &Bytes) -> Option<OwnerResponse> {
     let response = sent.response::<AddPartitionsToTxnRequest>(frame)?;
     let OwnerRequest::Transaction(request) = &remote.request else { return None };
-    let topics = response.results_by_transaction.iter().flat_map(|it| &it.topic_results);
-    let all = topics.flat_map(|it| std::iter::repeat(&it.name).zip(&it.results_by_partition));
-    let failed: Vec<_> = all.filter(|(_, one)| one.partition_error_code != 0).collect();
+
+    let topics =
+        response.results_by_transaction.iter().flat_map(|transaction| &transaction.topic_results);
+    let partitions =
+        topics.flat_map(|topic| std::iter::repeat(&topic.name).zip(&topic.results_by_partition));
+    let failed: Vec<_> =
+        partitions.filter(|(_, partition)| partition.partition_error_code != 0).collect();
     let error = ErrorCode::from_code(response.error_code).filter(|error| *error != ErrorCode::None);
-    let first = failed.first().and_then(|(.., one)| ErrorCode::from_code(one.partition_error_code));
+    let first = failed
+        .first()
+        .and_then(|(.., partition)| ErrorCode::from_code(partition.partition_error_code));
+
     let response = match (&**request, error.or(first)) {
         (TxnRequest::Add { .. }, None) => TxnResponse::Added(Ok(())),
         (TxnRequest::Add { .. }, Some(error)) => TxnResponse::Added(Err(error)),
         // A partition that is not in the transaction is a valid result, not a failure.
         (_, None) => TxnResponse::Missing(Ok(Vec::new())),
         (_, Some(ErrorCode::InvalidTxnState | ErrorCode::TransactionAbortable)) => {
-            let missing = failed.into_iter().map(|(name, one)| (name.clone(), one.partition_index));
+            let missing = failed
+                .into_iter()
+                .map(|(name, partition)| (name.clone(), partition.partition_index));
             TxnResponse::Missing(Ok(missing.collect()))
         }
         (_, Some(error)) => TxnResponse::Missing(Err(error)),
@@ -171,15 +193,17 @@ fn membership_response(remote: &Remote, sent: Sent, frame: &Bytes) -> Option<Own
     Some(OwnerResponse::Transaction(Box::new(response)))
 }
 
+/// Converts a request to its inter-broker API and sends it.
 fn send_remote(
     cx: &mut Context,
     network: &mut Network,
-    (broker, number): (BrokerId, u64),
+    broker: BrokerId,
+    number: u64,
     topic: &str,
     remote: &Remote,
 ) {
     let channel = Channel::Transactions(broker);
-    let number = (number, TIMEOUT_MS);
+
     if let OwnerRequest::EndTransaction(end) = &remote.request {
         let topics = vec![WritableTxnMarkerTopic {
             name: topic.to_owned(),
@@ -193,7 +217,12 @@ fn send_remote(
             coordinator_epoch: end.coordinator_epoch,
             transaction_version: if end.protocol == Protocol::V2 { 2 } else { 1 },
         };
-        network.call(cx, channel, &WriteTxnMarkersRequest { markers: vec![marker] }, number);
+        network.call(
+            cx,
+            channel,
+            &WriteTxnMarkersRequest { markers: vec![marker] },
+            (number, TIMEOUT_MS),
+        );
     } else if let OwnerRequest::Offset { timestamp, read_committed, current_leader_epoch } =
         remote.request
     {
@@ -206,7 +235,7 @@ fn send_remote(
             topics: vec![ListOffsetsTopic { name: topic.to_owned(), partitions }],
             ..Default::default()
         };
-        network.call(cx, channel, &request, number);
+        network.call(cx, channel, &request, (number, TIMEOUT_MS));
     } else if let OwnerRequest::Transaction(query) = &remote.request
         && let TxnRequest::Add { transactional_id, producer, partitions, .. }
         | TxnRequest::Verify { transactional_id, producer, partitions } = &**query
@@ -226,6 +255,6 @@ fn send_remote(
             transactions: vec![transaction],
             ..AddPartitionsToTxnRequest::default()
         };
-        network.call(cx, channel, &request, number);
+        network.call(cx, channel, &request, (number, TIMEOUT_MS));
     }
 }

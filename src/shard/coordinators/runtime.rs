@@ -30,8 +30,9 @@ use crate::shard::replicas::Replicas;
 /// the shard for about a millisecond. A background thread would be too slow on a busy machine,
 /// and clients wait for the load.
 pub(super) const LOAD_BYTES: u32 = 256 << 10;
-/// The backoff after a failed read starts at the first value and doubles up to the second, ms.
-const RETRY_MS: (u64, u64) = (100, 30_000);
+/// The backoff after a failed read doubles from the minimum to the maximum.
+const BACKOFF_MS_MIN: u64 = 100;
+const BACKOFF_MS_MAX: u64 = 30_000;
 /// The interval between progress lines of a long load, ms.
 const REPORT_MS: u64 = 5_000;
 
@@ -68,6 +69,13 @@ pub(super) struct Hosted<M: StateMachine> {
     deadline: Option<Mono>,
 }
 
+impl<M: StateMachine> Hosted<M> {
+    /// Identifies this state machine, which belongs to `partition`.
+    pub(super) const fn instance(&self, partition: PartitionId) -> Instance {
+        Instance { partition, incarnation: self.incarnation }
+    }
+}
+
 pub(super) enum Load {
     NotBegun,
     Running(Progress),
@@ -93,7 +101,16 @@ pub(super) enum Event<A> {
 }
 
 /// A partition and the incarnation of its state machine.
-pub(super) type Instance = (PartitionId, u64);
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Instance {
+    pub partition: PartitionId,
+    incarnation: u64,
+}
+
+/// A read of the log has made no progress.
+#[derive(Debug, thiserror::Error)]
+#[error("there is no complete batch at offset {0}")]
+struct NoCompleteBatch(i64);
 
 enum Pending<A> {
     Read,
@@ -123,8 +140,11 @@ impl<M: StateMachine> Runtime<M> {
 
     /// Adds a state machine that is not loaded. The partition must not have one.
     pub(super) fn host(&mut self, id: PartitionId, coordinator: M) {
+        debug_assert!(!self.hosted.contains_key(&id), "{id:?} already has a state machine");
+
         self.sequence += 1;
-        let (snapshots, incarnation) = (M::Snapshots::default(), self.sequence);
+        let snapshots = M::Snapshots::default();
+        let incarnation = self.sequence;
         let load = Load::NotBegun;
         let hosted =
             Hosted { coordinator, snapshots, next_offset: 0, incarnation, load, deadline: None };
@@ -135,11 +155,11 @@ impl<M: StateMachine> Runtime<M> {
     pub(super) fn remove(&mut self, id: PartitionId) -> Option<(M, Vec<M::Append>)> {
         let mut hosted = self.hosted.remove(&id)?;
         self.deadlines.reset(&mut hosted.deadline, None, Timer::Machine(id));
+
         // A read stays pending, because its token must not be reused before it completes.
-        let appends = self
-            .pending
-            .iter()
-            .filter(|(_, it)| it.0.0 == id && matches!(it.1, Pending::Append(..)));
+        let appends = self.pending.iter().filter(|(_, (instance, pending))| {
+            instance.partition == id && matches!(pending, Pending::Append(..))
+        });
         let mut ordered = BTreeMap::new();
         for key in appends.map(|(key, _)| key).collect::<Vec<_>>() {
             if let Some((_, Pending::Append(number, append))) = self.pending.remove(key) {
@@ -162,30 +182,37 @@ impl<M: StateMachine> Runtime<M> {
         self.hosted.values().map(|hosted| &hosted.coordinator)
     }
 
-    pub(super) fn instance_mut(&mut self, (id, incarnation): Instance) -> Option<&mut Hosted<M>> {
-        self.hosted.get_mut(&id).filter(|hosted| hosted.incarnation == incarnation)
+    /// Returns `None` if the state machine has been removed or replaced.
+    pub(super) fn instance_mut(&mut self, instance: Instance) -> Option<&mut Hosted<M>> {
+        self.hosted
+            .get_mut(&instance.partition)
+            .filter(|hosted| hosted.incarnation == instance.incarnation)
     }
 
     /// Begins to replay a partition's log from `next_offset`, unless that has begun already.
     pub(super) fn load(&mut self, cx: &mut Context, replicas: &mut Replicas, id: PartitionId) {
-        let Some(hosted) = self.hosted.get_mut(&id).filter(|it| matches!(it.load, Load::NotBegun))
+        let Some(hosted) =
+            self.hosted.get_mut(&id).filter(|hosted| matches!(hosted.load, Load::NotBegun))
         else {
             return;
         };
+
         let now = cx.now.mono;
         hosted.load =
             Load::Running(Progress { since: now, reported_at: now, ..Progress::default() });
-        let instance = (id, hosted.incarnation);
+        let instance = hosted.instance(id);
         self.read(cx, replicas, instance);
     }
 
     fn read(&mut self, cx: &mut Context, replicas: &mut Replicas, instance: Instance) {
-        let Some(partition) = replicas.partitions().get(instance.0) else { return };
+        // The partition may have been closed or resigned since the previous read.
+        let Some(partition) = replicas.partitions().get(instance.partition) else { return };
         let Some(hosted) = self.instance_mut(instance) else { return };
+
         hosted.next_offset = hosted.next_offset.max(partition.log.log_start_offset().0);
         let request = OwnerRequest::Read(PartitionRead::at(hosted.next_offset, LOAD_BYTES, false));
         let ticket = cx.ticket(self.pending.insert((instance, Pending::Read)), M::RECIPIENT.item());
-        replicas.request_locally(cx, instance.0, ticket, request);
+        replicas.request_locally(cx, instance.partition, ticket, request);
     }
 
     /// Appends a batch to a partition's log. [`Event::Appended`] reports the result.
@@ -212,12 +239,13 @@ impl<M: StateMachine> Runtime<M> {
 
     /// Returns the ticket for the result, or `None` if the partition has no state machine any more.
     fn begin_append(&mut self, cx: &Context, id: PartitionId, append: M::Append) -> Option<Ticket> {
-        let instance = (id, self.hosted.get(&id)?.incarnation);
+        let instance = self.hosted.get(&id)?.instance(id);
         self.sequence += 1;
         let key = self.pending.insert((instance, Pending::Append(self.sequence, append)));
         Some(cx.ticket(key, M::RECIPIENT.item()))
     }
 
+    /// Handles the response to a read or an append. A read without records ends the load.
     pub(super) fn on_response(
         &mut self,
         cx: &mut Context,
@@ -235,11 +263,13 @@ impl<M: StateMachine> Runtime<M> {
             OwnerResponse::Read(read) => read.map(|done| done.high_watermark),
             response => append_result(response)?,
         };
+
         let (instance, pending) = self.pending.remove(key)?;
         let hosted = self.instance_mut(instance)?;
+
         match (pending, result) {
             (Pending::Append(_, append), result) => {
-                Some((instance.0, Event::Appended(append, result)))
+                Some((instance.partition, Event::Appended(append, result)))
             }
             (Pending::Read, Err(error)) => {
                 self.retry(cx, instance, error.name());
@@ -253,7 +283,7 @@ impl<M: StateMachine> Runtime<M> {
                 let Progress { records, bytes, since, .. } = progress;
                 let ms = cx.now.mono.since(since) / 1_000_000;
                 if ms >= 1_000 {
-                    let name = Self::name(instance.0);
+                    let name = Self::name(instance.partition);
                     info!(
                         target: target::COORDINATOR,
                         partition = name,
@@ -264,7 +294,7 @@ impl<M: StateMachine> Runtime<M> {
                         M::CONTENT
                     );
                 }
-                Some((instance.0, Event::Loaded(progress)))
+                Some((instance.partition, Event::Loaded(progress)))
             }
         }
     }
@@ -279,12 +309,14 @@ impl<M: StateMachine> Runtime<M> {
         let Completion::Read { token, result } = completion else { return };
         let key = self.pending.key_at(token.seq);
         let Some((instance, _)) = key.and_then(|key| self.pending.remove(key)) else { return };
-        match result
-            .map_err(|it| it.to_string())
-            .and_then(|it| self.replay(cx, replicas, instance, &it))
-        {
+
+        let bytes = match result {
+            Ok(bytes) => bytes,
+            Err(error) => return self.retry(cx, instance, &error.to_string()),
+        };
+        match self.replay(cx, replicas, instance, &bytes) {
             Ok(()) => self.read(cx, replicas, instance),
-            Err(why) => self.retry(cx, instance, &why),
+            Err(error) => self.retry(cx, instance, &error.to_string()),
         }
     }
 
@@ -294,27 +326,33 @@ impl<M: StateMachine> Runtime<M> {
         replicas: &Replicas,
         instance: Instance,
         bytes: &Bytes,
-    ) -> Result<(), String> {
+    ) -> Result<(), NoCompleteBatch> {
         let Some(Hosted { coordinator, next_offset, load: Load::Running(progress), .. }) =
             self.instance_mut(instance)
         else {
             return Ok(());
         };
+
         let from = *next_offset;
-        let (next, unread) = offsets_topic::decode(bytes, from, |entry| {
+        let (next, unreadable) = offsets_topic::decode(bytes, from, |entry| {
             progress.records += 1;
             coordinator.replay_entry(cx.now, entry)
         });
         if next <= from {
-            return Err(format!("there is no complete batch at offset {from}"));
+            return Err(NoCompleteBatch(from));
         }
-        (*next_offset, progress.failures) = (next, 0);
+
+        *next_offset = next;
+        progress.failures = 0;
         progress.bytes += bytes.len() as u64;
-        let name = Self::name(instance.0);
+
+        let name = Self::name(instance.partition);
         if cx.now.mono >= progress.reported_at.plus_ms(REPORT_MS) {
             progress.reported_at = cx.now.mono;
-            let end =
-                replicas.partitions().get(instance.0).map_or(next, |it| it.log.high_watermark().0);
+            let end = replicas
+                .partitions()
+                .get(instance.partition)
+                .map_or(next, |partition| partition.log.high_watermark().0);
             info!(
                 target: target::COORDINATOR,
                 partition = name,
@@ -324,32 +362,36 @@ impl<M: StateMachine> Runtime<M> {
                 M::CONTENT
             );
         }
-        if unread > 0 {
+
+        if unreadable > 0 {
             warn!(
                 target: target::COORDINATOR,
                 partition = name,
-                "skipped {unread} unreadable records between offsets {from} and {next}"
+                "skipped {unreadable} unreadable records between offsets {from} and {next}"
             );
         }
         Ok(())
     }
 
     /// Repeats a failed read after a backoff, so that a coordinator never stays unloaded.
-    fn retry(&mut self, cx: &mut Context, instance: Instance, why: &str) {
+    fn retry(&mut self, cx: &mut Context, instance: Instance, reason: &str) {
         let Some(Hosted { next_offset, load: Load::Running(progress), .. }) =
             self.instance_mut(instance)
         else {
             return;
         };
-        let backoff_ms = (RETRY_MS.0 << progress.failures.min(20)).min(RETRY_MS.1);
+
+        let backoff_ms = (BACKOFF_MS_MIN << progress.failures.min(20)).min(BACKOFF_MS_MAX);
         progress.failures += 1;
-        let (name, content) = (Self::name(instance.0), M::CONTENT);
+
+        let name = Self::name(instance.partition);
+        let content = M::CONTENT;
         warn!(
             target: target::COORDINATOR,
             partition = name,
             offset = %next_offset,
             backoff_ms,
-            "cannot load {content} and will retry: {why}"
+            "cannot load {content} and will retry: {reason}"
         );
         M::count_load_failure(&cx.counters);
         self.deadlines.add(cx.now.mono.plus_ms(backoff_ms), Timer::Retry(instance));

@@ -77,10 +77,11 @@ impl CoordinatorsMut<'_> {
     }
 
     /// Gives the transaction coordinators new settings, which apply from their next request.
-    pub(super) fn show_transactions_image(&mut self) {
+    pub(super) fn apply_image_to_transactions(&mut self) {
         if self.state.txns.hosted.is_empty() {
             return;
         }
+
         let config = txn_config(self.cx);
         for hosted in self.state.txns.hosted.values_mut() {
             hosted.coordinator.set_config(config);
@@ -91,14 +92,16 @@ impl CoordinatorsMut<'_> {
     pub(crate) fn begin_transactions(&mut self) {
         self.state.transactions.since = self.cx.now.wall;
         self.state.transactions.is_begun = true;
+
         let open = self.replicas.partitions().iter().filter(|partition| {
             !partition.has_failed && partition.log.producers().first_undecided_offset().is_some()
         });
         self.state.transactions.open = open.map(|partition| partition.id).collect();
+
         for id in self.state.txns.ids() {
             self.load_transactions(id);
         }
-        self.set_stray_timer(self.cx.now);
+        self.schedule_hanging_check(self.cx.now);
     }
 
     /// Passes a request to a transaction coordinator of this shard.
@@ -125,8 +128,12 @@ impl CoordinatorsMut<'_> {
         if transactions.ids.is_empty() {
             transactions.ids = std::mem::take(&mut transactions.ids_next);
         }
-        let left = transactions.ids.end - transactions.ids.start;
-        if left < IDS_MIN && transactions.ids_next.is_empty() && !transactions.is_requesting_ids {
+
+        let remaining = transactions.ids.end - transactions.ids.start;
+        if remaining < IDS_MIN
+            && transactions.ids_next.is_empty()
+            && !transactions.is_requesting_ids
+        {
             transactions.is_requesting_ids = true;
             let key = self.state.requests.insert(Pending::Ids);
             let ticket = self.cx.ticket(key, Recipient::Coordinators.item());
@@ -138,10 +145,12 @@ impl CoordinatorsMut<'_> {
     pub(crate) fn on_transaction_ids(&mut self, key: Key, response: &AdminResponse) {
         self.state.requests.remove(key);
         self.state.transactions.is_requesting_ids = false;
+
         let AdminResponse::ProducerIds(block) = response else { return };
         self.state.transactions.ids_next = block.first..block.first + block.len;
         self.replenish_ids();
-        let hosted = self.state.txns.hosted.iter().map(|(id, hosted)| (*id, hosted.incarnation));
+
+        let hosted = self.state.txns.hosted.iter().map(|(id, hosted)| hosted.instance(*id));
         for instance in hosted.collect::<Vec<_>>() {
             self.with_transactions(instance, TxnCoordinator::on_ids);
         }
@@ -151,8 +160,9 @@ impl CoordinatorsMut<'_> {
     fn drain_transactions(&mut self, id: PartitionId) {
         let Some(hosted) = self.state.txns.hosted.get_mut(&id) else { return };
         let effects = hosted.coordinator.take_effects();
-        let instance = (id, hosted.incarnation);
+        let instance = hosted.instance(id);
         self.state.txns.schedule(id);
+
         for effect in effects {
             match effect {
                 Effect::Append { transactional_id, key, value } => {
@@ -161,8 +171,9 @@ impl CoordinatorsMut<'_> {
                     self.state.txns.append(self.cx, self.replicas, id, transactional_id, batch);
                 }
                 Effect::Mark { transactional_id, place, producer, decision, protocol } => {
-                    let own = self.replicas.partitions().get(id);
-                    let coordinator_epoch = own.map_or(0, |it| it.log.spec().leader_epoch.0);
+                    let partition = self.replicas.partitions().get(id);
+                    let coordinator_epoch =
+                        partition.map_or(0, |partition| partition.log.spec().leader_epoch.0);
                     let end = EndTransaction { producer, decision, protocol, coordinator_epoch };
                     self.mark(instance, transactional_id, place, end);
                 }
@@ -179,6 +190,7 @@ impl CoordinatorsMut<'_> {
                 }
             }
         }
+
         let open: usize =
             self.state.txns.hosted.values().map(|hosted| hosted.coordinator.counts().1).sum();
         self.cx.counters.transactions_open.set(open as u64);
@@ -194,17 +206,19 @@ impl CoordinatorsMut<'_> {
             let topic = self.cx.topics.by_name(&self.cx.setup, &self.cx.image, name);
             topic.is_some_and(|topic| topic.log_config.contract() != Durability::PageCache)
         };
-        let mut named = coordinator.topics_in_change(transactional_id).peekable();
-        let is_wanted = if named.peek().is_some() {
-            named.any(is_synced)
+
+        let mut topics = coordinator.topics_in_change(transactional_id).peekable();
+        let needs_sync = if topics.peek().is_some() {
+            topics.any(is_synced)
         } else {
-            let all = self.cx.image.configs().map(|(resource, _)| &*resource.name);
+            let configured = self.cx.image.configs().map(|(resource, _)| &*resource.name);
             coordinator.is_producer_in_change(transactional_id)
-                && all
+                && configured
                     .filter(|name| topic_config::sets_contract(&self.cx.image, name))
                     .any(is_synced)
         };
-        if is_wanted && let Some(log) = self.replicas.log_mut(id) {
+
+        if needs_sync && let Some(log) = self.replicas.log_mut(id) {
             log.demand_sync();
         }
     }
@@ -223,6 +237,7 @@ impl CoordinatorsMut<'_> {
             });
             return;
         };
+
         let pending = Pending::Mark { coordinator: instance, transactional_id, place, partition };
         self.send_marker(partition, pending, end);
     }
@@ -230,11 +245,9 @@ impl CoordinatorsMut<'_> {
     /// Begins to load a partition's coordinator, once the shard serves clients and the high
     /// watermark covers all committed records.
     pub(super) fn load_transactions(&mut self, id: PartitionId) {
-        let is_readable = self
-            .replicas
-            .partitions()
-            .get(id)
-            .is_some_and(|it| it.replica.as_ref().is_none_or(|replica| replica.is_settled));
+        let is_readable = self.replicas.partitions().get(id).is_some_and(|partition| {
+            partition.replica.as_ref().is_none_or(|replica| replica.is_settled)
+        });
         if self.state.transactions.is_begun
             && is_readable
             && self.state.txns.hosted.contains_key(&id)
@@ -254,6 +267,7 @@ impl CoordinatorsMut<'_> {
     pub(crate) fn on_transaction_log_response(&mut self, key: Key, response: OwnerResponse) {
         let Some((id, event)) = self.state.txns.on_response(self.cx, key, response) else { return };
         let Some(Hosted { coordinator, .. }) = self.state.txns.hosted.get_mut(&id) else { return };
+
         match event {
             Event::Loaded(_) => coordinator.loaded(self.cx.now, &mut self.state.transactions.ids),
             Event::Appended(name, result) => {
@@ -263,7 +277,7 @@ impl CoordinatorsMut<'_> {
         self.drain_transactions(id);
     }
 
-    pub(super) fn on_transactions_of_due(&mut self, id: PartitionId) {
+    pub(super) fn on_txn_coordinator_due(&mut self, id: PartitionId) {
         self.replenish_ids();
         let Some(hosted) = self.state.txns.hosted.get_mut(&id) else { return };
         hosted.coordinator.on_timer(self.cx.now, &mut self.state.transactions.ids);
@@ -277,7 +291,7 @@ impl CoordinatorsMut<'_> {
     ) {
         if let Some(hosted) = self.state.txns.instance_mut(instance) {
             step(&mut hosted.coordinator, self.cx.now, &mut self.state.transactions.ids);
-            self.drain_transactions(instance.0);
+            self.drain_transactions(instance.partition);
         }
     }
 }

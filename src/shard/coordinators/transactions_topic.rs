@@ -10,16 +10,17 @@ use millrace_replication::controller::NewTopic;
 use millrace_transactions::{TRANSACTION_TOPIC, TxnConfig};
 
 use crate::config::View;
-use crate::shard::coordinators::offsets_topic::internal_topic;
+use crate::shard::coordinators::offsets_topic::{SizeSettings, internal_topic};
 
 /// Returns the specification with which the topic is created.
 pub(crate) fn new_topic(view: &View<'_>, image: &Image) -> NewTopic {
-    let size = [
-        "transaction.state.log.num.partitions",
-        "transaction.state.log.replication.factor",
-        "transaction.state.log.segment.bytes",
-    ];
+    let size = SizeSettings {
+        partitions: "transaction.state.log.num.partitions",
+        replication_factor: "transaction.state.log.replication.factor",
+        segment_bytes: "transaction.state.log.segment.bytes",
+    };
     let mut topic = internal_topic(view, image, TRANSACTION_TOPIC, size);
+
     let config = |name: &str, value: String| (name.to_owned(), Some(value));
     let min_isr = view.int("transaction.state.log.min.isr");
     topic.configs.extend([
@@ -43,7 +44,7 @@ pub(crate) fn config(view: &View<'_>, image: &Image) -> TxnConfig {
         first_trusted_id: millrace_quorum::recover::first_producer_id(image),
         is_replicated: image
             .topic(TRANSACTION_TOPIC)
-            .is_some_and(|topic| topic.partitions().any(|it| it.replicas.len() > 1)),
+            .is_some_and(|topic| topic.partitions().any(|partition| partition.replicas.len() > 1)),
     }
 }
 

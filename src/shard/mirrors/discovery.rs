@@ -34,14 +34,16 @@ impl Comparison {
         source: &Source,
         cluster_id: Option<String>,
     ) -> Self {
-        let (mut queued, mut errors) = (Vec::new(), Vec::new());
+        let mut queued = Vec::new();
+        let mut errors = Vec::new();
         for (name, topic) in &source.topics {
-            let own = MirroredTopic::named(&cx.image, &mirror.name, name);
+            let mirrored = MirroredTopic::named(&cx.image, &mirror.name, name);
             let is_selected = || !topic.is_internal && filter.has_topic(name);
-            if !own.map_or_else(is_selected, |it| it.is_copy_of(topic.topic_id)) {
+            if !mirrored.map_or_else(is_selected, |copy| copy.is_copy_of(topic.topic_id)) {
                 continue;
             }
-            if own.is_none() && cx.image.topic(name).is_some() {
+
+            if mirrored.is_none() && cx.image.topic(name).is_some() {
                 errors.push(format!(
                     "topic {name} already exists in this cluster and is not copied; delete it \
                      here, or add it to --exclude"
@@ -67,6 +69,7 @@ impl Comparison {
         if self.queued.is_empty() || self.result.topics.len() >= TOPICS_MAX {
             return None;
         }
+
         self.requested =
             self.queued.drain(self.queued.len().saturating_sub(TOPICS_MAX)..).collect();
         let resources = self.requested.keys().map(|name| DescribeConfigsResource {
@@ -77,8 +80,13 @@ impl Comparison {
         Some(DescribeConfigsRequest { resources: resources.collect(), ..Default::default() })
     }
 
-    pub(super) fn on_settings(&mut self, cx: &Context, mirror: &str, all: DescribeConfigsResponse) {
-        for result in all.results {
+    pub(super) fn on_settings(
+        &mut self,
+        cx: &Context,
+        mirror: &str,
+        response: DescribeConfigsResponse,
+    ) {
+        for result in response.results {
             let name = result.resource_name;
             let Some(mut topic) = self.requested.remove(&name) else { continue };
             // With default settings, the topic could lose its records right after a promotion.
@@ -89,13 +97,19 @@ impl Comparison {
                     .push(format!("topic {name}: the source answers DescribeConfigs with {error}"));
                 continue;
             }
+
             topic.add_settings(cx.setup.tables.topic, result.configs);
-            if MirroredTopic::named(&cx.image, mirror, &name).is_none_or(|it| !it.is_like(&topic)) {
+            if MirroredTopic::named(&cx.image, mirror, &name)
+                .is_none_or(|copy| !copy.is_like(&topic))
+            {
                 self.result.topics.push(topic);
             }
         }
-        let omitted =
-            self.requested.keys().map(|it| format!("topic {it}: the source omits its settings"));
+
+        let omitted = self
+            .requested
+            .keys()
+            .map(|name| format!("topic {name}: the source omits its settings"));
         self.result.errors.extend(omitted);
     }
 

@@ -58,10 +58,10 @@ impl Env<'_> {
         self.network.close_channel(self.cx, Channel::Source(self.number, channel));
     }
 
-    /// Drops a channel's connection. The channel reports `why` and reconnects.
-    pub(super) fn reject(&mut self, channel: SourceChannel, why: &str) {
+    /// Drops a channel's connection. The channel reports `reason` and reconnects.
+    pub(super) fn reject(&mut self, channel: SourceChannel, reason: &str) {
         let channel = self.channel(channel);
-        self.network.log_failure(channel, why);
+        self.network.log_failure(channel, reason);
         self.network.lose_channel(self.cx, channel);
     }
 
@@ -70,8 +70,10 @@ impl Env<'_> {
     pub(super) fn call<R: Request>(&mut self, to: SourceChannel, request: &R, version_max: i16) {
         let channel = self.channel(to);
         let timeout_ms = self.cx.setup.replicas.timeout_ms;
-        match self.network.version_for::<R>(channel).map(|it| it.min(version_max)) {
-            Some(it) => self.network.send_request(self.cx, channel, (request, it), (0, timeout_ms)),
+        match self.network.version_for::<R>(channel).map(|version| version.min(version_max)) {
+            Some(version) => {
+                self.network.send_request(self.cx, channel, (request, version), (0, timeout_ms));
+            }
             None if self.network.peers().is_ready(channel) => {
                 self.reject(to, &format!("it does not support {}", R::KEY.name()));
             }

@@ -22,7 +22,7 @@ use crate::shard::network::{Sent, SourceChannel};
 /// How long a fetch waits for a partition that is not ready to be part of it.
 const RECHECK_MS: u16 = 100;
 /// The shortest interval between fetches that bring nothing, for a source that responds at once.
-const FRUITLESS_MS: u64 = 20;
+const EMPTY_FETCH_INTERVAL_MS: u64 = 20;
 /// While the throttle delays fetches, the source's ends are requested at this interval.
 const REFRESH_MS: u64 = 500;
 
@@ -45,6 +45,7 @@ impl Throttle {
             self.debt = 0;
             return 0;
         };
+
         let elapsed_ms = now.since(self.at) / 1_000_000;
         self.at = self.at.plus_ms(elapsed_ms);
         self.debt = self.debt.saturating_sub(rate.saturating_mul(elapsed_ms));
@@ -53,6 +54,7 @@ impl Throttle {
     }
 
     fn charge(&mut self, now: Mono, bytes: usize) {
+        // This pays off the debt up to now, before more is added.
         self.wait_ms(now);
         self.debt += bytes as u64 * 1_000;
     }
@@ -83,7 +85,7 @@ pub(super) struct Fetcher {
     not_before: Mono,
     pub wake_at: Option<Mono>,
     /// When the broker last responded without being throttled.
-    pub heard_at: Mono,
+    pub responded_at: Mono,
 }
 
 /// Returns the id of a partition's topic in a session. A source without ids is sent only names.
@@ -108,7 +110,7 @@ impl Fetcher {
             full_fetches: 0,
             not_before: Mono(0),
             wake_at: None,
-            heard_at: Mono(0),
+            responded_at: Mono(0),
         }
     }
 
@@ -117,14 +119,15 @@ impl Fetcher {
         self.uses_names |= partition.source_id == Uuid::ZERO;
         let topic = (partition.id.topic, Arc::clone(&partition.topic));
         self.topics.insert(session_id(partition), topic);
-        (self.is_outdated, self.wake_at) = (true, Some(now));
+        self.is_outdated = true;
+        self.wake_at = Some(now);
     }
 
     /// Removes a partition. The response in flight is ignored for it.
     pub(super) fn remove(&mut self, id: PartitionId) {
         self.members.remove(&id);
         self.requested.remove(&id);
-        self.seeking.retain(|it| it.0 != id);
+        self.seeking.retain(|(other, _)| *other != id);
         self.is_outdated = true;
     }
 
@@ -134,29 +137,37 @@ impl Fetcher {
 
     /// Returns when the broker last responded, if the fetches include this partition.
     pub(super) fn fetched_at(&self, id: PartitionId) -> Option<Mono> {
-        self.requested.contains_key(&id).then_some(self.heard_at)
+        self.requested.contains_key(&id).then_some(self.responded_at)
     }
 
     /// Examines a partition again, because its log or its state has changed.
     pub(super) fn activate(&mut self, id: PartitionId, now: Mono) {
         self.active.insert(id);
-        self.wake_at = self.wake_at.map(|_| now);
+        if self.wake_at.is_some() {
+            self.wake_at = Some(now);
+        }
     }
 
     /// Sends the next request, unless one is in flight or must wait.
-    pub(super) fn run(&mut self, env: &mut Env<'_>, all: &mut Partitions, throttle: &mut Throttle) {
+    pub(super) fn run(
+        &mut self,
+        env: &mut Env<'_>,
+        partitions: &mut Partitions,
+        throttle: &mut Throttle,
+    ) {
         self.wake_at = None;
         if !env.is_free(self.channel) {
             return;
         }
+
         let now = env.now();
         let throttled_ms = throttle.wait_ms(now);
-        let is_refresh_due = self.heard_at.max(self.refreshed_at).plus_ms(REFRESH_MS) <= now;
+        let is_refresh_due = self.responded_at.max(self.refreshed_at).plus_ms(REFRESH_MS) <= now;
         self.is_refreshing = throttled_ms > 0 && is_refresh_due && !self.is_empty();
         if self.is_refreshing {
             self.refreshed_at = now;
             self.seeking = self.members.iter().map(|id| (*id, LATEST)).collect();
-            return env.call(self.channel, &list_offsets(all, &self.seeking), i16::MAX);
+            return env.call(self.channel, &list_offsets(partitions, &self.seeking), i16::MAX);
         }
 
         let earliest = self.not_before.max(now.plus_ms(throttled_ms));
@@ -164,18 +175,22 @@ impl Fetcher {
             self.wake_at = Some(earliest);
             return;
         }
+
         if std::mem::take(&mut self.is_outdated) {
             self.session = ClientSession::default();
         }
         if self.session.needs_full_fetch() {
             self.active.clone_from(&self.members);
         }
+
         self.seeking.clear();
         let mut held_until = now;
         for id in &self.active {
             self.requested.remove(id);
-            match all.get_mut(id).map(|it| it.want(env)) {
-                Some(Want::Records(position)) => drop(self.requested.insert(*id, position)),
+            match partitions.get_mut(id).map(|partition| partition.want(env)) {
+                Some(Want::Records(position)) => {
+                    self.requested.insert(*id, position);
+                }
                 Some(Want::Offset(timestamp)) => self.seeking.push((*id, timestamp)),
                 Some(Want::Replication(since)) => {
                     held_until = held_until.max(since.plus_ms(RECHECK_MS.into()));
@@ -183,65 +198,73 @@ impl Fetcher {
                 Some(Want::Nothing) | None => {}
             }
         }
+
         if !self.seeking.is_empty() {
-            env.call(self.channel, &list_offsets(all, &self.seeking), i16::MAX);
+            env.call(self.channel, &list_offsets(partitions, &self.seeking), i16::MAX);
         } else if held_until > now {
             self.wake_at = Some(held_until);
         } else if self.requested.is_empty() {
             self.wake_at = Some(now.plus_ms(RECHECK_MS.into()));
         } else {
-            self.not_before = now.plus_ms(FRUITLESS_MS);
-            self.fetch(env, all, throttle.rate);
+            self.not_before = now.plus_ms(EMPTY_FETCH_INTERVAL_MS);
+            self.fetch(env, partitions, throttle.rate);
         }
     }
 
-    fn fetch(&mut self, env: &mut Env<'_>, all: &Partitions, rate: Option<u64>) {
+    fn fetch(&mut self, env: &mut Env<'_>, partitions: &Partitions, rate: Option<u64>) {
         let is_full = self.session.needs_full_fetch();
-        let changed = self.active.iter().filter_map(|id| all.get(id));
-        let changes = changed.map(|it| (session_id(it), it.id.index, self.requested.get(&it.id)));
+        let changed = self.active.iter().filter_map(|id| partitions.get(id));
+        let changes = changed.map(|partition| {
+            (session_id(partition), partition.id.index, self.requested.get(&partition.id))
+        });
         let request = self.session.request(changes);
         self.active.retain(|id| !self.requested.contains_key(id));
+
         if is_full {
             // Without a session, the source would always fill the response from the same partitions.
             self.full_fetches += 1;
             let count = request.topics.len();
             request.topics.rotate_left(self.full_fetches % count);
-            for partitions in request.topics.iter_mut().map(|it| &mut it.partitions) {
-                let first = self.full_fetches / count % partitions.len();
-                partitions.rotate_left(first);
+            for topic in &mut request.topics {
+                let first = self.full_fetches / count % topic.partitions.len();
+                topic.partitions.rotate_left(first);
             }
         }
-        let named = request.topics.iter_mut().map(|it| (it.topic_id, &mut it.topic));
+
+        let named = request.topics.iter_mut().map(|topic| (topic.topic_id, &mut topic.topic));
         let forgotten = request.forgotten_topics_data.iter_mut();
-        for (id, name) in named.chain(forgotten.map(|it| (it.topic_id, &mut it.topic))) {
-            (*self.topics[&id].1).clone_into(name);
+        for (id, name) in named.chain(forgotten.map(|topic| (topic.topic_id, &mut topic.topic))) {
+            let (_, topic_name) = &self.topics[&id];
+            (**topic_name).clone_into(name);
         }
+
         let limits = env.cx.setup.replicas;
         let wait_ms = if self.active.is_empty() { i32::MAX } else { RECHECK_MS.into() };
-        let quantum = rate.and_then(|it| i32::try_from(it / 4 + 1).ok()).unwrap_or(i32::MAX);
+        // A throttled fetch asks for the bytes of a quarter of a second.
+        let quantum = rate.and_then(|rate| i32::try_from(rate / 4 + 1).ok()).unwrap_or(i32::MAX);
         request.max_wait_ms = limits.wait_ms_max.min(wait_ms);
         request.min_bytes = 1;
         request.max_bytes = env.network.peers().fetch_bytes_max(env.cx).min(quantum);
-        env.call(
-            self.channel,
-            request,
-            if self.uses_names { TOPIC_IDS_FROM - 1 } else { i16::MAX },
-        );
+
+        let version_max = if self.uses_names { TOPIC_IDS_FROM - 1 } else { i16::MAX };
+        env.call(self.channel, request, version_max);
     }
 
     /// Handles a response. Returns true if a partition's leader may have changed.
     pub(super) fn on_response(
         &mut self,
         env: &mut Env<'_>,
-        (all, throttle): (&mut Partitions, &mut Throttle),
+        partitions: &mut Partitions,
+        throttle: &mut Throttle,
         sent: Sent,
         frame: &Bytes,
     ) -> bool {
         if sent.key == ApiKey::ListOffsets {
-            self.on_offsets(env, all, sent, frame);
+            self.on_offsets(env, partitions, sent, frame);
             return false;
         }
-        let Some(response) = self.decode(env, all, sent, frame) else {
+
+        let Some(response) = self.decode(env, partitions, sent, frame) else {
             env.reject(self.channel, "its Fetch response is malformed");
             return true;
         };
@@ -252,11 +275,14 @@ impl Fetcher {
             env.reject(self.channel, &format!("Fetch fails with error {}", response.error_code));
             return true;
         }
-        throttle.charge(env.now(), response.partitions.iter().map(|it| it.records.len()).sum());
+
+        throttle.charge(env.now(), response.partitions.iter().map(|data| data.records.len()).sum());
         for data in &response.partitions {
             let Some((topic, _)) = self.topics.get(&data.topic_id) else { continue };
             let id = PartitionId { topic: *topic, index: data.index };
-            if let Some((position, partition)) = self.requested.get(&id).zip(all.get_mut(&id)) {
+            if let Some(position) = self.requested.get(&id)
+                && let Some(partition) = partitions.get_mut(&id)
+            {
                 partition.on_fetched(env, position.fetch_offset, data);
                 if partition.changed_at == env.now() {
                     self.not_before = env.now();
@@ -264,80 +290,97 @@ impl Fetcher {
                 self.active.insert(id);
             }
         }
+
         // A source that enforces a quota sends an empty response, which says nothing about its logs.
         if response.throttle_time_ms == 0 {
-            self.heard_at = env.now();
-            let is_empty = |it: &ReplicaData| {
-                it.records.is_empty() && it.error_code == 0 && it.diverging.is_none()
+            self.responded_at = env.now();
+            let is_empty = |data: &ReplicaData| {
+                data.records.is_empty() && data.error_code == 0 && data.diverging.is_none()
             };
             if response.partitions.iter().all(is_empty) {
                 for (id, position) in &self.requested {
-                    all.entry(*id).and_modify(|it| it.on_no_records(env, position.fetch_offset));
+                    partitions.entry(*id).and_modify(|partition| {
+                        partition.on_no_records(env, position.fetch_offset);
+                    });
                 }
                 self.active.clone_from(&self.members);
             }
         }
-        response.partitions.iter().any(|it| it.error_code != 0)
+
+        response.partitions.iter().any(|data| data.error_code != 0)
     }
 
     fn decode(
         &self,
         env: &Env<'_>,
-        all: &Partitions,
+        partitions: &Partitions,
         sent: Sent,
         frame: &Bytes,
     ) -> Option<ReplicaResponse> {
         if sent.version >= TOPIC_IDS_FROM {
             return ReplicaResponse::read(frame, sent.version).ok();
         }
+
         let id_of = |name: &str, index| {
-            let id = env.cx.partition_id(name, index).ok().filter(|it| self.members.contains(it));
-            all.get(&id?).map(session_id)
+            let id = env.cx.partition_id(name, index).ok().filter(|id| self.members.contains(id));
+            partitions.get(&id?).map(session_id)
         };
         Some(ReplicaResponse::from_named(sent.response::<FetchRequest>(frame)?, id_of))
     }
 
-    fn on_offsets(&self, env: &mut Env<'_>, all: &mut Partitions, sent: Sent, frame: &Bytes) {
+    fn on_offsets(
+        &self,
+        env: &mut Env<'_>,
+        partitions: &mut Partitions,
+        sent: Sent,
+        frame: &Bytes,
+    ) {
         let response = sent.response::<ListOffsetsRequest>(frame).unwrap_or_default();
         let mut offsets = BTreeMap::new();
         for topic in &response.topics {
-            for it in &topic.partitions {
-                let found = if it.error_code == 0 { Ok(it.offset) } else { Err(it.error_code) };
-                offsets.insert((topic.name.as_str(), it.partition_index), found);
+            for partition in &topic.partitions {
+                let offset = if partition.error_code == 0 {
+                    Ok(partition.offset)
+                } else {
+                    Err(partition.error_code)
+                };
+                offsets.insert((topic.name.as_str(), partition.partition_index), offset);
             }
         }
+
         for (id, _) in &self.seeking {
-            let Some(partition) = all.get_mut(id) else { continue };
+            let Some(partition) = partitions.get_mut(id) else { continue };
             let topic = Arc::clone(&partition.topic);
-            let found = offsets.get(&(&*topic, id.index)).copied();
+            let offset = offsets.get(&(&*topic, id.index)).copied();
             if !self.is_refreshing {
                 partition
-                    .on_offset(env, found.unwrap_or(Err(ErrorCode::OffsetNotAvailable.code())));
-            } else if let Some(Ok(end)) = found {
+                    .on_offset(env, offset.unwrap_or(Err(ErrorCode::OffsetNotAvailable.code())));
+            } else if let Some(Ok(end)) = offset {
                 partition.on_source_end(env.now(), end);
             }
         }
     }
 
-    pub(super) fn on_lost(&mut self, env: &Env<'_>, all: &mut Partitions) {
+    pub(super) fn on_lost(&mut self, env: &Env<'_>, partitions: &mut Partitions) {
         self.is_outdated = true;
         let error = env.failure(self.channel);
         for id in &self.members {
-            let Some(partition) = all.get_mut(id) else { continue };
+            let Some(partition) = partitions.get_mut(id) else { continue };
             partition.disconnect();
             partition.error = Some(error.clone());
         }
     }
 }
 
-fn list_offsets(all: &Partitions, ids: &[(PartitionId, i64)]) -> ListOffsetsRequest {
+fn list_offsets(partitions: &Partitions, ids: &[(PartitionId, i64)]) -> ListOffsetsRequest {
     let partition = |(id, timestamp): &(PartitionId, i64)| ListOffsetsPartition {
         partition_index: id.index,
-        current_leader_epoch: all[id].leader.map_or(-1, |it| it.epoch),
+        current_leader_epoch: partitions[id].leader.map_or(-1, |leader| leader.epoch),
         timestamp: *timestamp,
     };
+
     let topics = ids.chunk_by(|a, b| a.0.topic == b.0.topic).map(|ids| ListOffsetsTopic {
-        name: all[&ids[0].0].topic.to_string(),
+        name: partitions[&ids[0].0].topic.to_string(),
         partitions: ids.iter().map(partition).collect(),
     });
     ListOffsetsRequest { replica_id: -1, topics: topics.collect(), ..Default::default() }

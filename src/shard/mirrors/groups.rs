@@ -32,6 +32,7 @@ use millrace_net::{ApiKey, ErrorCode};
 use crate::shard::context::{OFFSETS_TOPIC, OwnerRequest};
 use crate::shard::coordinators::{CoordinatorsMut, coordinator_of};
 use crate::shard::mirrors::env::{Env, Pending};
+use crate::shard::mirrors::partition::Leader;
 use crate::shard::mirrors::source::{Source, metadata_request};
 use crate::shard::mirrors::source_ends::EndsQuery;
 use crate::shard::network::{Sent, SourceChannel};
@@ -47,21 +48,28 @@ const SKIPPED_MAX: usize = 100;
 #[derive(Debug, Default)]
 struct Queue {
     groups: VecDeque<String>,
-    /// So many at the front have been requested.
+    /// The number of groups at the front that have been requested.
     requested: usize,
     /// The number of Metadata responses that have yet to confirm the coordinators.
     confirmations: usize,
-    /// So many at the back were not listed, and only show whether the source hides them.
+    /// The number of unlisted groups at the back, which only show whether the source hides them.
     probes: usize,
 }
 
 /// The leader and the leader epoch of each partition of the source's offsets topic. It is empty if
 /// the mirror's user may not describe that topic.
-type Coordinators = BTreeMap<i32, (i32, i32)>;
+type Coordinators = BTreeMap<i32, Leader>;
 
 fn coordinators_of(topic: Option<&MetadataResponseTopic>) -> Coordinators {
-    let partitions = topic.into_iter().flat_map(|it| &it.partitions);
-    partitions.map(|it| (it.partition_index, (it.leader_id, it.leader_epoch))).collect()
+    let partitions = topic.into_iter().flat_map(|topic| &topic.partitions);
+    partitions
+        .map(|partition| {
+            (
+                partition.partition_index,
+                Leader { node: partition.leader_id, epoch: partition.leader_epoch },
+            )
+        })
+        .collect()
 }
 
 type GroupOffsets = Vec<OffsetCommitRequestTopic>;
@@ -107,11 +115,16 @@ pub(super) struct Round {
 
 impl Round {
     pub(super) fn begin(env: &mut Env<'_>, source: &Source, mirror: &Mirror, ends: Ends) -> Self {
-        let all = env.cx.image.topic(OFFSETS_TOPIC).into_iter().flat_map(|it| it.partitions());
-        let own = all.filter(|it| it.leader.0 == env.cx.setup.node_id).map(|it| it.index);
+        let partitions =
+            env.cx.image.topic(OFFSETS_TOPIC).into_iter().flat_map(|topic| topic.partitions());
+        let own = partitions
+            .filter(|partition| partition.leader.0 == env.cx.setup.node_id)
+            .map(|partition| partition.index);
+
         // The groups of a partition without a leader are missing from all lists.
         let coordinators = coordinators_of(source.topics.get(OFFSETS_TOPIC));
-        let is_incomplete = coordinators.values().any(|it| !source.brokers.contains_key(&it.0));
+        let is_incomplete =
+            coordinators.values().any(|leader| !source.brokers.contains_key(&leader.node));
         let result = GroupSync {
             partitions: own.collect(),
             drained_since: ends.drained_since,
@@ -119,10 +132,15 @@ impl Round {
             warnings: Some(BTreeSet::new()),
             ..GroupSync::default()
         };
-        let nodes = source.brokers.keys().filter(|_| !result.partitions.is_empty());
-        let confirmations = if ends.drained_since.is_some() { 2 } else { 1 };
-        let queues =
-            nodes.map(|node| (*node, Queue { confirmations, ..Queue::default() })).collect();
+
+        let mut queues = BTreeMap::new();
+        if !result.partitions.is_empty() {
+            let confirmations = if ends.drained_since.is_some() { 2 } else { 1 };
+            for node in source.brokers.keys() {
+                queues.insert(*node, Queue { confirmations, ..Queue::default() });
+            }
+        }
+
         let round = Self {
             step: Step::ReadingOffsets,
             settings: mirror.settings.clone(),
@@ -135,7 +153,10 @@ impl Round {
             commits: 0,
             result,
         };
-        round.queues.keys().for_each(|node| round.list(env, *node));
+
+        for node in round.queues.keys() {
+            round.list(env, *node);
+        }
         round
     }
 
@@ -170,7 +191,11 @@ impl Round {
 
         let groups = std::mem::take(&mut self.offsets);
         let has_no_groups = groups.is_empty() && self.result.error.is_none();
-        let source_ends = self.query.take_ends().or_else(|| has_no_groups.then(SourceEnds::new));
+        let mut source_ends = self.query.take_ends();
+        if source_ends.is_none() && has_no_groups {
+            source_ends = Some(SourceEnds::new());
+        }
+
         let release = if let Some(source_ends) = source_ends {
             history.gate.advance(Snapshot { groups, source_ends }, &self.ends, interval_ms)
         } else {
@@ -215,7 +240,7 @@ impl Round {
             }
         }
 
-        let offsets = topics.iter().find(|it| it.name.as_deref() == Some(OFFSETS_TOPIC));
+        let offsets = topics.iter().find(|topic| topic.name.as_deref() == Some(OFFSETS_TOPIC));
         if self.ends.drained_since.is_some() && coordinators_of(offsets) != self.coordinators {
             self.result.error = Some("a group coordinator of the source is moving".to_owned());
         }
@@ -231,13 +256,14 @@ impl Round {
     ) {
         let own_partitions = self.result.partitions.clone();
         let is_own = |name: &str| {
-            coordinator_of(env.cx, name).is_some_and(|it| own_partitions.contains(&it.index))
+            coordinator_of(env.cx, name).is_some_and(|id| own_partitions.contains(&id.index))
         };
 
-        let selected =
-            groups.into_iter().filter(|it| is_own(&it.group_id) && filter.has_group(&it.group_id));
+        let selected = groups
+            .into_iter()
+            .filter(|group| is_own(&group.group_id) && filter.has_group(&group.group_id));
         let (shares, others): (Vec<_>, Vec<_>) =
-            selected.partition(|it| it.protocol_type == "share");
+            selected.partition(|group| group.protocol_type == "share");
         for ListedGroup { group_id, .. } in shares.iter().take(SKIPPED_MAX) {
             self.warn(&format!(
                 "the state of share group {group_id} is not copied; set its offsets here with \
@@ -249,7 +275,7 @@ impl Round {
 
         let named = literal_names(&self.settings.groups);
         let mut probes: Vec<_> =
-            named.filter(|it| is_own(it) && !self.listed.contains(it)).collect();
+            named.filter(|name| is_own(name) && !self.listed.contains(name)).collect();
         if self.settings.has_unnamed_groups() {
             probes.push(PROBE.to_owned());
         }
@@ -277,9 +303,9 @@ impl Round {
     }
 
     /// Records the error of a request, and returns true if it has succeeded.
-    fn check(&mut self, code: i16, what: std::fmt::Arguments<'_>) -> bool {
+    fn check(&mut self, code: i16, context: std::fmt::Arguments<'_>) -> bool {
         if code != 0 {
-            self.result.error = Some(format!("{what}: {}", error_name(code)));
+            self.result.error = Some(format!("{context}: {}", error_name(code)));
         }
         code == 0
     }
@@ -287,7 +313,8 @@ impl Round {
     pub(super) fn on_response(
         &mut self,
         env: &mut Env<'_>,
-        (node, filter): (i32, &Filter),
+        node: i32,
+        filter: &Filter,
         sent: Sent,
         frame: &Bytes,
     ) {
@@ -302,7 +329,8 @@ impl Round {
             self.on_metadata(&sent.response::<MetadataRequest>(frame).unwrap_or_default().topics);
         } else if sent.key == ApiKey::ListGroups {
             let response = sent.response::<ListGroupsRequest>(frame);
-            let (code, groups) = response.map_or((-1, Vec::new()), |it| (it.error_code, it.groups));
+            let (code, groups) =
+                response.map_or((-1, Vec::new()), |list| (list.error_code, list.groups));
             self.check(code, format_args!("broker {node} of the source cannot list its groups"));
             self.on_listed(env, filter, groups, &mut queue);
         } else if let Some(group) = queue.groups.pop_front() {
@@ -315,6 +343,7 @@ impl Round {
                 self.on_source_offsets(env, group, response);
             }
         }
+
         for group in queue.groups.iter().take(IN_FLIGHT_MAX).skip(queue.requested) {
             let request = OffsetFetchRequest {
                 group_id: group.clone(),
@@ -325,20 +354,29 @@ impl Round {
             env.call(channel, &request, OFFSET_FETCH_VERSION);
             queue.requested += 1;
         }
+
         if !queue.groups.is_empty() || queue.confirmations > 0 {
             self.queues.insert(node, queue);
         }
     }
 
-    fn on_source_offsets(&mut self, env: &Env<'_>, group: String, all: OffsetFetchResponse) {
-        let (mut topics, mut code) = (Vec::new(), all.error_code);
-        for topic in all.topics {
-            let known = self.ends.offsets.get(&topic.name).zip(env.cx.image.topic(&topic.name));
-            let Some((ends, own)) = known else { continue };
-            code =
-                topic.partitions.iter().map(|it| it.error_code).find(|it| *it != 0).unwrap_or(code);
-            let committed = topic.partitions.into_iter().filter(|it| it.committed_offset >= 0);
-            let followed = committed.filter(|it| ends.contains_key(&it.partition_index));
+    /// Keeps a group's committed offsets for the partitions that are mirrored.
+    fn on_source_offsets(&mut self, env: &Env<'_>, group: String, response: OffsetFetchResponse) {
+        let mut topics = Vec::new();
+        let mut code = response.error_code;
+        for topic in response.topics {
+            let Some(ends) = self.ends.offsets.get(&topic.name) else { continue };
+            let Some(own) = env.cx.image.topic(&topic.name) else { continue };
+            if let Some(failed) =
+                topic.partitions.iter().find(|partition| partition.error_code != 0)
+            {
+                code = failed.error_code;
+            }
+
+            let committed =
+                topic.partitions.into_iter().filter(|partition| partition.committed_offset >= 0);
+            let followed =
+                committed.filter(|partition| ends.contains_key(&partition.partition_index));
             let partitions = followed.map(|partition| OffsetCommitRequestPartition {
                 partition_index: partition.partition_index,
                 committed_offset: partition.committed_offset,
@@ -352,8 +390,9 @@ impl Round {
                 partitions,
             });
         }
+
         self.check(code, format_args!("the source does not return the offsets of group {group}"));
-        topics.retain(|it| !it.partitions.is_empty());
+        topics.retain(|topic| !topic.partitions.is_empty());
         if !topics.is_empty() {
             self.offsets.insert(group, topics);
         }
@@ -372,15 +411,16 @@ impl Round {
             });
             !topic.partitions.is_empty() && env.cx.image.topic_by_id(topic.topic_id).is_some()
         });
-        let coordinator = coordinator_of(env.cx, &group).filter(|_| !topics.is_empty());
-        let Some(id) = coordinator.filter(|it| self.result.partitions.contains(&it.index)) else {
+        let Some(id) = coordinator_of(env.cx, &group) else { return };
+        if topics.is_empty() || !self.result.partitions.contains(&id.index) {
             return;
-        };
+        }
 
         let commit = OffsetCommitRequest { group_id: group.clone(), topics, ..Default::default() };
         let requester =
             Requester { version: OffsetCommitRequest::VERSION_MAX, ..Default::default() };
         let request = OwnerRequest::Group(Box::new(GroupRequest::Commit(commit, requester)));
+
         self.commits += 1;
         let ticket = env.ticket(Pending::Commit(group));
         let Env { coordinators: state, cx, network, replicas, .. } = env;
@@ -390,10 +430,18 @@ impl Round {
     pub(super) fn on_committed(&mut self, group: String, response: GroupResponse) {
         self.commits -= 1;
         let GroupResponse::Committed(response) = response else { return };
-        let all = response.topics.iter().flat_map(|it| &it.partitions).map(|it| it.error_code);
+
+        let codes = response
+            .topics
+            .iter()
+            .flat_map(|topic| &topic.partitions)
+            .map(|partition| partition.error_code);
         // The group has members or commits of its own here, or it is a share group.
         let in_use = [ErrorCode::UnknownMemberId, ErrorCode::GroupIdNotFound].map(ErrorCode::code);
-        let code = all.filter(|it| *it != 0).min_by_key(|it| in_use.contains(it)).unwrap_or(0);
+        // Any other error takes precedence over those.
+        let code =
+            codes.filter(|code| *code != 0).min_by_key(|code| in_use.contains(code)).unwrap_or(0);
+
         if in_use.contains(&code) {
             self.result.skipped.push(group);
             self.result.skipped.truncate(SKIPPED_MAX);

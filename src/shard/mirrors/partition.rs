@@ -185,7 +185,9 @@ impl Mirrored {
 
     /// Makes the partition verify its last batch before it copies more.
     pub(super) fn disconnect(&mut self) {
-        (self.state, self.is_connected, self.is_source_settled) = (State::Unverified, false, false);
+        self.state = State::Unverified;
+        self.is_connected = false;
+        self.is_source_settled = false;
         self.gap_check = None;
     }
 
@@ -196,31 +198,32 @@ impl Mirrored {
         self.error = Some(error);
     }
 
-    fn fail(&mut self, why: String) {
+    fn fail(&mut self, reason: String) {
         error!(
             target: target::REPLICATION,
             partition = self.name(),
-            "mirroring has stopped: {why}. The copied records are kept; delete the topic to copy \
+            "mirroring has stopped: {reason}. The copied records are kept; delete the topic to copy \
              it again, or promote the mirror with --force"
         );
+
         self.disconnect();
-        self.failure = Some(why);
+        self.failure = Some(reason);
     }
 
     /// Whether the source's leader has an older epoch than a copied batch. It was either deposed,
     /// or given the files of another cluster.
     fn is_leader_older(&self, log: &Log) -> bool {
-        let both = self.leader.zip(log.epochs().latest());
-        both.is_some_and(|(leader, latest)| (0..latest.epoch.0).contains(&leader.epoch))
+        let Some(leader) = self.leader else { return false };
+        log.epochs().latest().is_some_and(|latest| (0..latest.epoch.0).contains(&leader.epoch))
     }
 
     /// Handles a source that lacks the last batch. A deposed leader does so without having lost it.
-    fn on_diverged(&mut self, now: Mono, log: &Log, why: String) {
+    fn on_diverged(&mut self, now: Mono, log: &Log, reason: String) {
         if self.is_leader_older(log) {
-            let why = "the source's leader epoch is older than that of the copied records";
-            self.retry_later(now, why.to_owned());
+            let reason = "the source's leader epoch is older than that of the copied records";
+            self.retry_later(now, reason.to_owned());
         } else {
-            self.fail(why);
+            self.fail(reason);
         }
     }
 
@@ -230,19 +233,24 @@ impl Mirrored {
         if lists_all && !source.topics.contains_key(&*self.topic) {
             self.error = Some(GONE.to_owned());
         }
-        let topic = source.topics.get(&*self.topic).filter(|_| self.failure.is_none())?;
-        let ids = [self.source_id, topic.topic_id];
-        if topic.error_code == 0 && !ids.contains(&Uuid::ZERO) && ids[0] != ids[1] {
+        if self.failure.is_some() {
+            return None;
+        }
+
+        let topic = source.topics.get(&*self.topic)?;
+        let has_ids = self.source_id != Uuid::ZERO && topic.topic_id != Uuid::ZERO;
+        if topic.error_code == 0 && has_ids && self.source_id != topic.topic_id {
             self.fail(format!(
                 "the source has recreated the topic: its id was {} and is {}",
-                ids[0], ids[1]
+                self.source_id, topic.topic_id
             ));
             return None;
         }
+
         let partition = topic.partitions.get(self.id.index as usize);
         self.error = Some(match partition {
-            Some(it) if source.brokers.contains_key(&it.leader_id) => {
-                return Some(Leader { node: it.leader_id, epoch: it.leader_epoch });
+            Some(partition) if source.brokers.contains_key(&partition.leader_id) => {
+                return Some(Leader { node: partition.leader_id, epoch: partition.leader_epoch });
             }
             Some(_) => "it has no leader at the source".to_owned(),
             None if [0, ErrorCode::UnknownTopicOrPartition.code()].contains(&topic.error_code) => {
@@ -253,16 +261,25 @@ impl Mirrored {
         None
     }
 
+    /// Returns what to request from the source next. An unverified partition first reads its own
+    /// last batch.
     pub(super) fn want(&mut self, env: &mut Env<'_>) -> Want {
         let now = env.now();
         let is_due = self.failure.is_none() && self.awaited_epoch.is_none() && self.retry_at <= now;
-        let Some(leader) = self.leader.filter(|_| is_due) else { return Want::Nothing };
+        let Some(leader) = self.leader else { return Want::Nothing };
+        if !is_due {
+            return Want::Nothing;
+        }
+
+        // The partition counts as blocked until it asks for records.
         self.blocked_since.get_or_insert(now);
         let Some(log) = env.replicas.mirrored_log(self.id) else { return Want::Nothing };
-        let (end, high_watermark) = (log.log_end_offset().0, log.high_watermark().0);
+        let end = log.log_end_offset().0;
+        let high_watermark = log.high_watermark().0;
         if self.state == State::Unverified && log.log_start_offset().0 == end {
             self.state = State::Copying;
         }
+
         let has_all = self.source_end <= Some(end.max(self.gap_end));
         let (fetch_offset, last_fetched_epoch) = match self.state {
             State::Unverified if high_watermark == end => {
@@ -287,6 +304,7 @@ impl Mirrored {
             }
             State::Copying => (end, -1),
         };
+
         self.blocked_since = None;
         self.catch_up.on_request(env.cx.now.wall);
         Want::Records(FetchPartition {
@@ -301,10 +319,15 @@ impl Mirrored {
 
     /// Reads the header of the last batch, once the log has located it.
     pub(super) fn on_located(&mut self, env: &mut Env<'_>, key: Key, read: Option<ReadDone>) {
+        // The partition may have started over since it requested the read.
+        if self.state != State::Reading(key) {
+            return;
+        }
+
         let log = env.replicas.mirrored_log(self.id);
-        let is_local = log.is_some_and(|it| it.local_start_offset() < it.log_end_offset());
-        match read.map(|it| it.plan) {
-            _ if self.state != State::Reading(key) => {}
+        let is_local = log.is_some_and(|log| log.local_start_offset() < log.log_end_offset());
+
+        match read.map(|done| done.plan) {
             Some(Some(plan)) => {
                 let key = env.ticket(Pending::Tail(self.id)).request;
                 self.state = State::Reading(key);
@@ -324,8 +347,11 @@ impl Mirrored {
     }
 
     pub(super) fn on_tail(&mut self, now: Mono, key: Key, bytes: Option<Bytes>) {
-        match bytes.and_then(|it| BatchHeader::parse(&it).ok()) {
-            _ if self.state != State::Reading(key) => {}
+        if self.state != State::Reading(key) {
+            return;
+        }
+
+        match bytes.and_then(|bytes| BatchHeader::parse(&bytes).ok()) {
             Some(last) => self.state = State::Verifying(last, last.leader_epoch.0),
             None => self.retry_later(now, "its last batch cannot be read yet".to_owned()),
         }
@@ -334,8 +360,10 @@ impl Mirrored {
     /// Handles the response to a fetch from `offset`.
     pub(super) fn on_fetched(&mut self, env: &mut Env<'_>, offset: i64, data: &ReplicaData) {
         let Some(log) = env.replicas.mirrored_log(self.id) else { return self.disconnect() };
-        let (end, now) = (log.log_end_offset().0, env.now());
+        let end = log.log_end_offset().0;
+        let now = env.now();
         let is_out_of_range = data.error_code == ErrorCode::OffsetOutOfRange.code();
+
         match (self.state, data.diverging.filter(|(_, end)| *end >= 0)) {
             (State::Verifying(..), Some((_, source_end))) if source_end < end => {
                 self.fail(format!(
@@ -348,14 +376,19 @@ impl Mirrored {
                 self.state = State::Verifying(last, -1);
             }
             _ if is_out_of_range => {
-                (self.state, self.is_connected) = (State::Seeking(offset), false);
+                self.state = State::Seeking(offset);
+                self.is_connected = false;
                 self.gap_check = None;
             }
             _ if data.error_code != 0 => self.retry_later(now, source_error(data.error_code)),
             (State::Verifying(last, _), _) => {
                 self.source_end = Some(data.high_watermark);
-                match BatchIter::new(&data.records).find(|it| it.header.next_offset().0 >= end) {
-                    Some(it) if it.header.base_offset.0 >= end || is_same(&last, &it.header) => {
+                match BatchIter::new(&data.records)
+                    .find(|batch| batch.header.next_offset().0 >= end)
+                {
+                    Some(batch)
+                        if batch.header.base_offset.0 >= end || is_same(&last, &batch.header) =>
+                    {
                         if let Some((_, step)) = &mut self.gap_check {
                             *step = GapCheck::Search(last.max_timestamp.saturating_add(1).max(0));
                         }
@@ -379,25 +412,34 @@ impl Mirrored {
         }
     }
 
+    /// Appends the fetched batches that lie after the log's end.
     fn copy(&mut self, env: &mut Env<'_>, data: &ReplicaData) {
         let Some(log) = env.replicas.mirrored_log(self.id) else { return };
-        let (end, now) = (log.log_end_offset(), env.now());
+        let end = log.log_end_offset();
+        let now = env.now();
+
         if !self.is_connected || self.source_end != Some(data.high_watermark) {
             self.changed_at = now;
         }
-        (self.is_connected, self.error) = (true, None);
-        (self.source_start, self.source_end) = (data.log_start_offset, Some(data.high_watermark));
+        self.is_connected = true;
+        self.error = None;
+        self.source_start = data.log_start_offset;
+        self.source_end = Some(data.high_watermark);
         self.source_end_at = now;
+
         let valid = batches(&data.records).take_while(is_current_format);
-        let mut new: Vec<_> = valid.skip_while(|it| it.header.next_offset() <= end).collect();
-        let Some(first) = new.first().map(|it| it.header) else {
+        let mut new_batches: Vec<_> =
+            valid.skip_while(|batch| batch.header.next_offset() <= end).collect();
+        let Some(first) = new_batches.first().map(|batch| batch.header) else {
             if has_unusable_batch(&data.records, end.0) {
-                let why = "is corrupt, or has a format from before Kafka 0.11";
-                return self.retry_later(now, format!("the source's batch at offset {end} {why}"));
+                let reason = "is corrupt, or has a format from before Kafka 0.11";
+                return self
+                    .retry_later(now, format!("the source's batch at offset {end} {reason}"));
             }
             self.errors = 0;
             return;
         };
+
         self.gap_check = None;
         self.starved_since = None;
         if !log.takes(&first) {
@@ -409,22 +451,32 @@ impl Mirrored {
                  compacted away deletions or aborts after offset {end}"
             ));
         }
+
         // A segment's index cannot span such a gap.
         if log.size_bytes() == 0 && first.base_offset.0 - end.0 > i64::from(i32::MAX / 2) {
             return env.replicas.restart_mirrored(env.cx, self.id, first.base_offset.0);
         }
-        if let Some(at) = new.iter().position(|it| it.header.leader_epoch.0 >= self.epoch) {
-            self.awaited_epoch = new.drain(at..).map(|it| it.header.leader_epoch.0).max();
+
+        // Batches wait until this broker's leader epoch is above theirs.
+        if let Some(first_held) =
+            new_batches.iter().position(|batch| batch.header.leader_epoch.0 >= self.epoch)
+        {
+            self.awaited_epoch =
+                new_batches.drain(first_held..).map(|batch| batch.header.leader_epoch.0).max();
         }
-        if new.is_empty() {
+        if new_batches.is_empty() {
             return;
         }
-        (self.gate, self.gap_end, self.changed_at) = (end.0, 0, now);
+
+        self.gate = end.0;
+        self.gap_end = 0;
+        self.changed_at = now;
         let ticket = env.ticket(Pending::Append(self.id));
-        if env.replicas.append_mirrored(env.cx, self.id, &new, ticket) {
-            let bytes = new.iter().map(|it| it.bytes.len() as u64).sum();
+        if env.replicas.append_mirrored(env.cx, self.id, &new_batches, ticket) {
+            let bytes = new_batches.iter().map(|batch| batch.bytes.len() as u64).sum();
             env.cx.counters.mirror_bytes.add(bytes);
-            (self.bytes, self.errors) = (self.bytes + bytes, 0);
+            self.bytes += bytes;
+            self.errors = 0;
         } else {
             env.requests.remove(ticket.request);
             self.retry_later(now, "its log in this cluster accepts no writes".to_owned());
@@ -434,9 +486,11 @@ impl Mirrored {
     /// Handles a response without any records, although the source had room for them.
     pub(super) fn on_no_records(&mut self, env: &Env<'_>, offset: i64) {
         let Some(log) = env.replicas.mirrored_log(self.id) else { return };
-        let Some(source_end) = self.source_end.filter(|it| *it > offset && *it < OFFSET_MAX) else {
+        let Some(source_end) = self.source_end.filter(|end| *end > offset && *end < OFFSET_MAX)
+        else {
             return;
         };
+
         let end = log.log_end_offset().0;
         let has_all = source_end <= end.max(self.gap_end);
         if !has_all {
@@ -459,18 +513,18 @@ impl Mirrored {
         }
     }
 
-    /// Ends the check of a gap. `found` is the offset of a record at the source, or -1.
-    fn on_gap_searched(&mut self, env: &Env<'_>, gap_end: i64, found: i64) {
+    /// Ends the check of a gap. `record_offset` is the offset of a record at the source, or -1.
+    fn on_gap_searched(&mut self, env: &Env<'_>, gap_end: i64, record_offset: i64) {
         self.gap_check = None;
         let log = env.replicas.mirrored_log(self.id);
-        if log.is_some_and(|log| found < log.log_end_offset().0) {
+        if log.is_some_and(|log| record_offset < log.log_end_offset().0) {
             self.gap_end = gap_end;
         }
     }
 
     /// Handles the offset that [`Want::Offset`] asked for, or the error code of its look-up.
-    pub(super) fn on_offset(&mut self, env: &mut Env<'_>, found: Result<i64, i16>) {
-        match found {
+    pub(super) fn on_offset(&mut self, env: &mut Env<'_>, result: Result<i64, i16>) {
+        match result {
             Ok(offset) if let Some((gap_end, GapCheck::Search(_))) = self.gap_check => {
                 self.on_gap_searched(env, gap_end, offset);
             }
@@ -482,7 +536,8 @@ impl Mirrored {
                 self.retry_later(env.now(), format!("the source reports the offset {offset}"));
             }
             Ok(end) if self.state == State::Copying => {
-                (self.source_end, self.is_source_settled) = (self.source_end.max(Some(end)), true);
+                self.source_end = self.source_end.max(Some(end));
+                self.is_source_settled = true;
             }
             Ok(start) => self.on_log_start(env, start),
         }
@@ -496,6 +551,7 @@ impl Mirrored {
         }
     }
 
+    /// Handles the source's log start offset, after a fetch was out of range.
     fn on_log_start(&mut self, env: &mut Env<'_>, start: i64) {
         let State::Seeking(offset) = self.state else { return };
         let Some(log) = env.replicas.mirrored_log(self.id) else { return self.disconnect() };
@@ -510,6 +566,7 @@ impl Mirrored {
                 ),
             );
         }
+
         if start > end && end > 0 {
             env.cx.counters.mirror_skipped_records.add(start.abs_diff(end));
             warn!(
@@ -530,30 +587,33 @@ impl Mirrored {
         env.replicas.trim_mirrored(env.cx, self.id, self.source_start);
     }
 
-    /// Returns the partition's report. `heard_at` is when a fetch of it was last answered, and
+    /// Returns the partition's report. `responded_at` is when a fetch of it last got a response, and
     /// the partition is idle if nothing had changed for `quiet_ms` by then.
-    pub(super) fn progress(&mut self, env: &Env<'_>, heard_at: Mono, quiet_ms: u64) -> Progress {
-        let (now, log) = (env.now(), env.replicas.mirrored_log(self.id));
-        let end = log.map_or(-1, |it| it.high_watermark().0);
-        let is_replicated = log.map(Log::log_end_offset).is_some_and(|it| it.0 == end);
+    pub(super) fn progress(
+        &mut self,
+        env: &Env<'_>,
+        responded_at: Mono,
+        quiet_ms: u64,
+    ) -> Progress {
+        let now = env.now();
+        let log = env.replicas.mirrored_log(self.id);
+        let end = log.map_or(-1, |log| log.high_watermark().0);
+        let is_replicated = log.map(Log::log_end_offset).is_some_and(|log_end| log_end.0 == end);
         let reached = if is_replicated { end.max(self.gap_end) } else { end };
 
         // A fetch session omits the partitions whose end has not changed.
-        let confirmed_at = self.source_end_at.max(heard_at);
+        let confirmed_at = self.source_end_at.max(responded_at);
         let wait_ms = u64::from(env.cx.setup.replicas.wait_ms_max.unsigned_abs());
         let is_current = self.is_connected && now <= confirmed_at.plus_ms(wait_ms + OVERDUE_MS_MAX);
         let lag = log
             .and(self.source_end)
-            .map(|it| u64::try_from(it.saturating_sub(reached)).unwrap_or(0))
+            .map(|source_end| u64::try_from(source_end.saturating_sub(reached)).unwrap_or(0))
             // The source may have grown since it last confirmed its end.
             .filter(|lag| *lag > 0 || is_current);
-        let current = self.source_end.filter(|_| self.is_connected).map(|it| (it, confirmed_at));
-        for (_, at) in self.goal.into_iter().chain(current).filter(|it| it.0 <= reached) {
-            self.caught_up_at = self.caught_up_at.max(Some(at));
-        }
-        self.goal = self.goal.filter(|it| it.0 > reached).or(current);
+        self.update_caught_up_at(reached, confirmed_at);
+
         let is_quiet =
-            self.blocked_since.is_none() && self.changed_at.plus_ms(quiet_ms) <= heard_at;
+            self.blocked_since.is_none() && self.changed_at.plus_ms(quiet_ms) <= responded_at;
         let stage = match (&self.failure, self.is_connected && log.is_some()) {
             (Some(_), _) => Stage::Failed,
             (None, false) => Stage::Waiting,
@@ -561,17 +621,26 @@ impl Mirrored {
             (None, true) => Stage::Copying,
         };
         if stage == Stage::Idle {
-            let silent_ms = (now.since(heard_at) / 1_000_000).cast_signed();
+            let silent_ms = (now.since(responded_at) / 1_000_000).cast_signed();
             self.catch_up.on_caught_up(WallMs(env.cx.now.wall.0 - silent_ms));
         }
-        let is_blocked = self.blocked_since.is_some_and(|it| it.plus_ms(BLOCKED_MS_MAX) < now);
-        let blocked = "its log in this cluster is offline, or lacks in-sync replicas";
+
+        let is_blocked =
+            self.blocked_since.is_some_and(|since| since.plus_ms(BLOCKED_MS_MAX) < now);
         if lag == Some(0) {
             self.starved_since = None;
         }
-        let is_starved = self.starved_since.is_some_and(|it| it.plus_ms(BLOCKED_MS_MAX) < now);
-        let starved = is_starved.then_some("the source reports more records, but returns none");
-        let error = self.failure.as_deref().or(self.error.as_deref()).or(starved);
+        let is_starved =
+            self.starved_since.is_some_and(|since| since.plus_ms(BLOCKED_MS_MAX) < now);
+        let stall = if is_starved {
+            Some("the source reports more records, but returns none")
+        } else if is_blocked && !is_replicated {
+            Some("its log in this cluster is offline, or lacks in-sync replicas")
+        } else {
+            None
+        };
+        let error = self.failure.as_deref().or(self.error.as_deref()).or(stall);
+
         let elapsed_ms = now.since(std::mem::replace(&mut self.measured_at, now)) / 1_000_000;
         Progress {
             leader_epoch: self.epoch,
@@ -580,9 +649,28 @@ impl Mirrored {
             lag,
             gap: reached.abs_diff(end),
             rate: std::mem::take(&mut self.bytes) * 1_000 / elapsed_ms.max(100),
-            in_transaction: log.is_some_and(|it| it.producers().first_undecided_offset().is_some()),
+            in_transaction: log
+                .is_some_and(|log| log.producers().first_undecided_offset().is_some()),
             awaited_epoch: self.awaited_epoch,
-            error: error.or((is_blocked && !is_replicated).then_some(blocked)).map(str::to_owned),
+            error: error.map(str::to_owned),
+        }
+    }
+
+    /// Advances `caught_up_at` for a log that has `reached` an offset. The source last confirmed its
+    /// own end at `confirmed_at`.
+    fn update_caught_up_at(&mut self, reached: i64, confirmed_at: Mono) {
+        let current = match self.source_end {
+            Some(end) if self.is_connected => Some((end, confirmed_at)),
+            Some(_) | None => None,
+        };
+
+        for (end, at) in [self.goal, current].into_iter().flatten() {
+            if end <= reached {
+                self.caught_up_at = self.caught_up_at.max(Some(at));
+            }
+        }
+        if self.goal.is_none_or(|(end, _)| end <= reached) {
+            self.goal = current;
         }
     }
 }
@@ -604,19 +692,26 @@ fn is_current_format(batch: &ValidatedBatch) -> bool {
 
 /// Whether records that yielded no batch after `end` have more than an incomplete one there.
 fn has_unusable_batch(records: &[u8], end: i64) -> bool {
-    let mut all = BatchIter::new(records);
-    all.any(|it| it.header.next_offset().0 > end)
-        || matches!(all.end(), Some(BatchEnd::Corrupt { .. } | BatchEnd::Blank { .. }))
+    let mut batches = BatchIter::new(records);
+    batches.any(|batch| batch.header.next_offset().0 > end)
+        || matches!(batches.end(), Some(BatchEnd::Corrupt { .. } | BatchEnd::Blank { .. }))
 }
 
 /// Whether two headers are those of one batch. Compaction on either side may have removed records
 /// from it or given it a delete horizon, and both change the checksum.
 fn is_same(own: &BatchHeader, theirs: &BatchHeader) -> bool {
-    let identity = |it: &BatchHeader| {
-        (it.base_offset, it.last_offset_delta, it.leader_epoch, it.producer_id, it.base_sequence)
+    let identity = |header: &BatchHeader| {
+        (
+            header.base_offset,
+            header.last_offset_delta,
+            header.leader_epoch,
+            header.producer_id,
+            header.base_sequence,
+        )
     };
-    let is_original =
-        |it: &BatchHeader| it.record_count > it.last_offset_delta && !it.has_delete_horizon();
+    let is_original = |header: &BatchHeader| {
+        header.record_count > header.last_offset_delta && !header.has_delete_horizon()
+    };
     identity(own) == identity(theirs)
         && (own.crc == theirs.crc || !is_original(own) || !is_original(theirs))
 }

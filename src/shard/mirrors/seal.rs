@@ -30,14 +30,16 @@ impl Seal {
     pub(super) fn advance(
         &mut self,
         env: &mut Env<'_>,
-        (topic, id): (&str, PartitionId),
+        topic: &str,
+        id: PartitionId,
         gap_end: i64,
         reserved_ids: &Range<i64>,
     ) -> bool {
-        let log = env.replicas.mirrored_log(id);
-        let Some(log) = log.filter(|_| env.replicas.is_end_confirmed(env.cx, id)) else {
+        let Some(log) = env.replicas.mirrored_log(id) else { return false };
+        if !env.replicas.is_end_confirmed(env.cx, id) {
             return false;
-        };
+        }
+
         let end = log.log_end_offset().0;
         let marker = |offset, id, epoch, coordinator_epoch| {
             let timestamp = env.cx.now.wall.0;
@@ -48,28 +50,31 @@ impl Seal {
             batch.header.leader_epoch = log.spec().leader_epoch;
             batch
         };
-        let open = log.producers().iter().filter(|(_, it)| it.txn_first_offset.is_some());
-        let aborts = open.zip(end..).map(|((producer, it), offset)| {
+
+        let open = log.producers().iter().filter(|(_, entry)| entry.txn_first_offset.is_some());
+        let aborts = open.zip(end..).map(|((producer, entry), offset)| {
             warn!(
                 target: target::REPLICATION,
                 partition = %format_args!("{topic}-{}", id.index),
                 producer_id = producer.0,
                 "the promotion aborts a transaction whose outcome was not mirrored"
             );
-            marker(offset, producer, it.epoch.saturating_add(1), it.coordinator_epoch.max(0))
+            marker(offset, producer, entry.epoch.saturating_add(1), entry.coordinator_epoch.max(0))
         });
         let mut markers: Vec<_> = aborts.collect();
+
         if markers.is_empty() {
             // Another replica may know producers that this one has expired or never seen. Any id
             // that this cluster assigned before the mirror may therefore be one of the source's.
             let may_collide = reserved_ids.start > 0 && end > 0 && self.reset_end == 0
-                || log.producers().iter().any(|(it, _)| !reserved_ids.contains(&it.0));
+                || log.producers().iter().any(|(producer, _)| !reserved_ids.contains(&producer.0));
             if !may_collide && end >= gap_end.max(self.reset_end) {
                 return true;
             }
             self.reset_end = gap_end.max(end + 1);
             markers.push(marker(self.reset_end - 1, ProducerId::RESET, 0, 0));
         }
+
         let ticket = env.ticket(Pending::Append(id));
         if !env.replicas.append_mirrored(env.cx, id, &markers, ticket) {
             env.requests.remove(ticket.request);

@@ -15,6 +15,28 @@ use crate::shard::context::Context;
 use crate::shard::mirrors::env::Env;
 use crate::shard::network::{ClientSecurity, Route, SourceChannel};
 
+/// Why a response about the source's topics is rejected. The message follows the broker's address.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum MetadataError {
+    #[error("its response is malformed")]
+    Malformed,
+    #[error("it has this cluster's id, and a cluster cannot mirror itself")]
+    OwnCluster,
+    #[error("it belongs to cluster {actual}, but the mirror follows {expected}")]
+    OtherCluster { actual: String, expected: String },
+    #[error("it knows no broker")]
+    NoBrokers,
+}
+
+/// Why the stored connection settings of a source are unusable.
+#[derive(Debug, thiserror::Error)]
+enum SecurityError {
+    #[error("the source's credentials were not restored from the backup")]
+    NotRestored,
+    #[error("{0}")]
+    Invalid(String),
+}
+
 #[derive(Debug)]
 pub(super) struct Source {
     /// The settings of connections, or `None` if they are invalid.
@@ -32,9 +54,10 @@ pub(super) struct Source {
 pub(super) fn metadata_request<'a>(
     names: Option<impl IntoIterator<Item = &'a str>>,
 ) -> MetadataRequest {
-    let topic = |it: &str| MetadataRequestTopic { name: Some(it.to_owned()), ..Default::default() };
+    let topic =
+        |name: &str| MetadataRequestTopic { name: Some(name.to_owned()), ..Default::default() };
     MetadataRequest {
-        topics: names.map(|it| it.into_iter().map(topic).collect()),
+        topics: names.map(|names| names.into_iter().map(topic).collect()),
         allow_auto_topic_creation: false,
         ..Default::default()
     }
@@ -43,10 +66,11 @@ pub(super) fn metadata_request<'a>(
 impl Source {
     pub(super) fn new(cx: &Context, mirror: &Mirror) -> Self {
         let security = security(cx, mirror).map(Arc::new);
-        let error = security.as_ref().err().map(|why| {
-            format!("{why}; run `millrace mirror alter {} --source-config FILE`", mirror.name)
+        let error = security.as_ref().err().map(|reason| {
+            format!("{reason}; run `millrace mirror alter {} --source-config FILE`", mirror.name)
         });
-        let (brokers, topics) = (BTreeMap::new(), BTreeMap::new());
+        let brokers = BTreeMap::new();
+        let topics = BTreeMap::new();
         Self { security: security.ok(), brokers, topics, error, attempts: 0 }
     }
 
@@ -60,13 +84,15 @@ impl Source {
                 self.brokers.get(&node).map(|(host, port)| (host.as_str(), *port))
             }
             SourceChannel::Metadata => {
-                let seeds = mirror.settings.from.iter().filter_map(|it| split_address(it));
-                let known = self.brokers.values().map(|(host, port)| (host.as_str(), *port));
-                let all: Vec<_> = seeds.chain(known).collect();
+                let seeds =
+                    mirror.settings.from.iter().filter_map(|address| split_address(address));
+                let brokers = self.brokers.values().map(|(host, port)| (host.as_str(), *port));
+                let addresses: Vec<_> = seeds.chain(brokers).collect();
                 self.attempts += 1;
-                all.get((self.attempts - 1) % all.len().max(1)).copied()
+                addresses.get((self.attempts - 1) % addresses.len().max(1)).copied()
             }
         };
+
         let listener = format!("of the source of mirror {}", mirror.name);
         let route = address.map(|(host, port)| Route { listener, host: host.to_owned(), port });
         let channel = env.channel(channel);
@@ -79,39 +105,48 @@ impl Source {
         cx: &Context,
         mirror: &Mirror,
         response: MetadataResponse,
-    ) -> Result<(), String> {
+    ) -> Result<(), MetadataError> {
         let id = response.cluster_id.unwrap_or_default();
         if id == *cx.cluster_id {
-            return Err("it has this cluster's id, and a cluster cannot mirror itself".to_owned());
+            return Err(MetadataError::OwnCluster);
         }
-        if let Some(known) = mirror.source_cluster_id.as_ref().filter(|it| **it != id) {
-            return Err(format!("it belongs to cluster {id}, but the mirror follows {known}"));
+        if let Some(expected) = &mirror.source_cluster_id
+            && *expected != id
+        {
+            return Err(MetadataError::OtherCluster { actual: id, expected: expected.clone() });
         }
         if response.brokers.is_empty() {
-            return Err("it knows no broker".to_owned());
+            return Err(MetadataError::NoBrokers);
         }
+
         let brokers = response.brokers.into_iter();
         self.brokers = brokers
-            .filter_map(|it| Some((it.node_id, (it.host, u16::try_from(it.port).ok()?))))
+            .filter_map(|broker| {
+                Some((broker.node_id, (broker.host, u16::try_from(broker.port).ok()?)))
+            })
             .collect();
         let topics = response.topics.into_iter().filter_map(|mut topic| {
-            topic.partitions.sort_unstable_by_key(|it| it.partition_index);
+            topic.partitions.sort_unstable_by_key(|partition| partition.partition_index);
             Some((topic.name.clone()?, topic))
         });
-        (self.topics, self.error) = (topics.collect(), None);
+        self.topics = topics.collect();
+        self.error = None;
         Ok(())
     }
 }
 
-fn security(cx: &Context, mirror: &Mirror) -> Result<ClientSecurity, String> {
+fn security(cx: &Context, mirror: &Mirror) -> Result<ClientSecurity, SecurityError> {
     let stored = SourceSecurity::of(&cx.image, &mirror.name);
     if mirror.has_security && stored.is_none() {
-        return Err("the source's credentials were not restored from the backup".to_owned());
+        return Err(SecurityError::NotRestored);
     }
+
     let stored = stored.unwrap_or_default();
-    let pairs: Vec<_> = stored.properties.iter().map(|it| (it.0.as_str(), it.1.as_str())).collect();
+    let pairs: Vec<_> =
+        stored.properties.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
     let mut load = |path: &str| stored.file(path).ok_or(io::ErrorKind::NotFound.into());
     let clock = Clock::at(cx.now.wall);
-    let security = Security::read_with(&Properties::of(&pairs), &mut load, &clock)?;
+    let security = Security::read_with(&Properties::of(&pairs), &mut load, &clock)
+        .map_err(SecurityError::Invalid)?;
     Ok(ClientSecurity::new(security, clock))
 }

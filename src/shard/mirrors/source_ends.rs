@@ -69,6 +69,7 @@ impl EndsQuery {
         if !self.awaited.remove(&node) {
             return;
         }
+
         if sent.key == ApiKey::ListOffsets {
             self.on_offsets(sent.response::<ListOffsetsRequest>(frame).unwrap_or_default());
         } else if let Some(metadata) = sent.response::<MetadataRequest>(frame) {
@@ -118,10 +119,12 @@ impl EndsQuery {
 
     fn on_offsets(&mut self, response: ListOffsetsResponse) {
         for topic in response.topics {
-            for found in topic.partitions.iter().filter(|it| it.error_code == 0 && it.offset >= 0) {
-                let partition = (topic.name.clone(), found.partition_index);
+            for listed in
+                topic.partitions.iter().filter(|entry| entry.error_code == 0 && entry.offset >= 0)
+            {
+                let partition = (topic.name.clone(), listed.partition_index);
                 if let Some(end) = self.ends.as_mut().and_then(|ends| ends.get_mut(&partition)) {
-                    *end = Some(found.offset);
+                    *end = Some(listed.offset);
                 }
             }
         }

@@ -24,7 +24,7 @@ use crate::shard::mirrors::env::{Env, Pending};
 use crate::shard::mirrors::fetcher::{Fetcher, Partitions, Throttle};
 use crate::shard::mirrors::groups::{History, Round};
 use crate::shard::mirrors::partition::{Leader, Mirrored};
-use crate::shard::mirrors::source::{Source, metadata_request};
+use crate::shard::mirrors::source::{MetadataError, Source, metadata_request};
 use crate::shard::network::{PeerEvent, Sent, SourceChannel};
 
 /// The longest interval between two reports.
@@ -55,14 +55,14 @@ impl Gauges {
         Self { lag_records: UNBOUNDED, lag_seconds: UNBOUNDED, ..self }
     }
 
-    pub(super) fn publish(counters: &Counters, all: impl Iterator<Item = Self> + Clone) {
-        let sum = |field: fn(Self) -> u64| all.clone().map(field).fold(0, u64::saturating_add);
-        counters.mirror_partitions.set(sum(|it| it.partitions));
-        counters.mirror_partitions_failed.set(sum(|it| it.failed));
-        counters.mirror_partitions_stalled.set(sum(|it| it.stalled));
-        counters.mirror_lag_records.set(sum(|it| it.lag_records));
-        counters.mirror_sync_errors.set(sum(|it| it.topic_errors + it.group_errors));
-        counters.mirror_lag_seconds.set(all.map(|it| it.lag_seconds).max().unwrap_or(0));
+    pub(super) fn publish(counters: &Counters, tasks: impl Iterator<Item = Self> + Clone) {
+        let sum = |field: fn(Self) -> u64| tasks.clone().map(field).fold(0, u64::saturating_add);
+        counters.mirror_partitions.set(sum(|gauges| gauges.partitions));
+        counters.mirror_partitions_failed.set(sum(|gauges| gauges.failed));
+        counters.mirror_partitions_stalled.set(sum(|gauges| gauges.stalled));
+        counters.mirror_lag_records.set(sum(|gauges| gauges.lag_records));
+        counters.mirror_sync_errors.set(sum(|gauges| gauges.topic_errors + gauges.group_errors));
+        counters.mirror_lag_seconds.set(tasks.map(|gauges| gauges.lag_seconds).max().unwrap_or(0));
     }
 }
 
@@ -98,24 +98,29 @@ pub(super) struct Task {
 /// Whether this shard compares the topics for the whole cluster.
 fn is_discoverer(cx: &Context) -> bool {
     cx.id == ShardId(0)
-        && cx.image.live_brokers().next().is_some_and(|it| it.id.0 == cx.setup.node_id)
+        && cx.image.live_brokers().next().is_some_and(|broker| broker.id.0 == cx.setup.node_id)
 }
 
 impl Task {
     /// Creates a task. It takes over the last known lag from the mirror's task in `ended`.
     pub(super) fn new(cx: &Context, mirror: Mirror, ended: &mut [Self]) -> Self {
         let now = cx.now.mono;
-        let mut previous = ended.iter_mut().find(|it| it.mirror.name == mirror.name);
-        let history = previous.as_mut().map(|it| it.history.carry_over()).unwrap_or_default();
+        let mut previous = ended.iter_mut().find(|task| task.mirror.name == mirror.name);
+        let history = previous.as_mut().map(|task| task.history.carry_over()).unwrap_or_default();
         let mut partitions =
-            previous.map(|it| std::mem::take(&mut it.partitions)).unwrap_or_default();
+            previous.map(|task| std::mem::take(&mut task.partitions)).unwrap_or_default();
         for partition in partitions.values_mut() {
             partition.renew(-1, now);
         }
+
         let mut throttle = Throttle::default();
-        throttle.rate = (mirror.settings.throttle > 0).then_some(0);
+        if mirror.settings.throttle > 0 {
+            // The rate is 0 until the controller has assigned this shard its part.
+            throttle.rate = Some(0);
+        }
+
         Self {
-            filter: (cx.id == ShardId(0)).then(|| mirror.settings.check().ok()).flatten(),
+            filter: if cx.id == ShardId(0) { mirror.settings.check().ok() } else { None },
             source: Source::new(cx, &mirror),
             mirror,
             partitions,
@@ -146,7 +151,7 @@ impl Task {
     }
 
     pub(super) fn deadline(&self) -> Mono {
-        self.fetchers.values().filter_map(|it| it.wake_at).fold(self.tick_at, Mono::min)
+        self.fetchers.values().filter_map(|fetcher| fetcher.wake_at).fold(self.tick_at, Mono::min)
     }
 
     fn interval_ms(&self) -> u64 {
@@ -156,25 +161,35 @@ impl Task {
 
     /// Adopts the partitions that this shard leads in the current image.
     pub(super) fn apply_image(&mut self, env: &mut Env<'_>, mirror: Mirror) {
-        let (image, now) = (Arc::clone(&env.cx.image), env.now());
+        let image = Arc::clone(&env.cx.image);
+        let now = env.now();
         let mut before = std::mem::take(&mut self.partitions);
-        for own in MirroredTopic::all(&image, &mirror.name) {
-            for known in own.topic.partitions().filter(|it| it.leader.0 == env.cx.setup.node_id) {
-                let id = PartitionId { topic: own.topic.id, index: known.index };
+
+        for mirrored in MirroredTopic::all(&image, &mirror.name) {
+            for metadata in mirrored
+                .topic
+                .partitions()
+                .filter(|partition| partition.leader.0 == env.cx.setup.node_id)
+            {
+                let id = PartitionId { topic: mirrored.topic.id, index: metadata.index };
                 if owner_of(id, env.cx.setup.shards) != env.cx.id {
                     continue;
                 }
-                let new = || Mirrored::new(id, Arc::clone(&own.topic.name), own.source_id(), now);
+                let new = || {
+                    Mirrored::new(id, Arc::clone(&mirrored.topic.name), mirrored.source_id(), now)
+                };
                 let mut partition = before.remove(&id).unwrap_or_else(new);
-                if partition.epoch != known.leader_epoch {
+                if partition.epoch != metadata.leader_epoch {
                     assign(&mut self.fetchers, &mut partition, None, now);
-                    partition.renew(known.leader_epoch, now);
-                    partition.failure = own.failure(id.index).cloned();
-                    (self.refresh_at, self.tick_at) = (now, now);
+                    partition.renew(metadata.leader_epoch, now);
+                    partition.failure = mirrored.failure(id.index).cloned();
+                    self.refresh_at = now;
+                    self.tick_at = now;
                 }
                 self.partitions.insert(id, partition);
             }
         }
+
         for partition in before.values_mut() {
             assign(&mut self.fetchers, partition, None, now);
         }
@@ -184,24 +199,27 @@ impl Task {
     pub(super) fn on_timer(&mut self, env: &mut Env<'_>) {
         let now = env.now();
         // The fetcher that has waited longest gets the throttle's next bytes.
-        let all = self.fetchers.values_mut().filter(|it| it.wake_at.is_some());
-        let mut waiting: Vec<_> = all.collect();
-        waiting.sort_by_key(|it| it.heard_at);
+        let mut waiting: Vec<_> =
+            self.fetchers.values_mut().filter(|fetcher| fetcher.wake_at.is_some()).collect();
+        waiting.sort_by_key(|fetcher| fetcher.responded_at);
         for fetcher in waiting {
             fetcher.run(env, &mut self.partitions, &mut self.throttle);
         }
         if self.tick_at > now {
             return;
         }
+
         self.tick_at = now.plus_ms(self.interval_ms().min(REPORT_MS));
-        for (node, _) in self.fetchers.extract_if(.., |_, it| it.is_empty()) {
+        for (node, _) in self.fetchers.extract_if(.., |_, fetcher| fetcher.is_empty()) {
             env.close(SourceChannel::Fetch(node));
         }
+
         let progress = self.measure(env);
         if self.gauges.stalled > 0 {
             self.refresh_at = now;
         }
         self.request_metadata(env);
+
         if !self.is_reporting && (env.cx.id == ShardId(0) || !progress.is_empty()) {
             self.unreported = progress;
             self.report(env);
@@ -213,50 +231,67 @@ impl Task {
         let Gauges { topic_errors, group_errors, .. } = self.gauges;
         let mut gauges = Gauges { topic_errors, group_errors, ..Gauges::default() };
         let quiet_ms = self.mirror.settings.sync_interval_ms.min(QUIET_MS);
-        let all = self.partitions.values_mut().map(|it| {
-            it.trim(env);
-            let fetcher = it.leader.and_then(|leader| self.fetchers.get(&leader.node));
-            let fetched_at = fetcher.and_then(|fetcher| fetcher.fetched_at(it.id));
-            let mut progress = it.progress(env, fetched_at.unwrap_or(Mono(0)), quiet_ms);
-            if it.leader.is_none() && progress.error.is_none() {
+
+        let reports = self.partitions.values_mut().map(|partition| {
+            partition.trim(env);
+            let fetcher = partition.leader.and_then(|leader| self.fetchers.get(&leader.node));
+            let fetched_at = fetcher.and_then(|fetcher| fetcher.fetched_at(partition.id));
+            let mut progress = partition.progress(env, fetched_at.unwrap_or(Mono(0)), quiet_ms);
+            if partition.leader.is_none() && progress.error.is_none() {
                 progress.error.clone_from(&self.source.error);
             }
+
             let reserved_ids = &self.mirror.reserved_producer_ids;
             if self.mirror.state == State::Promoting
-                && it.seal.advance(env, (&it.topic, it.id), it.gap_end, reserved_ids)
+                && partition.seal.advance(
+                    env,
+                    &partition.topic,
+                    partition.id,
+                    partition.gap_end,
+                    reserved_ids,
+                )
             {
                 progress.stage = Stage::Sealed;
             }
+
             gauges.partitions += 1;
-            gauges.failed += u64::from(it.failure.is_some());
-            gauges.stalled += u64::from(it.failure.is_none() && progress.error.is_some());
+            gauges.failed += u64::from(partition.failure.is_some());
+            gauges.stalled += u64::from(partition.failure.is_none() && progress.error.is_some());
             gauges.lag_records =
                 gauges.lag_records.saturating_add(progress.lag.unwrap_or(UNBOUNDED));
             gauges.lag_seconds =
-                gauges.lag_seconds.max(it.lag_seconds(env.now()).unwrap_or(UNBOUNDED));
-            (it.id.topic.0, it.id.index, progress)
+                gauges.lag_seconds.max(partition.lag_seconds(env.now()).unwrap_or(UNBOUNDED));
+            (partition.id.topic.0, partition.id.index, progress)
         });
-        let all = all.collect();
+        let reports = reports.collect();
 
         // A source that was never reached may have any number of records.
         let is_unreached = self.mirror.source_cluster_id.is_none() && self.source.error.is_some();
         self.gauges = if is_unreached { gauges.with_unknown_lag() } else { gauges };
-        all
+        reports
     }
 
     fn report(&mut self, env: &mut Env<'_>) {
         self.is_reporting = true;
-        let groups = self.round.take_if(|it| it.is_done()).map(|it| it.finish(&mut self.history));
+        let groups = self
+            .round
+            .take_if(|round| round.is_done())
+            .map(|round| round.finish(&mut self.history));
         if let Some(groups) = &groups {
             self.gauges.group_errors = groups.error.is_some().into();
         }
+
         let wants_ends = env.cx.id == ShardId(0)
             && self.round.is_none()
             && self.round_at <= env.now()
             && !self.source.brokers.is_empty();
-        if let Some(error) = self.source.error.clone().filter(|_| is_discoverer(env.cx)) {
-            self.discovery = Some(Discovery { errors: vec![error], ..Discovery::default() });
+        if let Some(error) = &self.source.error
+            && is_discoverer(env.cx)
+        {
+            self.discovery =
+                Some(Discovery { errors: vec![error.clone()], ..Discovery::default() });
         }
+
         let report = Report {
             sender: (env.cx.setup.node_id, env.cx.id.0),
             version: self.mirror.version,
@@ -267,6 +302,7 @@ impl Task {
             groups,
             wants_ends,
         };
+
         let request = Request { name: self.mirror.name.clone(), action: Action::Report(report) };
         let ticket = env.ticket(Pending::Report);
         env.cx.request_from_controller(ticket, AdminRequest::Mirror(Box::new(request)), None);
@@ -278,11 +314,18 @@ impl Task {
         pending: &Pending,
         response: AdminResponse,
     ) {
-        self.is_reporting &= !matches!(pending, Pending::Report);
+        if matches!(pending, Pending::Report) {
+            self.is_reporting = false;
+        }
+        // Only a report that has reached the controller gets guidance. The next tick sends another.
         let AdminResponse::Mirror(response) = response else { return };
         let Response::Guidance(guidance) = *response else { return };
-        self.throttle.rate = self.throttle.rate.and(Some(guidance.throttle));
+
+        if self.throttle.rate.is_some() {
+            self.throttle.rate = Some(guidance.throttle);
+        }
         self.gauges.topic_errors = if is_discoverer(env.cx) { guidance.topic_errors } else { 0 };
+
         match guidance.ends {
             Some(_) if env.cx.image.topic(OFFSETS_TOPIC).is_none() => {
                 let topics = vec![offsets_topic::new_topic(&env.cx.view(), &env.cx.image)];
@@ -297,6 +340,7 @@ impl Task {
             }
             None => {}
         }
+
         if !self.unreported.is_empty() {
             self.report(env);
         }
@@ -312,37 +356,54 @@ impl Task {
         if !is_needed || !is_due || !env.is_free(SourceChannel::Metadata) {
             return;
         }
+
         self.refreshes = if self.gauges.stalled > 0 { self.refreshes + 1 } else { 0 };
         if self.refreshes > REFRESHES_MAX {
             // This broker of the source may be cut off from its controller.
             self.refreshes = 0;
             return env.close(SourceChannel::Metadata);
         }
-        let names: BTreeSet<&str> = self.partitions.values().map(|it| &*it.topic).collect();
+
+        let names: BTreeSet<&str> =
+            self.partitions.values().map(|partition| &*partition.topic).collect();
         let topics = names.into_iter().chain([OFFSETS_TOPIC]);
-        let request = metadata_request((!is_listing).then_some(topics));
-        (self.is_listing, self.refresh_at) = (is_listing, now.plus_ms(self.interval_ms()));
+        let request = metadata_request(if is_listing { None } else { Some(topics) });
+        self.is_listing = is_listing;
+        self.refresh_at = now.plus_ms(self.interval_ms());
         env.call(SourceChannel::Metadata, &request, i16::MAX);
     }
 
-    fn on_metadata(&mut self, env: &mut Env<'_>, sent: Sent, frame: &Bytes) -> Result<(), String> {
-        const MALFORMED: &str = "its response is malformed";
-        let (now, name) = (env.now(), self.mirror.name.as_str());
+    /// Handles a Metadata or DescribeConfigs response, and continues the comparison of topics.
+    fn on_metadata(
+        &mut self,
+        env: &mut Env<'_>,
+        sent: Sent,
+        frame: &Bytes,
+    ) -> Result<(), MetadataError> {
+        let now = env.now();
+        let name = self.mirror.name.as_str();
+
         if sent.key == ApiKey::Metadata {
-            let response = sent.response::<MetadataRequest>(frame).ok_or(MALFORMED)?;
+            let response =
+                sent.response::<MetadataRequest>(frame).ok_or(MetadataError::Malformed)?;
             let cluster_id = response.cluster_id.clone();
             self.source.update(env.cx, &self.mirror, response)?;
             for partition in self.partitions.values_mut() {
                 let leader = partition.find_leader(&self.source, self.is_listing);
                 assign(&mut self.fetchers, partition, leader, now);
             }
-            let filter = self.filter.as_ref().filter(|_| self.is_listing);
-            self.comparison = filter
-                .map(|it| Comparison::new(env.cx, &self.mirror, it, &self.source, cluster_id));
+            self.comparison = match &self.filter {
+                Some(filter) if self.is_listing => {
+                    Some(Comparison::new(env.cx, &self.mirror, filter, &self.source, cluster_id))
+                }
+                Some(_) | None => None,
+            };
         } else if let Some(comparison) = &mut self.comparison {
-            let response = sent.response::<DescribeConfigsRequest>(frame).ok_or(MALFORMED)?;
+            let response =
+                sent.response::<DescribeConfigsRequest>(frame).ok_or(MetadataError::Malformed)?;
             comparison.on_settings(env.cx, name, response);
         }
+
         if let Some(request) = self.comparison.as_mut().and_then(Comparison::next_request) {
             env.call(SourceChannel::Metadata, &request, i16::MAX);
         } else if let Some(discovery) = self.comparison.take().map(Comparison::finish) {
@@ -356,7 +417,8 @@ impl Task {
     }
 
     fn refresh_soon(&mut self, now: Mono) {
-        (self.refresh_at, self.tick_at) = (now, self.tick_at.min(now.plus_ms(FAST_MS)));
+        self.refresh_at = now;
+        self.tick_at = self.tick_at.min(now.plus_ms(FAST_MS));
     }
 
     pub(super) fn on_peer_event(
@@ -370,26 +432,28 @@ impl Task {
             (_, PeerEvent::NeedsRoute) => self.source.dial(env, &self.mirror, channel),
             (SourceChannel::Metadata, PeerEvent::Ready) => self.request_metadata(env),
             (SourceChannel::Metadata, PeerEvent::Response(sent, frame)) => {
-                if let Err(why) = self.on_metadata(env, sent, &frame) {
-                    env.reject(channel, &why);
+                if let Err(error) = self.on_metadata(env, sent, &frame) {
+                    env.reject(channel, &error.to_string());
                 }
             }
             (SourceChannel::Metadata, PeerEvent::Lost) => {
                 // The next tick connects again.
                 self.source.error = Some(env.failure(channel));
-                (self.refresh_at, self.compare_at) = (env.now(), env.now());
+                self.refresh_at = env.now();
+                self.compare_at = env.now();
                 env.close(channel);
             }
             (SourceChannel::Fetch(node), event) => {
                 let Some(fetcher) = self.fetchers.get_mut(&node) else { return };
-                let (all, throttle) = (&mut self.partitions, &mut self.throttle);
+                let partitions = &mut self.partitions;
+                let throttle = &mut self.throttle;
                 let mut has_error = matches!(event, PeerEvent::Lost);
                 if let PeerEvent::Response(sent, frame) = event {
-                    has_error = fetcher.on_response(env, (all, throttle), sent, &frame);
+                    has_error = fetcher.on_response(env, partitions, throttle, sent, &frame);
                 } else if has_error {
-                    fetcher.on_lost(env, all);
+                    fetcher.on_lost(env, partitions);
                 }
-                fetcher.run(env, all, throttle);
+                fetcher.run(env, partitions, throttle);
                 if has_error {
                     self.refresh_soon(env.now());
                 }
@@ -402,13 +466,14 @@ impl Task {
         let Some((round, filter)) = self.round.as_mut().zip(self.filter.as_ref()) else {
             return env.close(channel);
         };
+
         match event {
             PeerEvent::NeedsRoute if self.source.brokers.contains_key(&node) => {
                 self.source.dial(env, &self.mirror, channel);
             }
             PeerEvent::Ready => round.list(env, node),
             PeerEvent::Response(sent, frame) => {
-                round.on_response(env, (node, filter), sent, &frame);
+                round.on_response(env, node, filter, sent, &frame);
             }
             PeerEvent::NeedsRoute | PeerEvent::Lost => {
                 round.on_lost(node, env.failure(channel));
@@ -428,12 +493,15 @@ impl Task {
     pub(super) fn on_response(
         &mut self,
         env: &mut Env<'_>,
-        (key, pending): (Key, Pending),
+        key: Key,
+        pending: Pending,
         response: OwnerResponse,
     ) {
         match (pending, response) {
             (Pending::Tail(id), OwnerResponse::Read(read)) => {
-                self.partitions.entry(id).and_modify(|it| it.on_located(env, key, read.ok()));
+                self.partitions
+                    .entry(id)
+                    .and_modify(|partition| partition.on_located(env, key, read.ok()));
             }
             (Pending::Append(id), _) => self.activate(id, env.now()),
             (Pending::Commit(group), OwnerResponse::Group(response)) => {
@@ -452,13 +520,13 @@ impl Task {
         key: Key,
         bytes: Option<Bytes>,
     ) {
-        self.partitions.entry(id).and_modify(|it| it.on_tail(env.now(), key, bytes));
+        self.partitions.entry(id).and_modify(|partition| partition.on_tail(env.now(), key, bytes));
         self.activate(id, env.now());
     }
 
     fn activate(&mut self, id: PartitionId, now: Mono) {
-        if let Some(leader) = self.partitions.get(&id).and_then(|it| it.leader) {
-            self.fetchers.entry(leader.node).and_modify(|it| it.activate(id, now));
+        if let Some(leader) = self.partitions.get(&id).and_then(|partition| partition.leader) {
+            self.fetchers.entry(leader.node).and_modify(|fetcher| fetcher.activate(id, now));
         }
     }
 }
@@ -473,9 +541,10 @@ fn assign(
     if partition.leader == leader {
         return;
     }
+
     partition.disconnect();
     if let Some(old) = std::mem::replace(&mut partition.leader, leader) {
-        fetchers.entry(old.node).and_modify(|it| it.remove(partition.id));
+        fetchers.entry(old.node).and_modify(|fetcher| fetcher.remove(partition.id));
     }
     if let Some(Leader { node, .. }) = leader {
         fetchers.entry(node).or_insert_with(|| Fetcher::new(node)).add(partition, now);

@@ -15,7 +15,7 @@ use crate::setup::{BoundListener, Setup};
 use crate::shard::context::Context;
 use crate::shard::network::NetworkMessage;
 use crate::shard::network::limiter::{
-    Arrival, ConnectionId, ConnectionLimiter, Limits, Share, Verdict,
+    Arrival, ConnectionId, ConnectionLimiter, Limit, Limits, Verdict,
 };
 use crate::shard::network::screening::Restriction;
 
@@ -80,6 +80,7 @@ impl Acceptor {
             // The peer has reused the port of a connection whose reset no shard has reported yet.
             return cx.ops.push(Op::Close { socket: arrival.socket });
         }
+
         let status = Status::Restricted(Restriction::Waiting);
         let accepted = Accepted { arrival, status, shard: None, claims_to_be_node: false };
         self.connections.insert(id, accepted);
@@ -109,7 +110,7 @@ impl Acceptor {
     pub(super) fn admit_waiting(&mut self, cx: &mut Context) {
         while let Some(verdict) = self.limiter.next(cx.now.mono) {
             match verdict {
-                Verdict::In(arrival) => self.assign(cx, arrival.id(), Status::Client),
+                Verdict::Admitted(arrival) => self.assign(cx, arrival.id(), Status::Client),
                 Verdict::Refused(arrival) => self.reject(cx, arrival, Restriction::Refused),
             }
         }
@@ -166,6 +167,7 @@ impl Acceptor {
         let Some(id) = waiting.filter(|id| self.connections[id].shard.is_none()) else {
             return false;
         };
+
         self.release(id);
         self.connections.remove(&id);
         true
@@ -201,6 +203,7 @@ impl Acceptor {
             let evicted = self.rejected.remove(oldest.unwrap_or(0)).expect("the queue is full");
             self.assign(cx, evicted, Status::Restricted(Restriction::Evicted));
         }
+
         self.rejected.push_back(id);
         self.assign(cx, id, Status::Restricted(restriction));
     }
@@ -235,6 +238,7 @@ impl Acceptor {
             }
             least_loaded(&loads, arrival.peer.port())
         });
+
         accepted.shard = Some(shard);
         self.loads[usize::from(shard.0)] += 1;
         if shard == cx.id {
@@ -277,41 +281,48 @@ fn connection_limits(setup: &Setup, image: &Image) -> Limits {
     let view = topic_config::view(setup, image);
     // Stored settings may predate the validation rules. Fall back to the static configuration.
     let connections = connections(&view).or_else(|_| connections(&View::of(&setup.statics)));
+
     let mut per_ip_overrides = BTreeMap::new();
-    let (per_ip_max, overrides) =
-        connections.map_or((i32::MAX, BTreeMap::new()), |it| (it.per_ip_max, it.per_ip_overrides));
+    let (per_ip_max, overrides) = connections
+        .map_or((i32::MAX, BTreeMap::new()), |limits| (limits.per_ip_max, limits.per_ip_overrides));
     for (host, limit) in overrides {
-        let known = setup.hosts.get(&host).cloned().unwrap_or_default();
-        for ip in host.parse().into_iter().chain(known) {
+        let resolved = setup.hosts.get(&host).cloned().unwrap_or_default();
+        for ip in host.parse().into_iter().chain(resolved) {
             per_ip_overrides.insert(ip, unsigned(limit));
         }
     }
-    let share = |limit: &dyn Fn(&str) -> Option<i32>| Share {
-        count_max: limit("max.connections").map_or(u32::MAX, unsigned),
-        rate_max: limit("max.connection.creation.rate")
-            .filter(|rate| *rate < i32::MAX)
-            .map(unsigned),
-    };
-    let of_listener = |listener: &BoundListener| {
-        share(&|name| view.of_listener(&listener.name, name)?.parse().ok())
-    };
-    let line_of =
-        |name: &str| setup.listeners.iter().position(|listener| listener.name == name).unwrap_or(0);
-    let lines = setup.listeners.iter().map(|listener| line_of(&listener.name));
 
-    let mut broker = share(&|name| view.text(name)?.parse().ok());
+    let of_listener = |listener: &BoundListener| {
+        read_limit(|name| view.of_listener(&listener.name, name)?.parse().ok())
+    };
+    let queue_of =
+        |name: &str| setup.listeners.iter().position(|listener| listener.name == name).unwrap_or(0);
+    let queues = setup.listeners.iter().map(|listener| queue_of(&listener.name));
+
+    let mut broker = read_limit(|name| view.text(name)?.parse().ok());
     if let Ok(clients_max) = u32::try_from(setup.descriptors.clients_max()) {
         broker.count_max = broker.count_max.min(clients_max);
     }
+
     Limits {
         broker,
         waiting_max: setup.descriptors.waiting_max(),
         listeners: setup.listeners.iter().map(of_listener).collect(),
-        lines: lines.collect(),
+        queues: queues.collect(),
         per_ip_max: unsigned(per_ip_max),
         per_ip_overrides,
         samples: unsigned(view.int("quota.window.num")),
         sample_seconds: unsigned(view.int("quota.window.size.seconds")),
+    }
+}
+
+/// Reads the limits of the broker or of a listener, whose settings `setting` returns by name.
+fn read_limit(setting: impl Fn(&str) -> Option<i32>) -> Limit {
+    Limit {
+        count_max: setting("max.connections").map_or(u32::MAX, unsigned),
+        rate_max: setting("max.connection.creation.rate")
+            .filter(|rate| *rate < i32::MAX)
+            .map(unsigned),
     }
 }
 
@@ -327,8 +338,8 @@ fn unsigned(count: i32) -> u32 {
 fn least_loaded(loads: &[u32], port: u16) -> ShardId {
     let least = loads.iter().min();
     let shards = (0..).zip(loads).filter(|(_, load)| Some(*load) == least);
-    let lot = Random::new(port.into()).u32() as usize % shards.clone().count().max(1);
-    ShardId(shards.map(|(shard, _)| shard).nth(lot).unwrap_or(0))
+    let choice = Random::new(port.into()).u32() as usize % shards.clone().count().max(1);
+    ShardId(shards.map(|(shard, _)| shard).nth(choice).unwrap_or(0))
 }
 
 #[cfg(test)]
@@ -336,12 +347,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_of_the_least_loaded_shards_is_drawn_and_no_other() {
+    fn least_loaded_chooses_evenly_among_tied_shards() {
         let mut drawn = [0; 4];
         // Linux assigns even ephemeral ports to outgoing connections.
         for port in (40_000..41_200).step_by(2) {
             drawn[usize::from(least_loaded(&[3, 4, 3, 3], port).0)] += 1;
         }
+
         assert_eq!(drawn.map(|count| count > 150), [true, false, true, true], "{drawn:?}");
         assert_eq!(drawn[1], 0);
     }

@@ -23,7 +23,7 @@ impl Network {
     ) {
         let arrival = Arrival { socket, listener, peer, local };
         if self.acceptor.is_none() {
-            return self.take_client(cx, arrival);
+            return self.add_client(cx, arrival);
         }
 
         let throttle_ms = self.connection_throttle_ms(cx, peer);
@@ -86,7 +86,7 @@ impl Network {
     fn run_acceptor(&mut self, cx: &mut Context) {
         self.acceptor().admit_waiting(cx);
         while let Some(arrival) = self.acceptor().next_own() {
-            self.take_client(cx, arrival);
+            self.add_client(cx, arrival);
         }
 
         let deadline = self.acceptor().deadline();

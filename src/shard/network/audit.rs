@@ -16,7 +16,7 @@ const LINES_MAX: u32 = 10;
 
 /// The kind of an audit line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Audited {
+pub(crate) enum AuditKind {
     /// A connection, login or operation was denied.
     Refusal,
     /// ACLs or credentials were changed.
@@ -34,40 +34,45 @@ pub(super) struct Audit {
 struct Lines {
     second: u64,
     reported: u32,
-    left_out: u64,
+    omitted: u64,
 }
 
 impl Audit {
     /// Returns `None` if a line must be omitted. Otherwise returns the line's `omitted` field: the
     /// number of lines of its kind that were omitted before it, if there were any.
     #[expect(clippy::option_option, reason = "the inner value is an optional field of the event")]
-    pub(super) fn admit(&mut self, now: Mono, what: Audited) -> Option<Option<u64>> {
-        let lines = match what {
-            Audited::Refusal => &mut self.refusals,
-            Audited::Change => &mut self.changes,
+    pub(super) fn admit(&mut self, now: Mono, kind: AuditKind) -> Option<Option<u64>> {
+        let lines = match kind {
+            AuditKind::Refusal => &mut self.refusals,
+            AuditKind::Change => &mut self.changes,
         };
+
         let second = now.0 / 1_000_000_000;
         if second != lines.second {
-            (lines.second, lines.reported) = (second, 0);
+            lines.second = second;
+            lines.reported = 0;
         }
+
         if lines.reported == LINES_MAX {
-            lines.left_out += 1;
+            lines.omitted += 1;
             return None;
         }
+
         lines.reported += 1;
-        Some(Some(std::mem::take(&mut lines.left_out)).filter(|count| *count > 0))
+        let omitted = std::mem::take(&mut lines.omitted);
+        Some((omitted > 0).then_some(omitted))
     }
 }
 
 impl Network {
     /// Logs a change of ACLs or credentials with the principal that made it.
-    pub(crate) fn audit_change(&mut self, now: Mono, client: Key, did: &str) {
+    pub(crate) fn audit_change(&mut self, now: Mono, client: Key, action: &str) {
         let Some(client) = self.clients.get(client) else { return };
-        if let Some(omitted) = self.audit.admit(now, Audited::Change) {
+        if let Some(omitted) = self.audit.admit(now, AuditKind::Change) {
             info!(
                 target: target::AUTHORIZER,
                 omitted,
-                "{} from {} {did}",
+                "{} from {} {action}",
                 client.principal,
                 client.peer.ip()
             );
@@ -80,13 +85,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_has_so_many_lines_and_the_next_tells_how_many_it_had_not() {
+    fn audit_limits_lines_per_second_and_reports_the_omitted_count() {
         let mut audit = Audit::default();
-        let mut admit = |now, what| audit.admit(Mono(now), what);
-        let reported = (0..50).filter(|_| admit(1, Audited::Refusal).is_some()).count();
+        let mut admit = |now, kind| audit.admit(Mono(now), kind);
+
+        let reported = (0..50).filter(|_| admit(1, AuditKind::Refusal).is_some()).count();
         assert_eq!(reported, LINES_MAX as usize);
-        assert_eq!(admit(1, Audited::Change), Some(None), "refusals hide no change");
-        assert_eq!(admit(2_000_000_000, Audited::Refusal), Some(Some(40)));
-        assert_eq!(admit(2_000_000_000, Audited::Refusal), Some(None));
+        assert_eq!(admit(1, AuditKind::Change), Some(None), "refusals hide no change");
+        assert_eq!(admit(2_000_000_000, AuditKind::Refusal), Some(Some(40)));
+        assert_eq!(admit(2_000_000_000, AuditKind::Refusal), Some(None));
     }
 }

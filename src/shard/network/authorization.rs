@@ -25,7 +25,7 @@ use tracing::info;
 use crate::logging::target;
 use crate::shard::context::Context;
 use crate::shard::network::Network;
-use crate::shard::network::audit::Audited;
+use crate::shard::network::audit::AuditKind;
 
 /// The most denials that are buffered until they are logged.
 const DENIALS_MAX: usize = 4;
@@ -110,10 +110,10 @@ impl Network {
     /// Returns true if the client may perform the operation. A denial is recorded for the audit
     /// log.
     pub(crate) fn may(&self, client: Key, operation: Operation, resource: Resource<'_>) -> bool {
-        let is_granted = self.sees(client, operation, resource);
+        let is_granted = self.may_quietly(client, operation, resource);
         if !is_granted
-            && let Some((authorization, client)) =
-                self.authorization.as_ref().zip(self.clients.get(client))
+            && let Some(authorization) = &self.authorization
+            && let Some(client) = self.clients.get(client)
         {
             let mut denied = authorization.denied.borrow_mut();
             if denied.len() < DENIALS_MAX {
@@ -127,24 +127,30 @@ impl Network {
                 ));
             }
         }
+
         is_granted
     }
 
     /// Like [`Self::may`], but does not log a denial. Use it to filter responses.
-    pub(crate) fn sees(&self, client: Key, operation: Operation, resource: Resource<'_>) -> bool {
-        self.with_requester(client, true, |authorization, requester| {
-            authorization.allows(requester, operation, resource)
+    pub(crate) fn may_quietly(
+        &self,
+        client: Key,
+        operation: Operation,
+        resource: Resource<'_>,
+    ) -> bool {
+        self.with_requester(client, true, |authorizer, requester| {
+            authorizer.allows(requester, operation, resource)
         })
     }
 
     /// Whether the client may describe a topic. A denial is not logged.
-    pub(crate) fn sees_topic(&self, client: Key, topic: &str) -> bool {
-        self.sees(client, Operation::Describe, (ResourceKind::Topic, topic))
+    pub(crate) fn can_see_topic(&self, client: Key, topic: &str) -> bool {
+        self.may_quietly(client, Operation::Describe, (ResourceKind::Topic, topic))
     }
 
-    /// [`Self::sees`], for the cluster.
-    pub(crate) fn sees_cluster(&self, client: Key, operation: Operation) -> bool {
-        self.sees(client, operation, (ResourceKind::Cluster, CLUSTER_NAME))
+    /// [`Self::may_quietly`], for the cluster.
+    pub(crate) fn may_cluster_quietly(&self, client: Key, operation: Operation) -> bool {
+        self.may_quietly(client, operation, (ResourceKind::Cluster, CLUSTER_NAME))
     }
 
     /// [`Self::may`], for a topic.
@@ -198,55 +204,53 @@ impl Network {
     }
 
     /// Returns true if the client may obtain a producer id without a transactional id.
-    pub(crate) fn may_write_somewhere(&self, client: Key) -> bool {
+    pub(crate) fn may_write_any_topic(&self, client: Key) -> bool {
         let cluster = (ResourceKind::Cluster, CLUSTER_NAME);
-        self.sees(client, Operation::IdempotentWrite, cluster)
-            || self.with_requester(client, true, |authorization, requester| {
-                authorization.allows_some(requester, Operation::Write, ResourceKind::Topic)
+        self.may_quietly(client, Operation::IdempotentWrite, cluster)
+            || self.with_requester(client, true, |authorizer, requester| {
+                authorizer.allows_some(requester, Operation::Write, ResourceKind::Topic)
             })
             || self.may(client, Operation::IdempotentWrite, cluster)
     }
 
     /// Returns the authorized operations on a resource as a bit field; all without an authorizer.
-    pub(crate) fn operations(&self, client: Key, (kind, name): Resource<'_>) -> i32 {
+    pub(crate) fn operations(&self, client: Key, resource: Resource<'_>) -> i32 {
+        let (kind, _) = resource;
         let all = kind.operations().iter().fold(0, |bits, operation| bits | 1 << operation.id());
-        self.with_requester(client, all, |authorization, requester| {
-            authorization.operations(requester, (kind, name))
+        self.with_requester(client, all, |authorizer, requester| {
+            authorizer.operations(requester, resource)
         })
     }
 
     /// Returns the authorized operations on the cluster. As in Kafka, this needs Describe.
     pub(crate) fn cluster_operations(&self, client: Key) -> i32 {
         let cluster = (ResourceKind::Cluster, CLUSTER_NAME);
-        if self.sees(client, Operation::Describe, cluster) {
+        if self.may_quietly(client, Operation::Describe, cluster) {
             self.operations(client, cluster)
         } else {
             0
         }
     }
 
-    /// Calls the authorizer, or returns `unguarded` without one. A disconnected client is denied.
+    /// Runs `check` with the authorizer, if there is one. A disconnected client is denied.
     fn with_requester<T: Default>(
         &self,
         client: Key,
-        unguarded: T,
-        request: impl FnOnce(&Authorizer, Requester<'_>) -> T,
+        without_authorizer: T,
+        check: impl FnOnce(&Authorizer, Requester<'_>) -> T,
     ) -> T {
-        let Some(authorization) = &self.authorization else { return unguarded };
+        let Some(authorization) = &self.authorization else { return without_authorizer };
         let Some(client) = self.clients.get(client) else { return T::default() };
         let principal: &Principal = &client.principal;
-        request(&authorization.authorizer, Requester { principal, host: client.peer.ip() })
+        check(&authorization.authorizer, Requester { principal, host: client.peer.ip() })
     }
 
     /// Logs the buffered denials, subject to the rate limit.
     pub(crate) fn report_denied(&mut self, now: Mono, api: ApiKey) {
-        let denied = self
-            .authorization
-            .as_ref()
-            .map(|authorization| authorization.denied.take())
-            .unwrap_or_default();
-        for line in denied {
-            if let Some(omitted) = self.audit.admit(now, Audited::Refusal) {
+        let Some(authorization) = &self.authorization else { return };
+
+        for line in authorization.denied.take() {
+            if let Some(omitted) = self.audit.admit(now, AuditKind::Refusal) {
                 info!(target: target::AUTHORIZER, ?api, omitted, "{line}");
             }
         }
@@ -258,7 +262,7 @@ impl Network {
             Need::Own => true,
             Need::Cluster(operation) => self.may_cluster(client, operation),
             Need::Either(one, other) => {
-                self.sees_cluster(client, one) || self.may_cluster(client, other)
+                self.may_cluster_quietly(client, one) || self.may_cluster(client, other)
             }
         }
     }

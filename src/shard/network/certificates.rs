@@ -19,7 +19,7 @@ use millrace_text::format_timestamp;
 use tracing::{info, warn};
 
 use crate::config::tls::TlsConfig;
-use crate::config::{ListenerSecurity, PeerConfig, View, topic_config};
+use crate::config::{ConfigError, ListenerSecurity, PeerConfig, View, topic_config};
 use crate::logging::target;
 use crate::secured::{Files, ListenerTls, Made, MayDiffer};
 use crate::setup::Setup;
@@ -27,75 +27,106 @@ use crate::shard::context::{CERTIFICATES_OWNER, Context, MessageBatch};
 use crate::shard::network::{Network, NetworkEvent, Timer};
 
 /// The interval between checks of the certificate files, in ms.
-const LOOK_MS: u64 = 10_000;
+const CHECK_INTERVAL_MS: u64 = 10_000;
 /// The size limit of a keystore, in bytes. Keystores are small, so a larger file is not one.
 const STORE_BYTES_MAX: u32 = 16 << 20;
 
 /// The desired TLS configuration of one listener.
-pub(crate) struct Wanted {
+pub(crate) struct DesiredTls {
     listener: String,
-    secured: Arc<ListenerTls>,
+    tls: Arc<ListenerTls>,
     config: TlsConfig,
-    may: MayDiffer,
+    may_differ: MayDiffer,
 }
 
 /// The AlterConfigs request that waits for a reload.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Requested {
+pub(crate) struct ReloadRequest {
     pub request: Key,
     /// True if the certificates are only validated and not installed.
     pub is_dry_run: bool,
 }
 
 /// The contents or the read error of each file, by path.
-type Read = BTreeMap<PathBuf, Result<Vec<u8>, String>>;
-/// The TLS configuration built for each listener, or `None` if it is unchanged.
-type Outcome = Vec<(Arc<ListenerTls>, String, Result<Option<Made>, String>)>;
+type FileContents = BTreeMap<PathBuf, Result<Vec<u8>, String>>;
+
+/// The result of a reload for one listener.
+struct Reloaded {
+    listener: String,
+    tls: Arc<ListenerTls>,
+    /// The new TLS configuration, or `None` if it is unchanged.
+    result: Result<Option<Made>, String>,
+}
+
+/// The listeners of a reload, and their files.
+pub(super) struct ReloadInput {
+    desired: Vec<DesiredTls>,
+    unread: Vec<PathBuf>,
+    contents: FileContents,
+}
+
+/// Why the TLS settings cannot be applied.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum TlsSettingsError {
+    #[error(transparent)]
+    Invalid(#[from] ConfigError),
+    #[error("listener {0} cannot disable TLS")]
+    Disabled(String),
+}
 
 /// A reload in progress. `requested` is `None` for a periodic check.
-pub(super) enum Renewal {
+pub(super) enum Reload {
     /// The file `path` is being read.
-    Reading {
-        requested: Option<Requested>,
-        wanted: Vec<Wanted>,
-        path: PathBuf,
-        unread: Vec<PathBuf>,
-        read: Read,
-    },
+    Reading { requested: Option<ReloadRequest>, input: ReloadInput, path: PathBuf },
     /// All files have been read, and the configurations are being built.
-    Making { requested: Option<Requested> },
+    Building { requested: Option<ReloadRequest> },
 }
 
 /// Returns the desired TLS configuration of all listeners, or why the settings are invalid.
-pub(crate) fn wanted(setup: &Setup, view: &View<'_>) -> Result<Vec<Wanted>, String> {
-    let mut wanted = Vec::new();
-    for (listener, secured) in setup.listeners.iter().zip(&setup.secured) {
-        let Some(secured) = secured else { continue };
-        let is_seen = |other: &Wanted| Arc::ptr_eq(&other.secured, secured);
-        if wanted.iter().any(is_seen) {
+pub(crate) fn desired_tls(
+    setup: &Setup,
+    view: &View<'_>,
+) -> Result<Vec<DesiredTls>, TlsSettingsError> {
+    let mut desired = Vec::new();
+    for (listener, tls) in setup.listeners.iter().zip(&setup.secured) {
+        let Some(tls) = tls else { continue };
+        let is_seen = |other: &DesiredTls| Arc::ptr_eq(&other.tls, tls);
+        if desired.iter().any(is_seen) {
             continue;
         }
+
         let name = &listener.name;
-        let security = ListenerSecurity::resolve(view, name, listener.security.protocol);
-        let config = security.map_err(|error| error.to_string())?.tls;
-        let config = config.ok_or_else(|| format!("listener {name} cannot disable TLS"))?;
-        let is_on = |name| view.at_listener(&listener.name, name).is_some_and(|it| it == "true");
-        let may = MayDiffer {
+        let security = ListenerSecurity::resolve(view, name, listener.security.protocol)?;
+        let config = security.tls.ok_or_else(|| TlsSettingsError::Disabled(name.clone()))?;
+
+        let is_on =
+            |name| view.at_listener(&listener.name, name).is_some_and(|value| value == "true");
+        let may_differ = MayDiffer {
             subject: is_on("ssl.allow.dn.changes"),
             names: is_on("ssl.allow.san.changes"),
         };
-        wanted.push(Wanted { listener: name.clone(), secured: Arc::clone(secured), config, may });
+        desired.push(DesiredTls {
+            listener: name.clone(),
+            tls: Arc::clone(tls),
+            config,
+            may_differ,
+        });
     }
-    if let (Some(secured), Some(membership)) = (&setup.secured_controllers, setup.membership()) {
+
+    if let (Some(tls), Some(membership)) = (&setup.secured_controllers, setup.membership()) {
         let PeerConfig { listener, protocol, .. } = &membership.to_controllers;
-        let config = TlsConfig::resolve(view, listener, *protocol);
-        let config = config.map_err(|error| error.to_string())?;
+        let config = TlsConfig::resolve(view, listener, *protocol)?;
         // This certificate is only used for outgoing connections, so its names may change.
-        let may = MayDiffer { subject: true, names: true };
-        let (listener, secured) = (listener.clone(), Arc::clone(secured));
-        wanted.push(Wanted { listener, secured, config, may });
+        let may_differ = MayDiffer { subject: true, names: true };
+        desired.push(DesiredTls {
+            listener: listener.clone(),
+            tls: Arc::clone(tls),
+            config,
+            may_differ,
+        });
     }
-    Ok(wanted)
+
+    Ok(desired)
 }
 
 impl Network {
@@ -108,52 +139,55 @@ impl Network {
     }
 
     pub(super) fn on_certificates_due(&mut self, cx: &mut Context) {
-        self.deadlines.add(cx.now.mono.plus_ms(LOOK_MS), Timer::Certificates);
-        match wanted(&cx.setup, &topic_config::view(&cx.setup, &cx.image)) {
-            Ok(wanted) => self.renew(cx, None, wanted),
-            Err(why) => self.report_kept(why),
+        self.deadlines.add(cx.now.mono.plus_ms(CHECK_INTERVAL_MS), Timer::Certificates);
+        match desired_tls(&cx.setup, &topic_config::view(&cx.setup, &cx.image)) {
+            Ok(desired) => self.reload_certificates(cx, None, desired),
+            Err(error) => self.report_reload_failure(error.to_string()),
         }
     }
 
     /// Starts a reload. The new configurations are installed only if all of them are valid.
-    pub(crate) fn renew(
+    pub(crate) fn reload_certificates(
         &mut self,
         cx: &mut Context,
-        requested: Option<Requested>,
-        wanted: Vec<Wanted>,
+        requested: Option<ReloadRequest>,
+        desired: Vec<DesiredTls>,
     ) {
-        let mut unread: Vec<PathBuf> =
-            wanted.iter().flat_map(|it| it.config.paths()).map(PathBuf::from).collect();
+        let mut unread: Vec<PathBuf> = desired
+            .iter()
+            .flat_map(|listener| listener.config.paths())
+            .map(PathBuf::from)
+            .collect();
         unread.sort();
         unread.dedup();
-        self.read_or_make(cx, requested, wanted, (unread, Read::new()));
+
+        self.continue_reload(
+            cx,
+            requested,
+            ReloadInput { desired, unread, contents: FileContents::new() },
+        );
     }
 
     /// Issues the reload's next operation: reading one file or, after the last, building the
     /// result.
-    fn read_or_make(
+    fn continue_reload(
         &mut self,
         cx: &mut Context,
-        requested: Option<Requested>,
-        wanted: Vec<Wanted>,
-        (mut unread, read): (Vec<PathBuf>, Read),
+        requested: Option<ReloadRequest>,
+        mut input: ReloadInput,
     ) {
-        let mut name = |renewal| {
-            let key = self.renewals.insert(renewal);
+        let mut register = |reload| {
+            let key = self.reloads.insert(reload);
             Token { owner: CERTIFICATES_OWNER, seq: key.slot }
         };
-        cx.ops.push(match unread.pop() {
-            Some(path) => {
-                let reading = path.clone();
-                let token =
-                    name(Renewal::Reading { requested, wanted, path: reading, unread, read });
-                Op::ReadWhole { token, path, length_max: STORE_BYTES_MAX }
-            }
-            None => {
-                let token = name(Renewal::Making { requested });
-                Op::ComputeAside { token, work: Work::new((wanted, read), make) }
-            }
-        });
+
+        if let Some(path) = input.unread.pop() {
+            let token = register(Reload::Reading { requested, input, path: path.clone() });
+            cx.ops.push(Op::ReadWhole { token, path, length_max: STORE_BYTES_MAX });
+        } else {
+            let token = register(Reload::Building { requested });
+            cx.ops.push(Op::ComputeAside { token, work: Work::new(input, build_configs) });
+        }
     }
 
     pub(crate) fn on_certificates_completion(
@@ -162,79 +196,89 @@ impl Network {
         token: Token,
         completion: Completion<MessageBatch>,
     ) {
-        let key = self.renewals.key_at(token.seq);
-        match (key.and_then(|key| self.renewals.remove(key)), completion) {
+        let key = self.reloads.key_at(token.seq);
+        match (key.and_then(|key| self.reloads.remove(key)), completion) {
             (
-                Some(Renewal::Reading { requested, wanted, path, unread, mut read }),
+                Some(Reload::Reading { requested, mut input, path }),
                 Completion::Read { result, .. },
             ) => {
                 let bytes = result.map(|bytes| bytes.to_vec());
                 let bytes = bytes.map_err(|error| format!("{}: {error}", path.display()));
-                read.insert(path, bytes);
-                self.read_or_make(cx, requested, wanted, (unread, read));
+                input.contents.insert(path, bytes);
+                self.continue_reload(cx, requested, input);
             }
-            (Some(Renewal::Making { requested }), Completion::Computed { result, .. }) => {
-                self.take_renewed(requested, result.ok().and_then(Computed::take::<Outcome>));
+            (Some(Reload::Building { requested }), Completion::Computed { result, .. }) => {
+                self.finish_reload(
+                    requested,
+                    result.ok().and_then(Computed::take::<Vec<Reloaded>>),
+                );
             }
             (_, completion) => unreachable!("no reload is waiting for {completion:?}"),
         }
     }
 
-    fn take_renewed(&mut self, requested: Option<Requested>, made: Option<Outcome>) {
-        let mut good = Vec::new();
-        let mut bad = made.is_none().then(|| "the background task failed".to_owned());
-        for (secured, listener, result) in made.into_iter().flatten() {
+    /// Installs the new configurations if all are valid, and reports the result.
+    fn finish_reload(&mut self, requested: Option<ReloadRequest>, results: Option<Vec<Reloaded>>) {
+        let mut changed = Vec::new();
+        let mut error = None;
+        if results.is_none() {
+            error = Some("the background task failed".to_owned());
+        }
+        for Reloaded { listener, tls, result } in results.into_iter().flatten() {
             match result {
                 Ok(None) => {}
-                Ok(Some(made)) => good.push((secured, listener, made)),
-                Err(why) => bad = Some(format!("listener {listener}: {why}")),
+                Ok(Some(rebuilt)) => changed.push((tls, listener, rebuilt)),
+                Err(reason) => error = Some(format!("listener {listener}: {reason}")),
             }
         }
-        let is_taken = bad.is_none() && requested.is_none_or(|it| !it.is_dry_run);
-        if is_taken {
-            for (secured, listener, made) in good {
-                let shown = made.shown();
-                let until = format_timestamp(shown.not_after.0);
+
+        let is_dry_run = requested.is_some_and(|request| request.is_dry_run);
+        if error.is_none() && !is_dry_run {
+            for (tls, listener, rebuilt) in changed {
+                let certificate = rebuilt.shown();
+                let until = format_timestamp(certificate.not_after.0);
                 info!(
                     target: target::SECURITY,
                     "listener {listener}: loaded the certificate of {} for new connections, \
                      valid until {until}",
-                    shown.subject
+                    certificate.subject
                 );
-                secured.replace(made);
+                tls.replace(rebuilt);
             }
             self.logged_reload_error = None;
         }
-        match (requested, bad) {
-            (Some(requested), bad) => {
-                self.events.push_back(NetworkEvent::Renewed(requested.request, bad));
+
+        match (requested, error) {
+            (Some(requested), error) => {
+                self.events.push_back(NetworkEvent::Renewed(requested.request, error));
             }
-            (None, Some(why)) => self.report_kept(why),
+            (None, Some(reason)) => self.report_reload_failure(reason),
             (None, None) => {}
         }
     }
 
     /// Logs a failed reload, after which the old certificate stays in use. A repeated error is
     /// logged only once.
-    fn report_kept(&mut self, why: String) {
-        if self.logged_reload_error.as_ref() != Some(&why) {
+    fn report_reload_failure(&mut self, reason: String) {
+        if self.logged_reload_error.as_ref() != Some(&reason) {
             warn!(
                 target: target::SECURITY,
-                "cannot reload a certificate; keeping the current one: {why}"
+                "cannot reload a certificate; keeping the current one: {reason}"
             );
-            self.logged_reload_error = Some(why);
+            self.logged_reload_error = Some(reason);
         }
     }
 }
 
 /// Builds the TLS configurations from the file contents.
-fn make((wanted, read): (Vec<Wanted>, Read)) -> Outcome {
-    wanted
+fn build_configs(input: ReloadInput) -> Vec<Reloaded> {
+    input
+        .desired
         .into_iter()
-        .map(|Wanted { listener, secured, config, may }| {
-            let files = Files::read(&config, |path| read[path].clone());
-            let made = files.and_then(|files| secured.renewed(&config, files, may));
-            (secured, listener, made)
+        .map(|DesiredTls { listener, tls, config, may_differ }| {
+            let files = Files::read(&config, |path| input.contents[path].clone());
+            let result = files.and_then(|files| tls.renewed(&config, files, may_differ));
+            Reloaded { listener, tls, result }
         })
         .collect()
 }

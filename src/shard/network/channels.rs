@@ -1,7 +1,7 @@
 //! Outgoing connections to other nodes. A channel keeps reconnecting until it is closed.
 //!
 //! ```text
-//! Resting ── backoff over, address known ──▶ Connecting ── connected ──▶ Greeting
+//! Backoff ── backoff over, address known ──▶ Connecting ── connected ──▶ Greeting
 //!    ▲                                            │                          │
 //!    └── refused, closed, timeout, bad response ◀─┴───────── Ready ◀─────────┘
 //! ```
@@ -66,8 +66,10 @@ impl Channel {
     const fn fetched_responses(self) -> usize {
         if matches!(self, Self::Source(_, SourceChannel::Fetch(_))) {
             2
+        } else if matches!(self, Self::Leader(_)) {
+            1
         } else {
-            matches!(self, Self::Leader(_)) as usize
+            0
         }
     }
 }
@@ -82,9 +84,10 @@ pub(crate) enum SourceChannel {
 
 /// The initial and maximum reconnect backoff, in ms. These correspond to Kafka's
 /// `reconnect.backoff.ms` and `reconnect.backoff.max.ms`.
-const REST_MS: (u64, u64) = (50, 1_000);
+const BACKOFF_MS_MIN: u64 = 50;
+const BACKOFF_MS_MAX: u64 = 1_000;
 /// The pause before a probe is dialed again, ms. It must be well below `millrace.discovery.ms`.
-const PROBE_REST_MS: u64 = 100;
+const PROBE_BACKOFF_MS: u64 = 100;
 /// The connect timeout of a probe, in ms. The kernel backs off its SYN retransmissions, so a new
 /// attempt is faster.
 const PROBE_CONNECT_MS: u64 = 3_000;
@@ -106,7 +109,7 @@ pub(super) const MIRROR_CLIENT_ID: &str = "millrace-mirror";
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Stage {
     #[default]
-    Resting,
+    Backoff,
     Connecting,
     Greeting,
     Ready,
@@ -157,7 +160,7 @@ pub(crate) struct Channels {
     pub(super) links: BTreeMap<Channel, Link>,
     pub(super) sockets: BTreeMap<SocketId, Channel>,
     /// The TLS channels that have work to do.
-    pub(super) secured: Vec<Channel>,
+    pub(super) active_tls: Vec<Channel>,
     /// The causes of failure that were logged for each address since a connection to it last
     /// worked.
     pub(super) logged: BTreeMap<Route, BTreeSet<String>>,
@@ -205,7 +208,7 @@ impl Channels {
 
     /// Returns true if no TLS channel has work to do.
     pub(crate) const fn are_settled(&self) -> bool {
-        self.secured.is_empty()
+        self.active_tls.is_empty()
     }
 
     /// Returns the peer's API versions, which are empty until the greeting has been answered.
@@ -220,6 +223,7 @@ impl Network {
         if self.peers.links.contains_key(&channel) {
             return;
         }
+
         self.peers.links.insert(channel, Link::default());
         self.peers.fetched_responses += channel.fetched_responses();
         self.set_channel_deadline(channel, Some(cx.now.mono));
@@ -237,10 +241,11 @@ impl Network {
 
     /// Closes all channels except those that carry quorum requests.
     pub(crate) fn close_all_channels(&mut self, cx: &mut Context) {
-        let is_voters = |it: &Channel| matches!(it, Channel::Voter(_) | Channel::Server(_));
-        let all = self.peers.links.keys().copied().filter(|it| !is_voters(it));
-        let all: Vec<Channel> = all.collect();
-        for channel in all {
+        let is_for_quorum =
+            |channel: &Channel| matches!(channel, Channel::Voter(_) | Channel::Server(_));
+        let channels: Vec<_> =
+            self.peers.links.keys().copied().filter(|channel| !is_for_quorum(channel)).collect();
+        for channel in channels {
             self.close_channel(cx, channel);
         }
     }
@@ -261,8 +266,9 @@ impl Network {
     pub(super) fn on_channel_due(&mut self, cx: &mut Context, channel: Channel) {
         let Some(link) = self.peers.links.get_mut(&channel) else { return };
         link.deadline = None;
+
         match link.stage {
-            Stage::Resting => self.report(channel, PeerEvent::NeedsRoute),
+            Stage::Backoff => self.report(channel, PeerEvent::NeedsRoute),
             Stage::Connecting => {
                 self.log_failure(channel, "the connection attempt timed out");
                 self.fail_channel(cx, channel);
@@ -271,7 +277,7 @@ impl Network {
                 self.log_failure(channel, "the node accepts connections but does not reply");
                 self.fail_channel(cx, channel);
             }
-            Stage::Ready if link.sent.is_empty() && link.security.renewed_at.is_none() => {}
+            Stage::Ready if link.sent.is_empty() && link.security.renews_at.is_none() => {}
             Stage::Ready => self.fail_channel(cx, channel),
         }
     }
@@ -281,6 +287,7 @@ impl Network {
     pub(crate) fn log_failure(&mut self, channel: Channel, cause: &str) {
         let Some(link) = self.peers.links.get_mut(&channel) else { return };
         link.cause = Some(cause.chars().take(300).collect());
+
         let route = link.route.clone();
         let address = host_and_port(&route.host, route.port);
         let listener = route.listener.clone();
@@ -308,10 +315,10 @@ impl Network {
         token: Token,
         result: Result<SocketId, millrace_io::IoError>,
     ) {
-        let is_its = |(_, link): &(&Channel, &Link)| {
+        let is_this_attempt = |(_, link): &(&Channel, &Link)| {
             link.stage == Stage::Connecting && link.seq == token.seq
         };
-        let channel = self.peers.links.iter().find(is_its).map(|(channel, _)| *channel);
+        let channel = self.peers.links.iter().find(is_this_attempt).map(|(channel, _)| *channel);
         let (channel, socket) = match (channel, result) {
             (Some(channel), Ok(socket)) => (channel, socket),
             (Some(channel), Err(error)) => {
@@ -322,20 +329,27 @@ impl Network {
             (None, Ok(socket)) => return cx.ops.push(Op::Close { socket }),
             (None, Err(_)) => return,
         };
+
         let host =
             self.peers.links.get(&channel).map(|link| link.route.host.clone()).unwrap_or_default();
-        let security = self.security(cx, channel, (socket, &host));
-        let Some(link) = self.peers.links.get_mut(&channel) else { return };
+        let security = self.new_peer_security(cx, channel, socket, &host);
+        let Some(link) = self.peers.links.get_mut(&channel) else {
+            debug_assert!(false, "{channel:?} was just found among the links");
+            return;
+        };
         let connection = Connection::new(socket, RESPONSE_BYTES_MAX);
-        (link.connection, link.stage) = (Some(connection), Stage::Greeting);
+        link.connection = Some(connection);
+        link.stage = Stage::Greeting;
         self.peers.sockets.insert(socket, channel);
+
         match security {
             Ok(security) => link.security = security,
-            Err(why) => {
-                self.log_failure(channel, &why);
+            Err(error) => {
+                self.log_failure(channel, &error.to_string());
                 return self.fail_channel(cx, channel);
             }
         }
+
         link.drive(&mut cx.ops, Connection::start);
         let wait_ms = self.greeting_ms(cx, channel);
         self.send_request(cx, channel, (&greeting(), API_VERSIONS), (GREETING, wait_ms));
@@ -345,7 +359,7 @@ impl Network {
     /// node, which listens but does not respond yet. A joining node therefore moves on to the next
     /// address quickly, and doubles the timeout after each round.
     fn greeting_ms(&self, cx: &Context, channel: Channel) -> u64 {
-        let joining = cx.setup.membership().filter(|it| it.is_joining);
+        let joining = cx.setup.membership().filter(|membership| membership.is_joining);
         match (joining, self.peers.links.get(&channel)) {
             (Some(joining), Some(link)) if channel == Channel::Metadata => {
                 let rounds = link.failures as usize / joining.controllers.len().max(1);
@@ -392,10 +406,12 @@ impl Network {
         if link.connection.is_none() {
             return;
         }
+
         link.correlation_id = link.correlation_id.wrapping_add(1) & i32::MAX;
         let due = cx.now.mono.plus_ms(wait_ms);
         let correlation_id = link.correlation_id;
         link.sent.push_back(Sent { key: R::KEY, version, number, correlation_id, due });
+
         let client_id = if link.client.is_some() { MIRROR_CLIENT_ID } else { client_id.as_str() };
         let header =
             RequestHeader { key: R::KEY, version, correlation_id, client_id: Some(client_id) };
@@ -417,23 +433,23 @@ impl Network {
             return self.fail_channel(cx, channel);
         }
 
-        self.settle_later(channel);
-        self.await_first(channel);
+        self.schedule_tls(channel);
+        self.update_channel_deadline(channel);
     }
 
     /// Schedules the channel's TLS layer, if it has one, to run later in this turn.
-    fn settle_later(&mut self, channel: Channel) {
+    fn schedule_tls(&mut self, channel: Channel) {
         let link = self.peers.links.get(&channel);
         if link.is_some_and(|link| link.security.tls.is_some()) {
-            self.peers.secured.push(channel);
+            self.peers.active_tls.push(channel);
         }
     }
 
     /// Sets the channel's deadline to that of the oldest request, or else to its re-authentication.
-    fn await_first(&mut self, channel: Channel) {
+    fn update_channel_deadline(&mut self, channel: Channel) {
         let link = self.peers.links.get(&channel);
         let due = link
-            .and_then(|link| link.sent.front().map(|sent| sent.due).or(link.security.renewed_at));
+            .and_then(|link| link.sent.front().map(|sent| sent.due).or(link.security.renews_at));
         self.set_channel_deadline(channel, due);
     }
 
@@ -444,14 +460,16 @@ impl Network {
         link.security = PeerSecurity::default();
         link.sent.clear();
         let was_ready = link.stage == Stage::Ready;
-        link.stage = Stage::Resting;
+        link.stage = Stage::Backoff;
         link.versions.clear();
+
         link.failures = if was_ready { 0 } else { link.failures.saturating_add(1) };
-        let backoff_ms = (REST_MS.0 << link.failures.min(8)).min(REST_MS.1);
+        let backoff_ms = (BACKOFF_MS_MIN << link.failures.min(8)).min(BACKOFF_MS_MAX);
         let is_probe = matches!(channel, Channel::Probe(_));
-        let rest_ms = if is_probe { PROBE_REST_MS } else { backoff_ms };
+        let delay_ms = if is_probe { PROBE_BACKOFF_MS } else { backoff_ms };
+
         self.close_link(cx, connection.as_ref());
-        self.set_channel_deadline(channel, Some(cx.now.mono.plus_ms(rest_ms)));
+        self.set_channel_deadline(channel, Some(cx.now.mono.plus_ms(delay_ms)));
         self.report(channel, PeerEvent::Lost);
     }
 
@@ -461,20 +479,21 @@ impl Network {
         let Some(link) = self.peers.links.get_mut(&channel) else { return };
         if let Some(tls) = &mut link.security.tls {
             tls.on_received(&data, &cx.pool);
-            return self.peers.secured.push(channel);
+            return self.peers.active_tls.push(channel);
         }
-        self.take_received_of(cx, channel, data);
+        self.on_peer_plaintext(cx, channel, data);
     }
 
     /// Handles plaintext bytes received from a peer.
-    pub(super) fn take_received_of(&mut self, cx: &mut Context, channel: Channel, data: Bytes) {
+    pub(super) fn on_peer_plaintext(&mut self, cx: &mut Context, channel: Channel, data: Bytes) {
         let Some(link) = self.peers.links.get_mut(&channel) else { return };
         let mut frames = std::mem::take(&mut self.peers.frames);
         let result = link.drive(&mut cx.ops, |connection, ops| {
             connection.on_received(data, &cx.pool, &mut frames, ops)
         });
-        self.settle_later(channel);
-        self.take_responses(cx, channel, frames, result.is_some_and(|result| result.is_ok()));
+
+        self.schedule_tls(channel);
+        self.on_response_frames(cx, channel, frames, result.is_some_and(|result| result.is_ok()));
     }
 
     /// Handles a filled receive buffer, which is used for large responses.
@@ -488,13 +507,13 @@ impl Network {
         let Some(link) = self.peers.links.get_mut(&channel) else { return };
         if let Some(tls) = &mut link.security.tls {
             tls.on_filled(buffer, &cx.pool);
-            return self.peers.secured.push(channel);
+            return self.peers.active_tls.push(channel);
         }
-        self.take_filled_of(cx, channel, buffer);
+        self.on_peer_plaintext_filled(cx, channel, buffer);
     }
 
     /// Handles a receive buffer that has been filled with plaintext.
-    pub(super) fn take_filled_of(
+    pub(super) fn on_peer_plaintext_filled(
         &mut self,
         cx: &mut Context,
         channel: Channel,
@@ -505,8 +524,9 @@ impl Network {
         let result = link.drive(&mut cx.ops, |connection, ops| {
             connection.on_filled(buffer, &cx.pool, &mut frames, ops)
         });
-        self.settle_later(channel);
-        self.take_responses(cx, channel, frames, result.is_some_and(|result| result.is_ok()));
+
+        self.schedule_tls(channel);
+        self.on_response_frames(cx, channel, frames, result.is_some_and(|result| result.is_ok()));
     }
 
     /// Handles the completion of a send to a peer.
@@ -515,19 +535,19 @@ impl Network {
         let Some(link) = self.peers.links.get_mut(&channel) else { return };
         if let Some(tls) = &mut link.security.tls {
             tls.on_sent();
-            return self.peers.secured.push(channel);
+            return self.peers.active_tls.push(channel);
         }
-        self.go_on_sending(cx, channel);
+        self.continue_sending(cx, channel);
     }
 
     /// Completes a send and starts the next one.
-    pub(super) fn go_on_sending(&mut self, cx: &mut Context, channel: Channel) {
+    pub(super) fn continue_sending(&mut self, cx: &mut Context, channel: Channel) {
         let Some(link) = self.peers.links.get_mut(&channel) else { return };
         link.drive(&mut cx.ops, |connection, ops| {
             connection.on_sent();
             connection.flush(ops);
         });
-        self.settle_later(channel);
+        self.schedule_tls(channel);
     }
 
     /// Handles a connection that the peer has closed.
@@ -537,12 +557,13 @@ impl Network {
         }
     }
 
-    pub(crate) fn take_responses(
+    /// Matches received frames with the in-flight requests. Any mismatch fails the channel.
+    fn on_response_frames(
         &mut self,
         cx: &mut Context,
         channel: Channel,
         mut frames: Vec<Bytes>,
-        is_right: bool,
+        is_framing_valid: bool,
     ) {
         for frame in frames.drain(..) {
             let Some(link) = self.peers.links.get_mut(&channel) else { return };
@@ -552,7 +573,8 @@ impl Network {
             if header != Ok(sent.correlation_id) {
                 return self.fail_channel(cx, channel);
             }
-            self.await_first(channel);
+
+            self.update_channel_deadline(channel);
             if sent.key == ApiKey::ApiVersions && sent.number == GREETING {
                 self.on_greeted(cx, channel, &frame);
             } else if [ApiKey::SaslHandshake, ApiKey::SaslAuthenticate].contains(&sent.key) {
@@ -561,18 +583,20 @@ impl Network {
                 self.report(channel, PeerEvent::Response(sent, frame));
             }
         }
+
         self.peers.frames = frames;
-        if !is_right {
+        if !is_framing_valid {
             self.fail_channel(cx, channel);
         }
     }
 
-    pub(crate) fn on_greeted(&mut self, cx: &mut Context, channel: Channel, frame: &[u8]) {
+    fn on_greeted(&mut self, cx: &mut Context, channel: Channel, frame: &[u8]) {
         let response = read_response::<ApiVersionsRequest>(frame, API_VERSIONS);
         let Some((_, response)) = response.ok().filter(|(_, response)| response.error_code == 0)
         else {
             return self.fail_channel(cx, channel);
         };
+
         let Some(link) = self.peers.links.get_mut(&channel) else { return };
         link.versions = response.api_keys;
         if !self.log_in_to_peer(cx, channel) {
@@ -583,9 +607,10 @@ impl Network {
     /// Marks a channel as ready after its greeting and login.
     pub(super) fn on_channel_open(&mut self, channel: Channel) {
         let Some(link) = self.peers.links.get_mut(&channel) else { return };
-        (link.stage, link.failures) = (Stage::Ready, 0);
+        link.stage = Stage::Ready;
+        link.failures = 0;
         self.peers.logged.remove(&link.route);
-        self.await_first(channel);
+        self.update_channel_deadline(channel);
         self.report(channel, PeerEvent::Ready);
     }
 
@@ -597,15 +622,20 @@ impl Network {
     pub(crate) fn dial(&mut self, cx: &mut Context, channel: Channel, route: Option<Route>) {
         let Some(link) = self.peers.links.get_mut(&channel) else { return };
         let Some(route) = route else {
-            let later = cx.now.mono.plus_ms(REST_MS.0);
+            let later = cx.now.mono.plus_ms(BACKOFF_MS_MIN);
             return self.set_channel_deadline(channel, Some(later));
         };
+
         self.peers.seq = self.peers.seq.wrapping_add(1);
         let seq = self.peers.seq;
-        (link.stage, link.seq) = (Stage::Connecting, seq);
-        let (host, port) = (route.host.clone(), route.port);
-        (link.route, link.cause) = (route, None);
+        link.stage = Stage::Connecting;
+        link.seq = seq;
+        let host = route.host.clone();
+        let port = route.port;
+        link.route = route;
+        link.cause = None;
         cx.ops.push(Op::Connect { token: Token { owner: PEERS_OWNER, seq }, host, port });
+
         let is_probe = matches!(channel, Channel::Probe(_));
         let timeout_ms = if is_probe { PROBE_CONNECT_MS } else { GREETING_MS };
         self.set_channel_deadline(channel, Some(cx.now.mono.plus_ms(timeout_ms)));
@@ -619,7 +649,8 @@ impl Network {
     }
 
     fn discard_events(&mut self, channel: Channel) {
-        self.events.retain(|event| !matches!(event, NetworkEvent::Peer(of, _) if *of == channel));
+        self.events
+            .retain(|event| !matches!(event, NetworkEvent::Peer(source, _) if *source == channel));
     }
 
     /// Like [`Self::dial`], for the source of a mirror. The node's own credentials are never used.
@@ -636,21 +667,22 @@ impl Network {
 
     /// Closes all channels of a mirror task.
     pub(crate) fn close_source_channels(&mut self, cx: &mut Context, task: u32) {
-        let all = self.peers.links.keys().copied();
-        let own: Vec<_> =
-            all.filter(|it| matches!(it, Channel::Source(of, _) if *of == task)).collect();
-        for channel in own {
+        let is_of_task =
+            |channel: &Channel| matches!(channel, Channel::Source(owner, _) if *owner == task);
+        let channels: Vec<_> = self.peers.links.keys().copied().filter(is_of_task).collect();
+        for channel in channels {
             self.close_channel(cx, channel);
         }
     }
 
     /// Connects a channel to the inter-broker listener that a broker has registered.
     pub(crate) fn dial_broker(&mut self, cx: &mut Context, channel: Channel, broker: BrokerId) {
-        let endpoint = cx.image.broker(broker).and_then(|it| it.endpoint(&cx.setup.inter_broker));
-        let route = endpoint.map(|it| Route {
-            listener: it.name.clone(),
-            host: it.host.clone(),
-            port: it.port,
+        let endpoint =
+            cx.image.broker(broker).and_then(|broker| broker.endpoint(&cx.setup.inter_broker));
+        let route = endpoint.map(|endpoint| Route {
+            listener: endpoint.name.clone(),
+            host: endpoint.host.clone(),
+            port: endpoint.port,
         });
         self.dial(cx, channel, route);
     }

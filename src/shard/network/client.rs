@@ -51,9 +51,9 @@ pub(crate) enum Busy {
 pub(crate) enum Held {
     No,
     /// The hold has just started.
-    Restart,
+    Started,
     /// The hold continues.
-    Still,
+    Continuing,
 }
 
 /// A client connection.
@@ -62,7 +62,7 @@ pub(crate) struct Client {
     /// The framing layer. Calls that emit socket operations must go through [`Client::drive`].
     pub connection: Connection,
     /// The TLS layer between the connection and the I/O driver, if the listener uses TLS.
-    pub channel: Option<Box<Channel>>,
+    pub tls: Option<Box<Channel>>,
     /// The index of the listener that accepted the connection.
     pub listener: u16,
     /// The client's address.
@@ -75,7 +75,7 @@ pub(crate) struct Client {
     pub login: Option<Box<Login>>,
     /// The time of the last receive or send.
     pub last_active: Mono,
-    pub busy: Busy,
+    pub(super) busy: Busy,
     /// Whether the peer is another node of the cluster. See `node_traffic.rs`.
     pub is_node: bool,
     /// Whether the connection is in a queue of the scheduler.
@@ -92,9 +92,9 @@ pub(crate) struct Client {
     pub(super) decoded: Option<Box<Reservation>>,
     pub(super) socket_buffers: SocketBuffers,
     /// The broker that sends its heartbeats on this connection, if any.
-    pub speaks_for: Option<BrokerId>,
+    pub(super) heartbeat_broker: Option<BrokerId>,
     /// Whether the connection has opened a share session, which ends with it.
-    pub has_share_session: bool,
+    pub(super) has_share_session: bool,
     /// The destination of the Envelope response, if this entry represents a forwarded request.
     pub(crate) envelope: Option<Box<ReplyTo>>,
     /// The client software name and version from ApiVersions.
@@ -109,7 +109,7 @@ pub(crate) struct Client {
     /// The end of the last deliberate wait, such as a long poll or a throttle time.
     pub waited_until: Mono,
     /// The most recent client id.
-    calls_itself: Option<Box<str>>,
+    latest_id: Option<Box<str>>,
     /// True if the connection closes once its outstanding responses have been sent.
     pub closing: bool,
     /// The numbers of requests that have started and ended. Both wrap around.
@@ -123,16 +123,16 @@ impl Client {
     pub(crate) fn new(
         connection: Connection,
         listener: u16,
-        (peer, local): (SocketAddr, SocketAddr),
+        id: ConnectionId,
         principal: Principal,
         now: Mono,
     ) -> Self {
         Self {
             connection,
-            channel: None,
+            tls: None,
             listener,
-            peer,
-            local,
+            peer: id.peer,
+            local: id.local,
             principal,
             login: None,
             last_active: now,
@@ -146,7 +146,7 @@ impl Client {
             unsent: Unsent::default(),
             decoded: None,
             socket_buffers: SocketBuffers::default(),
-            speaks_for: None,
+            heartbeat_broker: None,
             has_share_session: false,
             envelope: None,
             software: None,
@@ -155,7 +155,7 @@ impl Client {
             bytes_in_flight: 0,
             throttled_until: None,
             waited_until: now,
-            calls_itself: None,
+            latest_id: None,
             closing: false,
             began: 0,
             ended: 0,
@@ -172,35 +172,37 @@ impl Client {
     }
 
     /// Runs `act` on the connection. Its operations go to `ops`, or through the TLS layer if there
-    /// is one; in that case `key` is added to `channels`, the list of TLS layers with work to do.
+    /// is one; in that case `key` is added to `active_tls`, the list of TLS layers with work to do.
     pub(crate) fn drive<M, T>(
         &mut self,
-        (key, channels): (Key, &mut Vec<Key>),
+        key: Key,
+        active_tls: &mut Vec<Key>,
         ops: &mut Vec<Op<M>>,
         act: impl FnOnce(&mut Connection, &mut Vec<Op<M>>) -> T,
     ) -> T {
-        let Some(channel) = &mut self.channel else { return act(&mut self.connection, ops) };
-        let mut own = Vec::new();
-        let result = act(&mut self.connection, &mut own);
-        if !own.is_empty() {
-            for op in own {
+        let Some(channel) = &mut self.tls else { return act(&mut self.connection, ops) };
+
+        let mut plaintext_ops = Vec::new();
+        let result = act(&mut self.connection, &mut plaintext_ops);
+        if !plaintext_ops.is_empty() {
+            for op in plaintext_ops {
                 channel.request(op, ops);
             }
-            channels.push(key);
+            active_tls.push(key);
         }
         result
     }
 
     /// Returns the client id of the current request.
     pub(crate) fn client_id(&self) -> Option<&str> {
-        self.calls_itself.as_deref()
+        self.latest_id.as_deref()
     }
 
     /// Stores the client id. This allocates only if the id has changed.
     #[inline]
     pub(crate) fn set_client_id(&mut self, client_id: Option<&[u8]>) {
         if self.client_id().map(str::as_bytes) != client_id {
-            self.calls_itself = client_id.map(|id| String::from_utf8_lossy(id).into());
+            self.latest_id = client_id.map(|id| String::from_utf8_lossy(id).into());
         }
     }
 
@@ -215,15 +217,15 @@ impl Client {
     pub(crate) fn is_saturated(&self) -> bool {
         let requests = self.waiting.len() + self.connection.in_flight();
         let bytes_max = match &self.login {
-            Some(login) if !login.is_in() => self.connection.frame_bytes_max(),
+            Some(login) if !login.is_authenticated() => self.connection.frame_bytes_max(),
             Some(_) | None => BYTES_IN_FLIGHT_MAX,
         };
         requests >= REQUESTS_IN_FLIGHT_MAX || self.bytes_in_flight > bytes_max
     }
 
     /// Returns true if the frame may run concurrently with others, which it may not during a login.
-    fn runs_beside_others(&self, frame: &[u8]) -> bool {
-        self.login.as_ref().is_none_or(|login| login.is_at_rest()) && runs_beside_others(frame)
+    fn runs_concurrently(&self, frame: &[u8]) -> bool {
+        self.login.as_ref().is_none_or(|login| login.is_established()) && runs_concurrently(frame)
     }
 
     /// Returns the size of the outstanding requests.
@@ -242,7 +244,7 @@ impl Client {
     /// Returns whether a Produce request has yet to start, and no parked request is in its way.
     pub(super) fn has_unstarted_produce(&self) -> bool {
         !matches!(self.busy, Busy::Exclusive(_))
-            && self.waiting.iter().any(|(_, frame)| runs_beside_others(frame))
+            && self.waiting.iter().any(|(_, frame)| runs_concurrently(frame))
     }
 
     /// Returns the size of the requests that have not started.
@@ -269,13 +271,16 @@ impl Client {
         if self.is_blocked() {
             return None;
         }
-        let overlaps = self.runs_beside_others(&self.waiting.front()?.1);
+
+        let (_, frame) = self.waiting.front()?;
+        let overlaps = self.runs_concurrently(frame);
         self.busy = match self.busy {
             Busy::Produce(count) if overlaps => Busy::Produce(count + 1),
             Busy::Idle if overlaps => Busy::Produce(1),
             Busy::Idle => Busy::Exclusive(None),
             Busy::Produce(_) | Busy::Exclusive(_) => return None,
         };
+
         self.began = self.began.wrapping_add(1);
         self.waiting.pop_front()
     }
@@ -289,19 +294,21 @@ impl Client {
             self.held_until = None;
             return Held::No;
         }
+
         let Some(until) = self.held_until else {
             self.held_until = Some(self.began);
-            return Held::Restart;
+            return Held::Started;
         };
         if until.wrapping_sub(self.ended).cast_signed() > 0 {
-            return Held::Still;
+            return Held::Continuing;
         }
+
         self.held_until = None;
         Held::No
     }
 
     /// Ends the hold on ready responses after it has timed out.
-    pub(crate) fn let_go(&mut self) {
+    pub(crate) fn release_hold(&mut self) {
         if self.held_until.is_some() {
             self.held_until = Some(self.ended);
         }
@@ -327,7 +334,7 @@ impl Client {
 /// Returns true for a non-transactional Produce request (API key 0), the only kind that may run
 /// concurrently. A transaction's first batch for a partition may have to wait for verification, and
 /// later batches must not overtake it.
-fn runs_beside_others(frame: &[u8]) -> bool {
+fn runs_concurrently(frame: &[u8]) -> bool {
     frame.starts_with(&[0, 0]) && !is_transactional(frame).unwrap_or(false)
 }
 
@@ -335,8 +342,10 @@ fn runs_beside_others(frame: &[u8]) -> bool {
 /// the first field after the API key, version, correlation id and client id.
 fn is_transactional(frame: &[u8]) -> Option<bool> {
     const FLEXIBLE_FROM: u8 = 9;
-    let name_bytes = i16::from_be_bytes(*frame.get(8..10)?.first_chunk()?);
-    let body = frame.get(10 + usize::try_from(name_bytes).unwrap_or(0)..)?;
+    let client_id_bytes = i16::from_be_bytes(*frame.get(8..10)?.first_chunk()?);
+    // A null client id has the length -1.
+    let body = frame.get(10 + usize::try_from(client_id_bytes).unwrap_or(0)..)?;
+
     Some(if *frame.get(3)? >= FLEXIBLE_FROM {
         // Match empty header tags and a null transactional id. Any other request runs alone.
         !body.starts_with(&[0, 0])
@@ -355,7 +364,7 @@ mod tests {
         Client::new(
             Connection::new(socket, 1 << 20),
             0,
-            (address, address),
+            ConnectionId { peer: address, local: address },
             Principal::anonymous(),
             Mono(0),
         )
@@ -370,15 +379,18 @@ mod tests {
         for frame in [PRODUCE, PRODUCE, FETCH, PRODUCE] {
             client.enqueue(Mono(0), Bytes::from_static(frame));
         }
+
         assert!(client.next_runnable().is_some());
         assert!(client.next_runnable().is_some());
         assert_eq!(client.busy, Busy::Produce(2));
         assert!(client.next_runnable().is_none(), "fetch waits for both");
+
         client.finish(4);
         assert!(client.next_runnable().is_none());
         client.finish(4);
         assert_eq!(client.next_runnable().map(|(_, frame)| frame).as_deref(), Some(FETCH));
         assert!(client.next_runnable().is_none(), "produce waits for fetch");
+
         client.finish(4);
         assert_eq!(client.next_runnable().map(|(_, frame)| frame).as_deref(), Some(PRODUCE));
         client.finish(4);
@@ -389,36 +401,42 @@ mod tests {
     fn produce_in_a_transaction_runs_alone() {
         let frame =
             |version: u8, body: &[u8]| [&[0, 0, 0, version, 0, 0, 0, 7, 0, 1, b'c'], body].concat();
+
         for plain in [frame(8, &[0xff, 0xff, 0, 1]), frame(12, &[0, 0, 0, 1])] {
-            assert!(runs_beside_others(&plain), "{plain:?}");
+            assert!(runs_concurrently(&plain), "{plain:?}");
         }
         for transactional in [frame(8, &[0, 1, b't', 0, 1]), frame(12, &[0, 2, b't', 0, 1])] {
-            assert!(!runs_beside_others(&transactional), "{transactional:?}");
+            assert!(!runs_concurrently(&transactional), "{transactional:?}");
         }
-        assert!(!runs_beside_others(&[0, 1, 0, 12]), "Fetch");
+        assert!(!runs_concurrently(&[0, 1, 0, 12]), "Fetch");
     }
 
     #[test]
-    fn replies_wait_for_the_requests_that_ran_and_not_for_later_ones() {
+    fn hold_ends_when_the_requests_running_at_its_start_finish() {
         let mut client = client();
         let begin = |client: &mut Client| {
             client.enqueue(Mono(0), Bytes::from_static(PRODUCE));
             assert!(client.next_runnable().is_some());
         };
+
         begin(&mut client);
         client.finish(4);
         assert_eq!(client.hold(), Held::No, "nothing else runs");
+
         (0..3).for_each(|_| begin(&mut client));
         client.finish(4);
-        assert_eq!((client.hold(), client.hold()), (Held::Restart, Held::Still));
+        assert_eq!((client.hold(), client.hold()), (Held::Started, Held::Continuing));
+
         begin(&mut client);
         client.finish(4);
-        assert_eq!(client.hold(), Held::Still);
+        assert_eq!(client.hold(), Held::Continuing);
         client.finish(4);
         assert_eq!(client.hold(), Held::No, "the fourth came later");
-        assert_eq!(client.hold(), Held::Restart);
-        client.let_go();
+
+        assert_eq!(client.hold(), Held::Started);
+        client.release_hold();
         assert_eq!(client.hold(), Held::No);
+
         client.enqueue(Mono(0), Bytes::from(vec![0; HELD_BYTES_MAX]));
         assert_eq!(client.hold(), Held::No, "there is much to do");
     }

@@ -1,25 +1,28 @@
 //! Client connections: queueing their requests, sending responses and closing.
+//!
+//! A request may outlive its connection, so operations ignore the key of a closed connection.
 
 use bytes::Bytes;
 use millrace_io::slab::Key;
 use millrace_io::spare::Spare as _;
 use millrace_io::{CloseReason, Op, PooledBuffer, SocketId};
-use millrace_net::{Connection, FrameError};
+use millrace_net::{Connection, FrameError, ReplySlot};
+use millrace_replication::BrokerId;
 use tracing::warn;
 
 use crate::logging::target;
 use crate::metrics::counters::Stage;
 use crate::shard::context::Context;
-use crate::shard::network::audit::Audited;
+use crate::shard::network::audit::AuditKind;
 use crate::shard::network::client::{Busy, Client, Held};
 use crate::shard::network::limiter::Arrival;
 use crate::shard::network::login::Login;
 use crate::shard::network::socket_buffers::{SEND_BYTES_MIN, limit_unsent};
-use crate::shard::network::tls::channel;
+use crate::shard::network::tls::new_tls_channel;
 use crate::shard::network::{Network, NetworkEvent, Timer};
 
 /// The number of scans for idle connections per idle timeout.
-const IDLE_LOOKS: u64 = 10;
+const IDLE_SCANS: u64 = 10;
 /// The longest time that a ready response is held back for others on its connection, in ms.
 const HELD_MS_MAX: u64 = 10;
 /// A client that delivers this much at once may make the kernel enlarge its receive buffer.
@@ -27,33 +30,36 @@ const BURST_BYTES: usize = 4 << 10;
 
 impl Network {
     /// Registers a connection that was assigned to this shard.
-    pub(super) fn take_client(&mut self, cx: &mut Context, arrival: Arrival) {
-        let Arrival { socket, listener, peer, local } = arrival;
+    pub(super) fn add_client(&mut self, cx: &mut Context, arrival: Arrival) {
+        let Arrival { socket, listener, .. } = arrival;
         if self.clients.is_full() || cx.is_stopping() {
             cx.ops.push(Op::Close { socket });
             self.report_gone(cx, arrival.id());
             return;
         }
-        let Ok(channel) = channel(cx, socket, listener) else {
+        let Ok(channel) = new_tls_channel(cx, socket, listener) else {
             cx.ops.push(Op::Close { socket });
             self.report_gone(cx, arrival.id());
             return;
         };
+
         let sasl = self.logins.config(listener.0);
         let frame_bytes_max =
             sasl.map_or(cx.setup.request_bytes_max, |config| config.frame_bytes_max);
         let login = sasl.map(|_| Box::<Login>::default());
         let connection = Connection::new(socket, frame_bytes_max).metered();
         let principal = self.anonymous.clone();
-        let mut client = Client::new(connection, listener.0, (peer, local), principal, cx.now.mono);
+        let mut client = Client::new(connection, listener.0, arrival.id(), principal, cx.now.mono);
         client.login = login;
-        client.channel = channel;
+        client.tls = channel;
+
         let key = self.clients.insert(client);
         let slot = socket.slot as usize;
         if self.sockets.len() <= slot {
             self.sockets.resize(slot + 1, None);
         }
         self.sockets[slot] = Some(key);
+
         self.begin_screening(cx, arrival.id(), key);
         self.count_connections(cx);
         if cx.is_serving() || self.accepts_nodes {
@@ -81,8 +87,8 @@ impl Network {
     fn start_client(&mut self, cx: &mut Context, key: Key) {
         if let Some(client) = self.clients.get_mut(key) {
             limit_unsent(cx, client, SEND_BYTES_MIN);
-            client.drive((key, &mut self.channels), &mut cx.ops, Connection::start);
-            if client.channel.is_some() || client.login.is_some() {
+            client.drive(key, &mut self.active_tls, &mut cx.ops, Connection::start);
+            if client.tls.is_some() || client.login.is_some() {
                 self.expect_handshake(cx, key);
             }
         }
@@ -95,71 +101,71 @@ impl Network {
         }
 
         if let Some(idle_ms) = cx.setup.connections_max_idle_ms {
-            let next = cx.now.mono.plus_ms((idle_ms / IDLE_LOOKS).max(1));
+            let next = cx.now.mono.plus_ms((idle_ms / IDLE_SCANS).max(1));
             self.deadlines.add(next, Timer::IdleClients);
         }
     }
 
     pub(super) fn client_of(&self, socket: SocketId) -> Option<Key> {
         let key = (*self.sockets.get(socket.slot as usize)?)?;
-        self.clients.get(key).filter(|client| client.socket() == socket).map(|_| key)
+        let client = self.clients.get(key)?;
+        (client.socket() == socket).then_some(key)
     }
 
     pub(crate) fn on_received(&mut self, cx: &mut Context, socket: SocketId, data: Bytes) {
         let Some(key) = self.client_of(socket) else {
             return self.on_peer_received(cx, socket, data);
         };
-        if let Some(channel) = self.clients.get_mut(key).and_then(|client| client.channel.as_mut())
-        {
+        if let Some(channel) = self.clients.get_mut(key).and_then(|client| client.tls.as_mut()) {
             channel.on_received(&data, &cx.pool);
-            self.channels.push(key);
+            self.active_tls.push(key);
             return;
         }
-        self.take_received(cx, key, data);
+        self.on_plaintext(cx, key, data);
     }
 
     /// Handles plaintext bytes received from a client.
-    pub(super) fn take_received(&mut self, cx: &mut Context, key: Key, data: Bytes) {
+    pub(super) fn on_plaintext(&mut self, cx: &mut Context, key: Key, data: Bytes) {
         if !self.screenings.is_empty() && self.screen(cx, key, &data) {
             return;
         }
         if data.len() >= BURST_BYTES {
             self.size_receive_buffer(cx, key);
         }
+
         let Some(client) = self.clients.get_mut(key) else { return };
         let mut frames = std::mem::take(&mut self.frames);
-        let result = client.drive((key, &mut self.channels), &mut cx.ops, |connection, ops| {
+        let result = client.drive(key, &mut self.active_tls, &mut cx.ops, |connection, ops| {
             connection.on_received(data, &cx.pool, &mut frames, ops)
         });
-        self.take_frames(cx, key, frames, result);
+        self.enqueue_frames(cx, key, frames, result);
     }
 
     pub(crate) fn on_filled(&mut self, cx: &mut Context, socket: SocketId, buffer: PooledBuffer) {
         let Some(key) = self.client_of(socket) else {
             return self.on_peer_filled(cx, socket, buffer);
         };
-        if let Some(channel) = self.clients.get_mut(key).and_then(|client| client.channel.as_mut())
-        {
+        if let Some(channel) = self.clients.get_mut(key).and_then(|client| client.tls.as_mut()) {
             channel.on_filled(buffer, &cx.pool);
-            self.channels.push(key);
+            self.active_tls.push(key);
             return;
         }
-        self.take_filled(cx, key, buffer);
+        self.on_plaintext_filled(cx, key, buffer);
     }
 
     /// Handles a connection's receive buffer that has been filled with plaintext.
-    pub(super) fn take_filled(&mut self, cx: &mut Context, key: Key, buffer: PooledBuffer) {
+    pub(super) fn on_plaintext_filled(&mut self, cx: &mut Context, key: Key, buffer: PooledBuffer) {
         let Some(client) = self.clients.get_mut(key) else { return };
         let mut frames = std::mem::take(&mut self.frames);
-        let result = client.drive((key, &mut self.channels), &mut cx.ops, |connection, ops| {
+        let result = client.drive(key, &mut self.active_tls, &mut cx.ops, |connection, ops| {
             connection.on_filled(buffer, &cx.pool, &mut frames, ops)
         });
         client.sender.on_piece(cx.now.mono, frames.first().map(Bytes::len));
-        self.take_frames(cx, key, frames, result);
+        self.enqueue_frames(cx, key, frames, result);
     }
 
     /// Queues the received frames. A framing error closes the connection immediately.
-    fn take_frames(
+    fn enqueue_frames(
         &mut self,
         cx: &mut Context,
         key: Key,
@@ -170,7 +176,7 @@ impl Network {
         if let Err(error) = result {
             cx.counters.frames_refused.add(1);
             let listener = &cx.setup.listeners[usize::from(client.listener)].name;
-            if let Some(omitted) = self.audit.admit(cx.now.mono, Audited::Refusal) {
+            if let Some(omitted) = self.audit.admit(cx.now.mono, AuditKind::Refusal) {
                 warn!(
                     target: target::NETWORK,
                     listener,
@@ -182,6 +188,7 @@ impl Network {
             self.close_client(cx, key);
             return;
         }
+
         client.last_active = cx.now.mono;
         if !frames.is_empty() {
             client.sender.cancel();
@@ -191,9 +198,58 @@ impl Network {
             self.request_bytes += frame.len();
             client.enqueue(cx.now.mono, frame);
         }
+
         frames.release_spare();
         self.frames = frames;
         self.update_receiving(cx, key);
+    }
+
+    /// Records the client id of a request that starts, and reserves the slot of its response.
+    #[inline]
+    pub(crate) fn begin_request(
+        &mut self,
+        key: Key,
+        client_id: Option<&[u8]>,
+        owes_reply: bool,
+    ) -> Option<ReplySlot> {
+        let client = self.clients.get_mut(key)?;
+        client.set_client_id(client_id);
+        if owes_reply { Some(client.connection.expect_reply()) } else { None }
+    }
+
+    /// Links a parked request to its connection, for [`NetworkEvent::Abandoned`] and
+    /// [`NetworkEvent::Expired`]. Overlapping Produce requests are not linked.
+    #[inline]
+    pub(crate) fn attach_request(&mut self, key: Key, request: Key) {
+        if let Some(client) = self.clients.get_mut(key)
+            && client.busy == Busy::Exclusive(None)
+        {
+            client.busy = Busy::Exclusive(Some(request));
+        }
+    }
+
+    /// Links a broker to the connection of its heartbeats, for [`NetworkEvent::BrokerGone`].
+    pub(crate) fn attach_broker(&mut self, key: Key, broker: BrokerId) {
+        if let Some(client) = self.clients.get_mut(key) {
+            client.heartbeat_broker = Some(broker);
+        }
+    }
+
+    /// Records that a connection opens a share session, for [`NetworkEvent::ShareClientGone`].
+    /// Returns false if it has already closed.
+    pub(crate) fn attach_share_session(&mut self, key: Key) -> bool {
+        let Some(client) = self.clients.get_mut(key) else { return false };
+        client.has_share_session = true;
+        true
+    }
+
+    /// Records a valid ApiVersions request, with the name and version of the client's software.
+    pub(crate) fn record_greeting(&mut self, key: Key, name: String, version: String) {
+        let Some(client) = self.clients.get_mut(key) else { return };
+        client.software = Some((name, version));
+        if let Some(login) = &mut client.login {
+            login.on_greeted();
+        }
     }
 
     /// Releases a completed request's memory budget and lets the requests queued after it run.
@@ -234,10 +290,11 @@ impl Network {
         let mut flushable = std::mem::take(&mut self.flushable);
         for key in flushable.drain(..) {
             let Some(client) = self.clients.get_mut(key) else { continue };
-            match if cx.setup.shards > 1 { client.hold() } else { Held::No } {
+            let held = if cx.setup.shards > 1 { client.hold() } else { Held::No };
+            match held {
                 Held::No => {}
-                Held::Still => continue,
-                Held::Restart => {
+                Held::Continuing => continue,
+                Held::Started => {
                     if self.held.is_empty() {
                         self.deadlines.add(cx.now.mono.plus_ms(HELD_MS_MAX), Timer::HeldReplies);
                     }
@@ -245,7 +302,8 @@ impl Network {
                     continue;
                 }
             }
-            if client.drive((key, &mut self.channels), &mut cx.ops, Connection::flush) {
+
+            if client.drive(key, &mut self.active_tls, &mut cx.ops, Connection::flush) {
                 client.send_began = cx.now.mono;
             }
             let drained = !client.connection.is_sending() && client.connection.in_flight() == 0;
@@ -268,10 +326,10 @@ impl Network {
 
     /// Releases the held responses after a timeout, because one shard may be slower than the
     /// others.
-    pub(super) fn let_replies_go(&mut self) {
+    pub(super) fn release_held_replies(&mut self) {
         for key in self.held.drain(..) {
             if let Some(client) = self.clients.get_mut(key) {
-                client.let_go();
+                client.release_hold();
                 self.flushable.push(key);
             }
         }
@@ -279,22 +337,21 @@ impl Network {
 
     pub(crate) fn on_sent(&mut self, cx: &mut Context, socket: SocketId) {
         let Some(key) = self.client_of(socket) else {
-            if !self.end_parting(cx, socket) {
+            if !self.end_tls_shutdown(cx, socket) {
                 self.on_peer_sent(cx, socket);
             }
             return;
         };
-        if let Some(channel) = self.clients.get_mut(key).and_then(|client| client.channel.as_mut())
-        {
+        if let Some(channel) = self.clients.get_mut(key).and_then(|client| client.tls.as_mut()) {
             channel.on_sent();
-            self.channels.push(key);
+            self.active_tls.push(key);
             return;
         }
-        self.client_sent(cx, key);
+        self.on_client_sent(cx, key);
     }
 
     /// Handles the completion of a send to a client.
-    pub(super) fn client_sent(&mut self, cx: &Context, key: Key) {
+    pub(super) fn on_client_sent(&mut self, cx: &Context, key: Key) {
         if let Some(client) = self.clients.get_mut(key) {
             client.connection.on_sent();
             client.unsent.update(&cx.setup.memory, client.connection.unsent_bytes());
@@ -316,10 +373,10 @@ impl Network {
             }
             // The peer is gone, so no TLS close notification is sent.
             if let Some(client) = self.clients.get_mut(key) {
-                client.channel = None;
+                client.tls = None;
             }
             self.close_client(cx, key);
-        } else if self.end_parting(cx, socket) {
+        } else if self.end_tls_shutdown(cx, socket) {
             // The peer closed the socket before the TLS close notification was sent.
         } else if self.acceptor.as_mut().is_some_and(|acceptor| acceptor.forget(socket)) {
             cx.ops.push(Op::Close { socket });
@@ -352,18 +409,21 @@ impl Network {
             // A forwarded request has no socket and does not count as a connection.
             return;
         }
+
         if client.has_share_session {
             self.events.push_back(NetworkEvent::ShareClientGone(key));
         }
-        if let Some(broker) = client.speaks_for {
+        if let Some(broker) = client.heartbeat_broker {
             self.events.push_back(NetworkEvent::BrokerGone(broker, key));
         }
+
         let socket = client.socket();
         self.sockets[socket.slot as usize] = None;
-        match client.channel.take().and_then(|channel| channel.part()) {
-            Some(records) => self.part(cx, socket, records),
+        match client.tls.take().and_then(|channel| channel.part()) {
+            Some(records) => self.begin_tls_shutdown(cx, socket, records),
             None => cx.ops.push(Op::Close { socket }),
         }
+
         self.request_bytes -= client.unstarted_bytes();
         if let Busy::Exclusive(Some(request)) = client.busy {
             self.events.push_back(NetworkEvent::Abandoned(request));
@@ -374,6 +434,7 @@ impl Network {
     /// Closes connections that have been idle for `connections.max.idle.ms`.
     pub(super) fn close_idle_clients(&mut self, cx: &mut Context) {
         let Some(idle_ms) = cx.setup.connections_max_idle_ms else { return };
+
         let idle: Vec<Key> = self
             .clients
             .iter()
@@ -385,18 +446,20 @@ impl Network {
             })
             .map(|(key, _)| key)
             .collect();
+
         for key in idle {
             cx.counters.connections_idle_closed.add(1);
             self.close_client(cx, key);
         }
-        let next = cx.now.mono.plus_ms((idle_ms / IDLE_LOOKS).max(1));
+
+        let next = cx.now.mono.plus_ms((idle_ms / IDLE_SCANS).max(1));
         self.deadlines.add(next, Timer::IdleClients);
     }
 
     /// Closes every connection once its outstanding responses are sent.
     pub(crate) fn drain_clients(&mut self) {
         let connections = self.clients.iter().filter(|(_, client)| client.envelope.is_none());
-        for (key, busy) in connections.map(|(key, it)| (key, it.busy)).collect::<Vec<_>>() {
+        for (key, busy) in connections.map(|(key, client)| (key, client.busy)).collect::<Vec<_>>() {
             if let Busy::Exclusive(Some(request)) = busy {
                 self.events.push_back(NetworkEvent::Expired(request));
             }

@@ -28,7 +28,7 @@ pub(crate) struct Login {
     until: Option<Mono>,
     renewal_began: Option<Mono>,
     /// True if the client used a delegation token. Such a client may not make token requests.
-    pub is_by_token: bool,
+    pub uses_delegation_token: bool,
 }
 
 #[derive(Debug, Default)]
@@ -45,18 +45,18 @@ enum State {
 pub(crate) struct Exchange {
     pub mechanism: Mechanism,
     /// True if tokens arrive as raw frames instead of in SaslAuthenticate requests.
-    pub is_bare: bool,
+    pub is_raw_token: bool,
     /// The SCRAM challenge, once the client has sent its user name.
     pub challenge: Option<Challenge>,
     /// True if an OAUTHBEARER token was rejected and the client has yet to acknowledge that.
     pub is_refused: bool,
     /// True if the client uses a delegation token. The user name is then the token id.
-    pub is_by_token: bool,
+    pub uses_delegation_token: bool,
 }
 
 /// How a received frame is handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Passage {
+pub(crate) enum FrameAction {
     /// The frame is a request that may be served.
     Serve,
     /// The frame is a raw SASL token.
@@ -70,44 +70,46 @@ pub(crate) enum Passage {
 pub(crate) enum Handshake {
     Begun,
     /// No handshake is expected, so the response is ILLEGAL_SASL_STATE.
-    OutOfPlace,
+    Unexpected,
     /// The mechanism is not enabled. The client gets the enabled ones and is then disconnected.
-    Unserved,
+    UnsupportedMechanism,
     /// The client tried to re-authenticate with another mechanism and is disconnected.
     OtherMechanism,
 }
 
 impl Login {
     /// Returns true once the client has authenticated, including while it re-authenticates.
-    pub(crate) const fn is_in(&self) -> bool {
+    pub(crate) const fn is_authenticated(&self) -> bool {
         self.mechanism.is_some()
     }
 
     /// Returns true if the client has authenticated and no exchange is in progress.
-    pub(crate) const fn is_at_rest(&self) -> bool {
+    pub(crate) const fn is_established(&self) -> bool {
         matches!(self.state, State::In)
     }
 
     /// Classifies a frame before it is decoded.
-    pub(crate) fn judge(&self, frame: &[u8], now: Mono) -> Passage {
+    pub(crate) fn classify(&self, frame: &[u8], now: Mono) -> FrameAction {
         let key = frame.first_chunk().map(|key| i16::from_be_bytes(*key));
         let is = |api: ApiKey| key == Some(api.code());
         match &self.state {
-            State::New if is(ApiKey::ApiVersions) || is(ApiKey::SaslHandshake) => Passage::Serve,
-            State::Greeted if is(ApiKey::SaslHandshake) => Passage::Serve,
-            State::New | State::Greeted => Passage::Close(
+            State::New if is(ApiKey::ApiVersions) || is(ApiKey::SaslHandshake) => {
+                FrameAction::Serve
+            }
+            State::Greeted if is(ApiKey::SaslHandshake) => FrameAction::Serve,
+            State::New | State::Greeted => FrameAction::Close(
                 "the client sent a request before authenticating; it may lack SASL settings",
             ),
-            State::Exchange(exchange) if exchange.is_bare => Passage::Token,
-            State::Exchange(_) if is(ApiKey::SaslAuthenticate) => Passage::Serve,
+            State::Exchange(exchange) if exchange.is_raw_token => FrameAction::Token,
+            State::Exchange(_) if is(ApiKey::SaslAuthenticate) => FrameAction::Serve,
             State::Exchange(_) => {
-                Passage::Close("the client sent another request during authentication")
+                FrameAction::Close("the client sent another request during authentication")
             }
-            State::In if is(ApiKey::SaslHandshake) && self.may_renew(now) => Passage::Serve,
+            State::In if is(ApiKey::SaslHandshake) && self.may_renew(now) => FrameAction::Serve,
             State::In if self.until.is_some_and(|until| until <= now) => {
-                Passage::Close("the session expired and the client did not re-authenticate")
+                FrameAction::Close("the session expired and the client did not re-authenticate")
             }
-            State::In => Passage::Serve,
+            State::In => FrameAction::Serve,
         }
     }
 
@@ -134,24 +136,30 @@ impl Login {
         let is_renewal = match &self.state {
             State::New | State::Greeted => false,
             State::In if self.may_renew(now) => true,
-            State::In | State::Exchange(_) => return Handshake::OutOfPlace,
+            State::In | State::Exchange(_) => return Handshake::Unexpected,
         };
-        let Some(mechanism) = mechanism else { return Handshake::Unserved };
+
+        let Some(mechanism) = mechanism else { return Handshake::UnsupportedMechanism };
         if is_renewal {
             self.renewal_began = Some(now);
             if self.mechanism != Some(mechanism) {
                 return Handshake::OtherMechanism;
             }
         }
+
         let exchange = Exchange {
             mechanism,
-            is_bare: version == 0,
+            is_raw_token: version == 0,
             challenge: None,
             is_refused: false,
-            is_by_token: false,
+            uses_delegation_token: false,
         };
         self.state = State::Exchange(exchange);
         Handshake::Begun
+    }
+
+    pub(crate) const fn is_in_exchange(&self) -> bool {
+        matches!(self.state, State::Exchange(_))
     }
 
     /// Returns the exchange in progress, if there is one.
@@ -163,7 +171,7 @@ impl Login {
     }
 
     /// Completes authentication. `until` is when the session expires, or `None` if it never does.
-    pub(crate) fn on_proven(&mut self, until: Option<Mono>) {
+    pub(crate) fn on_authenticated(&mut self, until: Option<Mono>) {
         if let State::Exchange(exchange) = &self.state {
             self.mechanism = Some(exchange.mechanism);
             self.until = until;
@@ -192,38 +200,41 @@ mod tests {
 
     fn served(login: &Login, now: Mono) -> Vec<usize> {
         let frames = [VERSIONS, HANDSHAKE, AUTHENTICATE, METADATA, [0, 0, 0, 9]];
-        let judge = |frame: &[u8; 4]| login.judge(frame, now) == Passage::Serve;
-        (0..frames.len()).filter(|index| judge(&frames[*index])).collect()
+        let is_served = |frame: &[u8; 4]| login.classify(frame, now) == FrameAction::Serve;
+        (0..frames.len()).filter(|index| is_served(&frames[*index])).collect()
     }
 
     #[test]
-    fn nothing_but_the_login_is_served_before_it() {
+    fn only_login_requests_are_served_before_authentication() {
         let mut login = Login::default();
         assert_eq!(served(&login, at(0)), [0, 1]);
+
         login.on_greeted();
         assert_eq!(served(&login, at(0)), [1], "the versions are told once");
-        assert_eq!(login.on_handshake(1, None, at(0)), Handshake::Unserved);
+
+        assert_eq!(login.on_handshake(1, None, at(0)), Handshake::UnsupportedMechanism);
         assert_eq!(login.on_handshake(1, Some(Mechanism::Plain), at(0)), Handshake::Begun);
         assert_eq!(served(&login, at(0)), [2]);
-        assert!(!login.is_in());
-        login.on_proven(None);
+        assert!(!login.is_authenticated());
+
+        login.on_authenticated(None);
         assert_eq!(served(&login, at(1 << 40)), [0, 1, 2, 3, 4]);
-        assert_eq!(login.on_handshake(1, Some(Mechanism::Plain), at(5)), Handshake::OutOfPlace);
+        assert_eq!(login.on_handshake(1, Some(Mechanism::Plain), at(5)), Handshake::Unexpected);
     }
 
     #[test]
     fn after_a_handshake_of_version_0_every_frame_is_a_token() {
         let mut login = Login::default();
         login.on_handshake(0, Some(Mechanism::Plain), at(0));
-        assert_eq!(login.judge(&METADATA, at(0)), Passage::Token);
-        assert_eq!(login.judge(&[], at(0)), Passage::Token);
+        assert_eq!(login.classify(&METADATA, at(0)), FrameAction::Token);
+        assert_eq!(login.classify(&[], at(0)), FrameAction::Token);
     }
 
     #[test]
-    fn a_login_that_ends_is_renewed_on_its_connection_or_closes_it() {
+    fn expired_session_allows_only_reauthentication() {
         let mut login = Login::default();
         login.on_handshake(1, Some(Mechanism::Plain), at(0));
-        login.on_proven(Some(at(3_000)));
+        login.on_authenticated(Some(at(3_000)));
         assert_eq!(served(&login, at(2_999)), [0, 1, 2, 3, 4]);
         assert_eq!(served(&login, at(3_000)), [1], "late, and still in time");
         let other = Mechanism::from_name("SCRAM-SHA-256");
@@ -231,11 +242,11 @@ mod tests {
 
         let mut login = Login::default();
         login.on_handshake(1, Some(Mechanism::Plain), at(0));
-        login.on_proven(Some(at(3_000)));
+        login.on_authenticated(Some(at(3_000)));
         assert_eq!(login.on_handshake(1, Some(Mechanism::Plain), at(100)), Handshake::Begun);
-        assert!(login.is_in(), "while it proves itself again");
-        login.on_proven(Some(at(3_100)));
-        assert_eq!(login.on_handshake(1, Some(Mechanism::Plain), at(1_000)), Handshake::OutOfPlace);
+        assert!(login.is_authenticated(), "while it proves itself again");
+        login.on_authenticated(Some(at(3_100)));
+        assert_eq!(login.on_handshake(1, Some(Mechanism::Plain), at(1_000)), Handshake::Unexpected);
         assert_eq!(login.on_handshake(1, Some(Mechanism::Plain), at(1_100)), Handshake::Begun);
     }
 }

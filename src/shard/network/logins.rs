@@ -23,11 +23,11 @@ use crate::config::{BearerConfig, ListenerSecurity, SaslConfig, topic_config};
 use crate::logging::target;
 use crate::setup::Setup;
 use crate::shard::context::Context;
-use crate::shard::network::audit::Audited;
-use crate::shard::network::login::{Exchange, Passage};
+use crate::shard::network::audit::AuditKind;
+use crate::shard::network::login::{Exchange, FrameAction, Handshake};
 use crate::shard::network::reply::ReplyTo;
 use crate::shard::network::token_logins::token_holder;
-use crate::shard::network::{Network, Pending, Timer};
+use crate::shard::network::{Network, PendingLogin, Timer};
 use crate::token_keys::TokenKeys;
 
 /// The SASL configuration and nonce counter of one shard.
@@ -57,7 +57,7 @@ pub(crate) enum Step {
     /// The exchange continues with this message to the client.
     More(Vec<u8>),
     /// The client has authenticated.
-    Proven(Proven),
+    Authenticated(Authenticated),
     /// The exchange continues after a delegation token's secret has been hashed.
     Hash(Box<ClientFirst>, Hash),
     /// Authentication failed. The client receives only this message.
@@ -66,7 +66,7 @@ pub(crate) enum Step {
 
 /// A successful authentication.
 #[derive(Debug)]
-pub(crate) struct Proven {
+pub(crate) struct Authenticated {
     principal: Principal,
     /// The final message to the client.
     message: Vec<u8>,
@@ -75,23 +75,34 @@ pub(crate) struct Proven {
 }
 
 /// A failed authentication.
-pub(crate) struct Unproven {
+pub(crate) struct LoginFailure {
     /// The user name that the client claimed, if it got that far.
     user: Option<String>,
     /// The reason for the failure, for the log.
-    why: String,
+    reason: String,
     step: Step,
 }
 
-impl Unproven {
+impl LoginFailure {
     /// Builds a failure with Kafka's generic message, which reveals nothing to a password guesser.
-    fn by(mechanism: Mechanism, user: Option<String>, why: &str) -> Self {
-        let reported = format!(
+    fn generic(mechanism: Mechanism, user: Option<String>, reason: &str) -> Self {
+        let message = format!(
             "Authentication failed during authentication due to invalid credentials with SASL mechanism {}",
             mechanism.name()
         );
-        Self { user, why: why.to_owned(), step: Step::Refused(reported) }
+        Self { user, reason: reason.to_owned(), step: Step::Refused(message) }
     }
+}
+
+/// A client has re-authenticated as another principal. The message is Kafka's.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "Cannot change principals during re-authentication from {}.{}: {}.{}",
+    .old.kind(), .old.name(), .new.kind(), .new.name()
+)]
+struct PrincipalChanged {
+    old: Principal,
+    new: Principal,
 }
 
 /// A failure response that is delayed to slow down password guessing.
@@ -118,18 +129,18 @@ fn credential(record: &UserScramCredentialRecord) -> Credential {
     }
 }
 
-fn read_plain(config: &SaslConfig, token: &[u8]) -> Result<Step, Unproven> {
+fn read_plain(config: &SaslConfig, token: &[u8]) -> Result<Step, LoginFailure> {
     let login = plain::Login::read(token);
     let user = login.as_ref().ok().map(|login| login.user.to_owned());
     match login.and_then(|login| login.check(config.users.get(login.user))) {
         Ok(()) => {
             let user = user.unwrap_or_default();
             let principal = Principal::user(&user);
-            Ok(Step::Proven(Proven { principal, message: Vec::new(), until: None }))
+            Ok(Step::Authenticated(Authenticated { principal, message: Vec::new(), until: None }))
         }
-        Err(why) => {
-            let why = why.to_string();
-            Err(Unproven { user, why: why.clone(), step: Step::Refused(why) })
+        Err(reason) => {
+            let reason = reason.to_string();
+            Err(LoginFailure { user, reason: reason.clone(), step: Step::Refused(reason) })
         }
     }
 }
@@ -141,61 +152,64 @@ fn read_proof(
     challenge: &Challenge,
     token: &[u8],
     holder: Option<(Principal, Option<WallMs>)>,
-) -> Result<Step, Unproven> {
+) -> Result<Step, LoginFailure> {
     match (challenge.finish(token), holder) {
         (Ok(message), Some((principal, until))) => {
-            Ok(Step::Proven(Proven { principal, message, until }))
+            Ok(Step::Authenticated(Authenticated { principal, message, until }))
         }
         _ => {
-            let why = "unknown user or wrong password";
-            Err(Unproven::by(Mechanism::Scram(hash), Some(challenge.user.clone()), why))
+            let reason = "unknown user or wrong password";
+            Err(LoginFailure::generic(Mechanism::Scram(hash), Some(challenge.user.clone()), reason))
         }
     }
 }
 
 /// Verifies an OAUTHBEARER message. `keys` are the signing keys of the listener's provider.
 fn read_bearer(
-    (config, keys): (&SaslConfig, Option<&TokenKeys>),
+    config: &SaslConfig,
+    keys: Option<&TokenKeys>,
     exchange: &mut Exchange,
     token: &[u8],
     now: WallMs,
-) -> Result<Step, Unproven> {
+) -> Result<Step, LoginFailure> {
     if exchange.is_refused {
         return Ok(Step::Refused(bearer::REFUSAL.to_owned()));
     }
     let Some(bearer) = Bearer::read(token) else {
-        let why = "malformed OAUTHBEARER message";
-        return Err(Unproven::by(Mechanism::Bearer, None, why));
+        let reason = "malformed OAUTHBEARER message";
+        return Err(LoginFailure::generic(Mechanism::Bearer, None, reason));
     };
-    let judged = match &config.bearer {
+
+    let verified = match &config.bearer {
         Some(BearerConfig { keys: None, rules }) => {
             jwt::check_unsecured(bearer.token, rules, now.0)
         }
         Some(BearerConfig { rules, .. }) => {
-            let judged = keys.map_or(Err(jwt::Refused::NoKey), |keys| {
+            let verified = keys.map_or(Err(jwt::Refused::NoKey), |keys| {
                 jwt::check(bearer.token, &keys.current(), rules, now.0)
             });
-            if let (Err(jwt::Refused::NoKey), Some(keys)) = (&judged, keys) {
+            if let (Err(jwt::Refused::NoKey), Some(keys)) = (&verified, keys) {
                 keys.request();
             }
-            judged
+            verified
         }
         None => Err(jwt::Refused::NoKey),
     };
-    match judged {
+
+    match verified {
         Ok(jwt::Proven { user, until_ms }) if bearer.wants(&user) => {
             let until = Some(WallMs(until_ms));
             let principal = Principal::user(&user);
-            Ok(Step::Proven(Proven { principal, message: Vec::new(), until }))
+            Ok(Step::Authenticated(Authenticated { principal, message: Vec::new(), until }))
         }
         Ok(jwt::Proven { user, .. }) => {
-            let why = "the authorization ID does not match the token's subject";
-            Err(Unproven::by(Mechanism::Bearer, Some(user), why))
+            let reason = "the authorization ID does not match the token's subject";
+            Err(LoginFailure::generic(Mechanism::Bearer, Some(user), reason))
         }
-        Err(why) => {
+        Err(reason) => {
             exchange.is_refused = true;
             let step = Step::More(bearer::REFUSAL.as_bytes().to_vec());
-            Err(Unproven { user: None, why: why.to_string(), step })
+            Err(LoginFailure { user: None, reason: reason.to_string(), step })
         }
     }
 }
@@ -220,15 +234,39 @@ impl Network {
         }
     }
 
+    /// Handles a SaslHandshake request. `mechanism` is `None` if the requested one is not enabled.
+    pub(crate) fn begin_sasl_exchange(
+        &mut self,
+        now: Mono,
+        to: &ReplyTo,
+        mechanism: Option<Mechanism>,
+    ) -> Handshake {
+        match self.clients.get_mut(to.client).and_then(|client| client.login.as_mut()) {
+            Some(login) => login.on_handshake(to.version, mechanism, now),
+            None => Handshake::Unexpected,
+        }
+    }
+
+    /// Returns true if the connection is expected to send a SASL token.
+    pub(crate) fn is_in_sasl_exchange(&self, key: Key) -> bool {
+        let login = self.clients.get(key).and_then(|client| client.login.as_ref());
+        login.is_some_and(|login| login.is_in_exchange())
+    }
+
     /// Filters a frame on a SASL connection. Returns it if it is a request to dispatch, and `None`
     /// if it was handled here.
-    pub(crate) fn pass(&mut self, cx: &mut Context, key: Key, frame: Bytes) -> Option<Bytes> {
+    pub(crate) fn filter_sasl_frame(
+        &mut self,
+        cx: &mut Context,
+        key: Key,
+        frame: Bytes,
+    ) -> Option<Bytes> {
         let login = self.clients.get(key).and_then(|client| client.login.as_ref());
-        match login.map_or(Passage::Serve, |login| login.judge(&frame, cx.now.mono)) {
-            Passage::Serve => return Some(frame),
-            Passage::Token => self.take_bare_token(cx, key, &frame),
-            Passage::Close(why) => {
-                self.note_refused_login(cx, cx.now.mono, key, None, why);
+        match login.map_or(FrameAction::Serve, |login| login.classify(&frame, cx.now.mono)) {
+            FrameAction::Serve => return Some(frame),
+            FrameAction::Token => self.on_raw_token(cx, key, &frame),
+            FrameAction::Close(reason) => {
+                self.record_failed_login(cx, cx.now.mono, key, None, reason);
                 self.close_client(cx, key);
                 self.finish_request(key, frame.len());
             }
@@ -237,11 +275,11 @@ impl Network {
     }
 
     /// Handles a raw token from a client that predates SaslAuthenticate. The reply is also raw.
-    fn take_bare_token(&mut self, cx: &mut Context, key: Key, frame: &Bytes) {
+    fn on_raw_token(&mut self, cx: &mut Context, key: Key, frame: &Bytes) {
         let Some(client) = self.clients.get_mut(key) else { return };
         let slot = client.connection.expect_reply();
-        let to = ReplyTo::bare(key, slot, frame.len(), cx.now.mono);
-        self.take_token(cx, &to, frame);
+        let to = ReplyTo::for_raw_token(key, slot, frame.len(), cx.now.mono);
+        self.on_sasl_token(cx, &to, frame);
     }
 
     /// Sends the next message of a login. The last one has the session's lifetime.
@@ -252,11 +290,12 @@ impl Network {
         token: Vec<u8>,
         lifetime_ms: u64,
     ) {
-        if to.is_bare() {
+        if to.is_raw_token() {
             let length = u32::try_from(token.len()).unwrap_or(0).to_be_bytes();
             let frame = [&length[..], &token].concat();
             return self.reply_chunks(cx, to, vec![Chunk::Bytes(Bytes::from(frame))]);
         }
+
         let response = SaslAuthenticateResponse {
             auth_bytes: token.into(),
             session_lifetime_ms: i64::try_from(lifetime_ms).unwrap_or(i64::MAX),
@@ -266,21 +305,21 @@ impl Network {
     }
 
     /// Handles a raw token or the token of a SaslAuthenticate request.
-    pub(crate) fn take_token(&mut self, cx: &mut Context, to: &ReplyTo, token: &[u8]) {
+    pub(crate) fn on_sasl_token(&mut self, cx: &mut Context, to: &ReplyTo, token: &[u8]) {
         match self.read_token(cx, cx.now, to.client, token) {
             Step::More(message) => self.reply_token(cx, to, message, 0),
-            Step::Proven(proven) => match self.accept_login(cx, to.client, &proven) {
-                Ok(lifetime_ms) => self.reply_token(cx, to, proven.message, lifetime_ms),
-                Err(message) => self.hold_refusal(cx, *to, message),
+            Step::Authenticated(login) => match self.accept_login(cx, to.client, &login) {
+                Ok(lifetime_ms) => self.reply_token(cx, to, login.message, lifetime_ms),
+                Err(error) => self.delay_refusal(cx, *to, error.to_string()),
             },
-            Step::Hash(..) if self.requests.is_full() => {
-                self.hold_refusal(cx, *to, "the broker is overloaded".to_owned());
+            Step::Hash(..) if self.pending_logins.is_full() => {
+                self.delay_refusal(cx, *to, "the broker is overloaded".to_owned());
             }
             Step::Hash(first, hash) => {
                 let nonce = self.login_nonce(cx, cx.now.mono);
-                self.hash_token(cx, *to, (*first, hash), nonce);
+                self.hash_token(cx, *to, *first, hash, nonce);
             }
-            Step::Refused(message) => self.hold_refusal(cx, *to, message),
+            Step::Refused(message) => self.delay_refusal(cx, *to, message),
         }
     }
 
@@ -288,21 +327,22 @@ impl Network {
     fn read_token(&mut self, cx: &mut Context, now: Now, key: Key, token: &[u8]) -> Step {
         let Some(client) = self.clients.get_mut(key) else { return Step::More(Vec::new()) };
         let listener = usize::from(client.listener);
-        let (Some(Some(config)), Some(exchange)) = (
-            self.logins.configs.get(listener),
-            client.login.as_mut().and_then(|login| login.exchange()),
-        ) else {
+        let Some(Some(config)) = self.logins.configs.get(listener) else {
             return Step::Refused(String::new());
         };
-        let read = match exchange.mechanism {
+        let Some(exchange) = client.login.as_mut().and_then(|login| login.exchange()) else {
+            return Step::Refused(String::new());
+        };
+
+        let result = match exchange.mechanism {
             Mechanism::Plain => read_plain(config, token),
             Mechanism::Bearer => {
                 let keys = cx.setup.token_keys.get(listener).and_then(Option::as_deref);
-                read_bearer((config, keys), exchange, token, now.wall)
+                read_bearer(config, keys, exchange, token, now.wall)
             }
             Mechanism::Scram(hash) => match exchange.challenge.take() {
                 Some(challenge) => {
-                    let holder = if exchange.is_by_token {
+                    let holder = if exchange.uses_delegation_token {
                         let holder = token_holder(cx, &challenge.user, now.wall);
                         holder.map(|(principal, until)| (principal, Some(until)))
                     } else {
@@ -313,8 +353,9 @@ impl Network {
                 None => self.read_scram(cx, now, key, hash, token),
             },
         };
-        read.unwrap_or_else(|Unproven { user, why, step }| {
-            self.note_refused_login(cx, now.mono, key, user.as_deref(), &why);
+
+        result.unwrap_or_else(|LoginFailure { user, reason, step }| {
+            self.record_failed_login(cx, now.mono, key, user.as_deref(), &reason);
             step
         })
     }
@@ -327,25 +368,32 @@ impl Network {
         key: Key,
         hash: Hash,
         token: &[u8],
-    ) -> Result<Step, Unproven> {
+    ) -> Result<Step, LoginFailure> {
         let Ok(first) = ClientFirst::read(token) else {
-            let why = "malformed SCRAM message";
-            return Err(Unproven::by(Mechanism::Scram(hash), None, why));
+            let reason = "malformed SCRAM message";
+            return Err(LoginFailure::generic(Mechanism::Scram(hash), None, reason));
         };
-        let is_by_token = first.is_token;
-        let has_holder = is_by_token && token_holder(cx, &first.user, now.wall).is_some();
+
+        let uses_delegation_token = first.is_token;
+        let has_holder = uses_delegation_token && token_holder(cx, &first.user, now.wall).is_some();
         let nonce = self.login_nonce(cx, now.mono);
-        let client = self.clients.get_mut(key).and_then(|client| client.login.as_mut());
-        let Some(exchange) = client.and_then(|login| login.exchange()) else {
+        let login = self.clients.get_mut(key).and_then(|client| client.login.as_mut());
+        let Some(exchange) = login.and_then(|login| login.exchange()) else {
             return Ok(Step::Refused(String::new()));
         };
-        exchange.is_by_token = is_by_token;
+        exchange.uses_delegation_token = uses_delegation_token;
+
         if has_holder && cx.setup.delegation.is_some() {
             return Ok(Step::Hash(Box::new(first), hash));
         }
-        let known = cx.image.scram_credential(&first.user, scram_id(hash));
-        let known = known.filter(|_| !is_by_token).map(credential);
-        let (message, challenge) = first.challenge(hash, known, &nonce, &cx.setup.secret);
+
+        // An unknown user also gets a challenge, so that the response does not reveal who exists.
+        let stored = if uses_delegation_token {
+            None
+        } else {
+            cx.image.scram_credential(&first.user, scram_id(hash)).map(credential)
+        };
+        let (message, challenge) = first.challenge(hash, stored, &nonce, &cx.setup.secret);
         exchange.challenge = Some(challenge);
         Ok(Step::More(message))
     }
@@ -359,66 +407,77 @@ impl Network {
 
     /// Completes a login and returns the session lifetime in ms, or 0 if it is unlimited. Fails if
     /// a re-authentication would change the principal.
-    fn accept_login(&mut self, cx: &mut Context, key: Key, proven: &Proven) -> Result<u64, String> {
-        let principal = proven.principal.clone();
+    fn accept_login(
+        &mut self,
+        cx: &mut Context,
+        key: Key,
+        authenticated: &Authenticated,
+    ) -> Result<u64, PrincipalChanged> {
+        let principal = authenticated.principal.clone();
         let Some(client) = self.clients.get_mut(key) else { return Ok(0) };
         let config = self.logins.configs.get(usize::from(client.listener));
-        let (Some(Some(config)), Some(login)) = (config, client.login.as_mut()) else {
-            return Ok(0);
-        };
-        let is_renewal = login.is_in();
+        let Some(Some(config)) = config else { return Ok(0) };
+        let Some(login) = client.login.as_mut() else { return Ok(0) };
+
+        let is_renewal = login.is_authenticated();
         if is_renewal && client.principal != principal {
-            let show = |it: &Principal| format!("{}.{}", it.kind(), it.name());
-            let message = format!(
-                "Cannot change principals during re-authentication from {}: {}",
-                show(&client.principal),
-                show(&principal)
-            );
-            self.note_refused_login(
+            let old = client.principal.clone();
+            self.record_failed_login(
                 cx,
                 cx.now.mono,
                 key,
                 Some(principal.name()),
                 "the client re-authenticated as another principal",
             );
-            return Err(message);
+            return Err(PrincipalChanged { old, new: principal });
         }
-        let exchange = login.exchange().map(|exchange| (exchange.mechanism, exchange.is_by_token));
-        let (mechanism, is_by_token) = exchange.unzip();
-        login.is_by_token = is_by_token.unwrap_or(false);
-        let configured = mechanism.and_then(|it| config.lifetimes_ms.get(&it)).copied();
-        let rest = proven.until.map(|until| until.0.saturating_sub(cx.now.wall.0));
-        let rest = rest.map(|rest| u64::try_from(rest).unwrap_or(0));
-        let lifetime_ms = configured.into_iter().chain(rest).min();
-        login.on_proven(lifetime_ms.map(|lifetime| cx.now.mono.plus_ms(lifetime)));
+
+        let exchange =
+            login.exchange().map(|exchange| (exchange.mechanism, exchange.uses_delegation_token));
+        let (mechanism, uses_delegation_token) = exchange.unzip();
+        login.uses_delegation_token = uses_delegation_token.unwrap_or(false);
+
+        let configured =
+            mechanism.and_then(|mechanism| config.lifetimes_ms.get(&mechanism)).copied();
+        // The session ends with the credential at the latest, which may have expired already.
+        let remaining_ms = authenticated.until.map(|until| until.0.saturating_sub(cx.now.wall.0));
+        let remaining_ms =
+            remaining_ms.map(|remaining_ms| u64::try_from(remaining_ms).unwrap_or(0));
+        let lifetime_ms = configured.into_iter().chain(remaining_ms).min();
+        login.on_authenticated(lifetime_ms.map(|lifetime| cx.now.mono.plus_ms(lifetime)));
+
         client.principal = principal;
         client.connection.set_frame_bytes_max(cx.setup.request_bytes_max);
-        if is_renewal { &cx.counters.logins_renewed } else { &cx.counters.logins }.add(1);
+
+        let counter = if is_renewal { &cx.counters.logins_renewed } else { &cx.counters.logins };
+        counter.add(1);
         self.recognize_greeting(cx, key);
         Ok(lifetime_ms.unwrap_or(0))
     }
 
     /// Schedules the delayed failure response, after which the connection is closed.
-    fn hold_refusal(&mut self, cx: &mut Context, to: ReplyTo, message: String) {
+    fn delay_refusal(&mut self, cx: &mut Context, to: ReplyTo, message: String) {
         let listener = self.clients.get(to.client).map_or(0, |client| client.listener);
         let delay_ms = self.logins.config(listener).map_or(0, |config| config.failure_delay_ms);
         let refusal = Refusal { to, message };
-        if self.requests.is_full() {
+        if self.pending_logins.is_full() {
             return self.on_refusal_due(cx, refusal);
         }
-        let key = self.requests.insert(Pending::Refusal(Box::new(refusal)));
+
+        let key = self.pending_logins.insert(PendingLogin::Refusal(Box::new(refusal)));
         self.deadlines.add(cx.now.mono.plus_ms(delay_ms), Timer::Refusal(key));
     }
 
     /// Sends the delayed failure response and closes the connection.
     pub(super) fn on_refusal_due(&mut self, cx: &mut Context, refusal: Refusal) {
         let Refusal { to, message } = refusal;
-        if to.is_bare() {
+        if to.is_raw_token() {
             // The raw token format has no way to report a failure.
             self.close_client(cx, to.client);
             self.finish_request(to.client, to.frame_bytes);
             return;
         }
+
         let response = SaslAuthenticateResponse {
             error_code: ErrorCode::SaslAuthenticationFailed.code(),
             error_message: Some(message),
@@ -429,25 +488,26 @@ impl Network {
     }
 
     /// Counts a failed login and writes it to the rate-limited audit log.
-    pub(super) fn note_refused_login(
+    pub(super) fn record_failed_login(
         &mut self,
         cx: &mut Context,
         now: Mono,
         key: Key,
         user: Option<&str>,
-        why: &str,
+        reason: &str,
     ) {
         cx.counters.logins_failed.add(1);
+
         let Some(client) = self.clients.get(key) else { return };
         let listener = &cx.setup.listeners[usize::from(client.listener)].name;
-        if let Some(omitted) = self.audit.admit(now, Audited::Refusal) {
+        if let Some(omitted) = self.audit.admit(now, AuditKind::Refusal) {
             warn!(
                 target: target::SECURITY,
                 listener,
                 peer = %client.peer,
                 user,
                 omitted,
-                "SASL authentication failed: {why}"
+                "SASL authentication failed: {reason}"
             );
         }
     }

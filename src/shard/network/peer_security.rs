@@ -27,7 +27,26 @@ const HANDSHAKE: i16 = 1;
 const AUTHENTICATE: i16 = 1;
 /// The percentage of its lifetime after which a session is renewed. This is the earliest point at
 /// which Kafka's clients re-authenticate.
-const RENEWED_AT: u64 = 85;
+const RENEWAL_PERCENT: u64 = 85;
+
+/// Why TLS or SASL failed on a connection. In the log, the message follows the peer's address.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum PeerSecurityError {
+    #[error("{0}")]
+    Settings(String),
+    #[error("its listener has no TLS")]
+    NoTls,
+    #[error("{0}")]
+    TlsSession(String),
+    #[error("its SASL response is malformed")]
+    MalformedResponse,
+    #[error("it supports only the SASL mechanisms {}", .0.join(", "))]
+    UnsupportedMechanism(Vec<String>),
+    #[error("it rejected this node's authentication: {0}")]
+    Rejected(String),
+    #[error("it sent a SASL response after authentication had ended")]
+    UnexpectedResponse,
+}
 
 /// The TLS and SASL state of a connection to another node.
 #[derive(Debug, Default)]
@@ -38,7 +57,15 @@ pub(crate) struct PeerSecurity {
     /// The session lifetime from the last response, in ms, or 0 if it is unlimited.
     lifetime_ms: u64,
     /// When the session must be renewed.
-    pub(super) renewed_at: Option<Mono>,
+    pub(super) renews_at: Option<Mono>,
+}
+
+impl PeerSecurity {
+    /// Schedules the renewal of a session that starts `now`, unless its lifetime is unlimited.
+    fn schedule_renewal(&mut self, now: Mono) {
+        let delay_ms = self.lifetime_ms * RENEWAL_PERCENT / 100;
+        self.renews_at = if delay_ms > 0 { Some(now.plus_ms(delay_ms)) } else { None };
+    }
 }
 
 /// The settings with which this node connects to another cluster as a client.
@@ -64,7 +91,7 @@ impl ClientSecurity {
 /// A step of a SASL exchange, which is computed off the shard's thread.
 struct Step {
     login: Login,
-    reported: Bytes,
+    server_message: Bytes,
     result: Result<Option<Vec<u8>>, LoginError>,
 }
 
@@ -77,9 +104,10 @@ impl Link {
     ) -> Option<T> {
         let connection = self.connection.as_mut()?;
         let Some(tls) = &mut self.security.tls else { return Some(act(connection, ops)) };
-        let mut own = Vec::new();
-        let result = act(connection, &mut own);
-        for op in own {
+
+        let mut plaintext_ops = Vec::new();
+        let result = act(connection, &mut plaintext_ops);
+        for op in plaintext_ops {
             tls.request(op, ops);
         }
         Some(result)
@@ -87,15 +115,17 @@ impl Link {
 }
 
 impl Network {
-    /// Returns the settings for the listener that a channel dialed, or a message on what is
-    /// missing.
+    /// Returns the settings for the listener that a channel dialed.
     fn peer_config<'a>(
         &self,
         cx: &'a Context,
         channel: Channel,
-    ) -> Result<&'a PeerConfig, &'a String> {
+    ) -> Result<&'a PeerConfig, PeerSecurityError> {
         let listener = self.peers.links.get(&channel).map_or("", |link| &link.route.listener);
-        cx.setup.peer_config(listener).map_or_else(|| cx.setup.to_brokers.as_ref(), Ok)
+        if let Some(config) = cx.setup.peer_config(listener) {
+            return Ok(config);
+        }
+        cx.setup.to_brokers.as_ref().map_err(|reason| PeerSecurityError::Settings(reason.clone()))
     }
 
     fn client_security(&self, channel: Channel) -> Option<&ClientSecurity> {
@@ -111,46 +141,56 @@ impl Network {
     }
 
     /// Sets up TLS for a new connection if its listener requires it. The error is for the log.
-    pub(crate) fn security(
+    pub(super) fn new_peer_security(
         &self,
         cx: &Context,
         channel: Channel,
-        (socket, host): (SocketId, &str),
-    ) -> Result<PeerSecurity, String> {
+        socket: SocketId,
+        host: &str,
+    ) -> Result<PeerSecurity, PeerSecurityError> {
         let Some(connector) = self.connector(cx, channel)? else {
             return Ok(PeerSecurity::default());
         };
-        let session = connector.session(host).map_err(|failure| failure.0.to_string())?;
+
+        let session = connector
+            .session(host)
+            .map_err(|failure| PeerSecurityError::TlsSession(failure.0.to_string()))?;
         let tls = TlsChannel::dialing(socket, session, &cx.pool);
         Ok(PeerSecurity { tls: Some(Box::new(tls)), ..PeerSecurity::default() })
     }
 
-    fn connector(&self, cx: &Context, channel: Channel) -> Result<Option<Connector>, String> {
+    fn connector(
+        &self,
+        cx: &Context,
+        channel: Channel,
+    ) -> Result<Option<Connector>, PeerSecurityError> {
         if let Some(client) = self.client_security(channel) {
             client.clock.set(cx.now.wall);
             return Ok(client.tls.clone());
         }
+
         let config = self.peer_config(cx, channel)?;
         if !config.protocol.has_tls() {
             return Ok(None);
         }
-        let secured =
+
+        let tls =
             cx.setup.listener_tls(&config.listener).or(cx.setup.secured_controllers.as_deref());
-        Ok(Some(secured.ok_or("its listener has no TLS")?.connector(cx.now.wall)))
+        Ok(Some(tls.ok_or(PeerSecurityError::NoTls)?.connector(cx.now.wall)))
     }
 
     /// Runs the TLS layers of peer connections until none has work left.
     pub(crate) fn run_secured_peers(&mut self, cx: &mut Context) {
-        while let Some(channel) = self.peers.secured.pop() {
+        while let Some(channel) = self.peers.active_tls.pop() {
             while let Some(event) = self.peers.links.get_mut(&channel).and_then(|link| {
                 let tls = link.security.tls.as_mut()?;
-                tls.next(&cx.pool, &mut self.channel_names, &mut cx.ops)
+                tls.next(&cx.pool, &mut self.tls_tokens, &mut cx.ops)
             }) {
                 match event {
                     Event::Opened => {}
-                    Event::Received(data) => self.take_received_of(cx, channel, data),
-                    Event::Filled(buffer) => self.take_filled_of(cx, channel, buffer),
-                    Event::Sent => self.go_on_sending(cx, channel),
+                    Event::Received(data) => self.on_peer_plaintext(cx, channel, data),
+                    Event::Filled(buffer) => self.on_peer_plaintext_filled(cx, channel, buffer),
+                    Event::Sent => self.continue_sending(cx, channel),
                     Event::Closed => self.fail_channel(cx, channel),
                     Event::Failed(failure) => {
                         self.log_failure(channel, &failure.0.to_string());
@@ -166,7 +206,7 @@ impl Network {
         clippy::wildcard_enum_match_arm,
         reason = "TLS channels issue only reads and computations"
     )]
-    pub(super) fn on_secured_peer_completion(
+    pub(super) fn on_peer_tls_completion(
         &mut self,
         cx: &Context,
         ended: Ended,
@@ -175,12 +215,13 @@ impl Network {
         let Some(channel) = self.peers.sockets.get(&ended.socket).copied() else { return };
         let link = self.peers.links.get_mut(&channel);
         let Some(tls) = link.and_then(|link| link.security.tls.as_mut()) else { return };
+
         match completion {
             Completion::Read { result, .. } => tls.on_read(ended, result),
             Completion::Computed { result, .. } => tls.on_computed(result, &cx.pool),
             _ => unreachable!("a TLS channel only reads and computes"),
         }
-        self.peers.secured.push(channel);
+        self.peers.active_tls.push(channel);
     }
 
     /// Starts a SASL login if the peer requires one. Returns false if it does not.
@@ -189,6 +230,7 @@ impl Network {
         let Some(mechanism) = login.map(|login| login.mechanism.name().to_owned()) else {
             return false;
         };
+
         let handshake = SaslHandshakeRequest { mechanism };
         self.send_request(cx, channel, (&handshake, HANDSHAKE), (0, GREETING_MS));
         true
@@ -202,13 +244,13 @@ impl Network {
         sent: Sent,
         frame: &Bytes,
     ) {
-        let responded = if sent.key == ApiKey::SaslHandshake {
+        let result = if sent.key == ApiKey::SaslHandshake {
             self.on_handshake_response(cx, channel, frame)
         } else {
             self.on_authenticate_response(cx, channel, frame)
         };
-        if let Err(why) = responded {
-            self.log_failure(channel, &why);
+        if let Err(error) = result {
+            self.log_failure(channel, &error.to_string());
             self.fail_channel(cx, channel);
         }
     }
@@ -218,20 +260,23 @@ impl Network {
         cx: &mut Context,
         channel: Channel,
         frame: &[u8],
-    ) -> Result<(), String> {
+    ) -> Result<(), PeerSecurityError> {
         let response = read_response::<SaslHandshakeRequest>(frame, HANDSHAKE);
-        let (_, response) = response.map_err(|_| "its SASL response is malformed")?;
+        let (_, response) = response.map_err(|_| PeerSecurityError::MalformedResponse)?;
         if response.error_code != 0 {
-            return Err(format!(
-                "it supports only the SASL mechanisms {}",
-                response.mechanisms.join(", ")
-            ));
+            return Err(PeerSecurityError::UnsupportedMechanism(response.mechanisms));
         }
+
         let input = format!("peer/{}/{}", cx.id.0, cx.now.mono.0);
         let nonce = millrace_sasl::scram::nonce(&cx.setup.secret, &input);
         let login = self.peer_login(cx, channel);
-        let Some(own) = login else { return Ok(()) };
-        let (message, login) = Login::begin(own.mechanism, &own.user, own.password.clone(), &nonce);
+        let Some(credentials) = login else { return Ok(()) };
+        let (message, login) = Login::begin(
+            credentials.mechanism,
+            &credentials.user,
+            credentials.password.clone(),
+            &nonce,
+        );
         self.send_token(cx, channel, login, message);
         Ok(())
     }
@@ -249,23 +294,21 @@ impl Network {
         cx: &mut Context,
         channel: Channel,
         frame: &[u8],
-    ) -> Result<(), String> {
+    ) -> Result<(), PeerSecurityError> {
         let response = read_response::<SaslAuthenticateRequest>(frame, AUTHENTICATE);
-        let (_, response) = response.map_err(|_| "its SASL response is malformed")?;
+        let (_, response) = response.map_err(|_| PeerSecurityError::MalformedResponse)?;
         if response.error_code != 0 {
-            let why = response.error_message.unwrap_or_default();
-            return Err(format!("it rejected this node's authentication: {why}"));
+            return Err(PeerSecurityError::Rejected(response.error_message.unwrap_or_default()));
         }
+
         let Some(link) = self.peers.links.get_mut(&channel) else { return Ok(()) };
+        // A negative lifetime counts as unlimited.
         link.security.lifetime_ms = u64::try_from(response.session_lifetime_ms).unwrap_or(0);
-        let login = link
-            .security
-            .login
-            .take()
-            .ok_or("it sent a SASL response after authentication had ended")?;
+        let login = link.security.login.take().ok_or(PeerSecurityError::UnexpectedResponse)?;
+
         let token = Token { owner: PEERS_OWNER, seq: link.seq };
-        let step = Step { login, reported: response.auth_bytes, result: Ok(None) };
-        let work = Work::new(step, Step::work_out).with_class(WorkClass::OutgoingHandshake);
+        let step = Step { login, server_message: response.auth_bytes, result: Ok(None) };
+        let work = Work::new(step, Step::compute).with_class(WorkClass::OutgoingHandshake);
         cx.ops.push(Op::ComputeAside { token, work });
         self.set_channel_deadline(channel, Some(cx.now.mono.plus_ms(GREETING_MS)));
         Ok(())
@@ -281,6 +324,7 @@ impl Network {
         let mut links = self.peers.links.iter();
         let link = links.find(|(_, link)| link.connection.is_some() && link.seq == token.seq);
         let Some(channel) = link.map(|(channel, _)| *channel) else { return };
+
         let Completion::Computed { result, .. } = completion else {
             unreachable!("a login computes")
         };
@@ -288,13 +332,12 @@ impl Network {
         let Some(Step { login, result, .. }) = step else {
             return self.fail_channel(cx, channel);
         };
+
         match result {
             Ok(Some(message)) => self.send_token(cx, channel, login, message),
             Ok(None) => {
                 if let Some(link) = self.peers.links.get_mut(&channel) {
-                    let held_ms = link.security.lifetime_ms * RENEWED_AT / 100;
-                    let is_renewed = held_ms > 0;
-                    link.security.renewed_at = is_renewed.then(|| cx.now.mono.plus_ms(held_ms));
+                    link.security.schedule_renewal(cx.now.mono);
                 }
                 self.on_channel_open(channel);
             }
@@ -307,8 +350,8 @@ impl Network {
 }
 
 impl Step {
-    fn work_out(mut self) -> Self {
-        self.result = self.login.response(&self.reported);
+    fn compute(mut self) -> Self {
+        self.result = self.login.response(&self.server_message);
         self
     }
 }

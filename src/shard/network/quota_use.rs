@@ -14,7 +14,7 @@ use crate::shard::network::{Network, Timer};
 /// The delay between usage and its publication, in ms.
 const REPORT_MS: u64 = 1_000;
 /// The interval between checks for entities that have been idle for a long time, in ms.
-const LOOK_MS: u64 = 60_000;
+const CHECK_INTERVAL_MS: u64 = 60_000;
 
 /// The usage table and the time of its next publication.
 #[derive(Debug, Default)]
@@ -27,7 +27,7 @@ impl Network {
     /// Schedules a report within [`REPORT_MS`], because there may be new usage.
     pub(super) fn report_quota_use_soon(&mut self, now: Mono) {
         let at = now.plus_ms(REPORT_MS);
-        if self.quota_use.deadline.is_none_or(|set| set > at) {
+        if self.quota_use.deadline.is_none_or(|deadline| deadline > at) {
             self.set_quota_use_deadline(at);
         }
     }
@@ -43,24 +43,26 @@ impl Network {
         if cx.is_stopping() {
             return;
         }
+
         if self.quota_use.table.has_news() {
-            let reported = Arc::new(self.quota_use.table.report());
+            let report = Arc::new(self.quota_use.table.report());
             // Publishing fails while a reader holds the lock. The next report retries.
-            if cx.counters.quota_use.publish(reported) {
+            if cx.counters.quota_use.publish(report) {
                 self.quota_use.table.reported();
             }
         }
+
         if self.quota_use.table.has_news() || !self.quotas.meters.is_empty() {
             self.set_quota_use_deadline(now.plus_ms(REPORT_MS));
         } else if !self.quota_use.table.is_empty() {
-            self.set_quota_use_deadline(now.plus_ms(LOOK_MS));
+            self.set_quota_use_deadline(now.plus_ms(CHECK_INTERVAL_MS));
         }
     }
 
     /// Moves the accumulated usage from the meters into the table.
     pub(super) fn gather_quota_use(&mut self, now: Mono) {
-        let all = self.quotas.meters.take_spent();
-        self.quota_use.table.take_in(ms(now), all);
+        let spent = self.quotas.meters.take_spent();
+        self.quota_use.table.take_in(ms(now), spent);
     }
 
     /// Adds what clients used of their controller mutation quotas to the next report.

@@ -4,9 +4,9 @@
 //! connection is not read for that long (KIP-219). A throttled Fetch returns no records. Nothing is
 //! counted if the image has no quotas, or for the connections of other nodes.
 //!
-//! A quota covers a client's connections on all shards. Every [`NEWS_MS`], each shard sends its
+//! A quota covers a client's connections on all shards. Every [`USAGE_EXCHANGE_MS`], each shard sends its
 //! usage to the others, which count it as their own. A client can therefore exceed its quota by at
-//! most what the other shards admit within [`NEWS_MS`], and later throttling makes up for that.
+//! most what the other shards admit within [`USAGE_EXCHANGE_MS`], and later throttling makes up for that.
 //!
 //! The arithmetic is in `millrace_net::quota`, and the controller stores the quotas.
 
@@ -32,7 +32,7 @@ use crate::shard::network::reply::{ReplyTo, Request};
 use crate::shard::network::{Network, NetworkMessage, Timer};
 
 /// The interval at which shards exchange quota usage, in ms.
-const NEWS_MS: u64 = 100;
+const USAGE_EXCHANGE_MS: u64 = 100;
 /// The interval at which the meters of idle clients are removed, in ms.
 const SWEEP_MS: u64 = 1_000;
 /// The number of request bytes that cost about as much to handle as the fixed cost of a request.
@@ -47,10 +47,18 @@ pub(crate) struct Quotas {
     pub(super) is_active: bool,
     timer: Option<Mono>,
     sweep_at: Mono,
-    /// The user, client id and weight of each request in this turn. They share the turn's duration.
-    ran: Vec<(Principal, Box<str>, u64)>,
-    ran_at: Mono,
+    /// The requests of this turn, which share its duration.
+    turn_requests: Vec<TurnRequest>,
+    turn_started: Mono,
     connections: Connections,
+}
+
+/// A request that is charged for a part of its turn, in proportion to `weight`.
+#[derive(Debug)]
+struct TurnRequest {
+    user: Principal,
+    client_id: Box<str>,
+    weight: u64,
 }
 
 /// The state of the `connection_creation_rate` quota, on the accepting shard.
@@ -73,8 +81,8 @@ impl Quotas {
             is_active: false,
             timer: None,
             sweep_at: Mono(0),
-            ran: Vec::new(),
-            ran_at: Mono(0),
+            turn_requests: Vec::new(),
+            turn_started: Mono(0),
             connections: Connections::default(),
         }
     }
@@ -96,7 +104,8 @@ impl Quotas {
         let connections = &mut self.connections;
         for entity in changed {
             let Some(name) = entity.get(IP) else { continue };
-            let value = image.quota(entity).and_then(|it| it.get("connection_creation_rate"));
+            let value =
+                image.quota(entity).and_then(|limits| limits.get("connection_creation_rate"));
             match (name.as_deref().map(str::parse), value.copied().and_then(Limit::per_second)) {
                 (None, limit) => connections.default = limit,
                 (Some(Ok(address)), Some(limit)) => {
@@ -109,6 +118,7 @@ impl Quotas {
                 (Some(Err(_)), _) => {}
             }
         }
+
         if connections.limits.is_empty() && connections.default.is_none() {
             connections.rates.clear();
         }
@@ -143,7 +153,7 @@ pub(super) const fn ms(at: Mono) -> u64 {
 }
 
 /// Clamps a throttle time to the range of the response field.
-fn reported(wait_ms: u64) -> i32 {
+fn to_wire_ms(wait_ms: u64) -> i32 {
     i32::try_from(wait_ms).unwrap_or(i32::MAX)
 }
 
@@ -156,13 +166,16 @@ impl Network {
             self.gather_quota_use(now);
             self.report_quota_use_soon(now);
         }
+
         let image = Arc::clone(&cx.image);
         self.quotas.set_limits(&image, changed);
     }
 
     /// Returns the connection's principal, which user quotas apply to.
     pub(crate) fn user_of(&self, client: Key) -> Principal {
-        self.clients.get(client).map_or_else(|| self.anonymous.clone(), |it| it.principal.clone())
+        self.clients
+            .get(client)
+            .map_or_else(|| self.anonymous.clone(), |client| client.principal.clone())
     }
 
     /// Identifies the client to charge for the partitions that a request creates or deletes.
@@ -171,7 +184,11 @@ impl Network {
         let is_strict = to.version >= strict_from;
         Charge {
             user: self.user_of(to.client),
-            client_id: self.client(to.client).and_then(|it| it.client_id()).unwrap_or("").into(),
+            client_id: self
+                .client(to.client)
+                .and_then(|client| client.client_id())
+                .unwrap_or("")
+                .into(),
             in_debt: if is_strict { InDebt::Refused } else { InDebt::WaitReported },
         }
     }
@@ -181,12 +198,14 @@ impl Network {
         &mut self,
         cx: &Context,
         kind: QuotaKind,
-        (key, client_id): (Key, Option<&str>),
+        key: Key,
+        client_id: Option<&str>,
         amount: i64,
     ) -> u64 {
         if self.is_node(key) {
             return 0;
         }
+
         let user = self.user_of(key);
         let client = (user.name(), client_id.unwrap_or_default());
         let wait_ms = self.quotas.meters.charge(kind, client, ms(cx.now.mono), amount);
@@ -197,18 +216,19 @@ impl Network {
     }
 
     fn set_quota_timer(&mut self, now: Mono) {
-        let at = now.plus_ms(NEWS_MS);
+        let at = now.plus_ms(USAGE_EXCHANGE_MS);
         self.quotas.timer = Some(at);
         self.deadlines.add(at, Timer::Quotas);
         self.report_quota_use_soon(now);
     }
 
     /// Records a throttle time in the client's meter and throttles its connection.
-    fn make_wait(
+    fn apply_throttle(
         &mut self,
         cx: &mut Context,
         kind: QuotaKind,
-        (key, client_id): (Key, Option<&str>),
+        key: Key,
+        client_id: Option<&str>,
         wait_ms: u64,
     ) {
         let user = self.user_of(key);
@@ -224,18 +244,25 @@ impl Network {
         if !self.quotas.meters.limits(QuotaKind::Request) || self.is_node(request.to.client) {
             return 0;
         }
-        let (client, client_id) = (request.to.client, request.client_id());
+
+        let client = request.to.client;
+        let client_id = request.client_id();
         let weight = 1 + request.frame.len() as u64 / BYTES_PER_REQUEST;
         let user = self.user_of(client);
-        self.quotas.ran.push((user, client_id.unwrap_or_default().into(), weight));
-        self.quotas.ran_at = cx.now.mono;
-        let wait_ms = self.charge(cx, QuotaKind::Request, (client, client_id), 0);
+        self.quotas.turn_requests.push(TurnRequest {
+            user,
+            client_id: client_id.unwrap_or_default().into(),
+            weight,
+        });
+        self.quotas.turn_started = cx.now.mono;
+
+        let wait_ms = self.charge(cx, QuotaKind::Request, client, client_id, 0);
         let wait_ms = wait_ms.min(self.quotas.bounded_wait_ms());
         if wait_ms > 0 {
             cx.counters.requests_throttled.add(1);
-            self.make_wait(cx, QuotaKind::Request, (client, client_id), wait_ms);
+            self.apply_throttle(cx, QuotaKind::Request, client, client_id, wait_ms);
         }
-        reported(wait_ms)
+        to_wire_ms(wait_ms)
     }
 
     /// Charges the size of a Produce request and returns the client's throttle time in ms.
@@ -244,14 +271,15 @@ impl Network {
         if !self.quotas.meters.limits(QuotaKind::Produce) {
             return to.throttle_ms;
         }
+
         let bytes = i64::try_from(request.frame.len()).unwrap_or(i64::MAX);
         let client_id = request.client_id();
-        let wait_ms = self.charge(cx, QuotaKind::Produce, (to.client, client_id), bytes);
+        let wait_ms = self.charge(cx, QuotaKind::Produce, to.client, client_id, bytes);
         if wait_ms > 0 {
             cx.counters.produce_throttled.add(1);
-            self.make_wait(cx, QuotaKind::Produce, (to.client, client_id), wait_ms);
+            self.apply_throttle(cx, QuotaKind::Produce, to.client, client_id, wait_ms);
         }
-        reported(wait_ms).max(to.throttle_ms)
+        to_wire_ms(wait_ms).max(to.throttle_ms)
     }
 
     /// The size limit of a consumer's Fetch response. A response that is larger than the client's
@@ -260,6 +288,7 @@ impl Network {
         if !self.quotas.is_active {
             return cx.setup.fetch_bytes_max;
         }
+
         let user = self.user_of(request.to.client);
         let client = (user.name(), request.client_id().unwrap_or_default());
         let units = self.quotas.meters.window_units(QuotaKind::Fetch, client);
@@ -304,15 +333,16 @@ impl Network {
         let Some(client) = self.clients.get(to.client) else { return 0 };
         let client_id: Option<Box<str>> = client.client_id().map(Box::from);
         let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
-        let whose = (to.client, client_id.as_deref());
-        let wait_ms = self.charge(cx, QuotaKind::Fetch, whose, bytes);
+
+        let wait_ms = self.charge(cx, QuotaKind::Fetch, to.client, client_id.as_deref(), bytes);
         if wait_ms > 0 {
             cx.counters.fetch_throttled.add(1);
-            self.make_wait(cx, QuotaKind::Fetch, whose, wait_ms);
+            self.apply_throttle(cx, QuotaKind::Fetch, to.client, client_id.as_deref(), wait_ms);
         }
-        let wait_ms = reported(wait_ms).max(to.throttle_ms);
+
+        let wait_ms = to_wire_ms(wait_ms).max(to.throttle_ms);
         if wait_ms > 0 && is_withheld {
-            self.charge(cx, QuotaKind::Fetch, whose, -bytes);
+            self.charge(cx, QuotaKind::Fetch, to.client, client_id.as_deref(), -bytes);
         }
         wait_ms
     }
@@ -326,7 +356,7 @@ impl Network {
     ) -> ReplyTo {
         cx.counters.mutations_throttled.add(1);
         self.throttle_client(cx, to.client, wait_ms);
-        ReplyTo { throttle_ms: reported(wait_ms).max(to.throttle_ms), ..*to }
+        ReplyTo { throttle_ms: to_wire_ms(wait_ms).max(to.throttle_ms), ..*to }
     }
 
     /// Stops reading a connection and starting its requests for `wait_ms`.
@@ -336,9 +366,10 @@ impl Network {
         if client.throttled_until.is_some_and(|before| before >= until) {
             return;
         }
+
         cx.counters.throttle_ms.add(wait_ms);
         client.throttled_until = Some(until);
-        client.drive((key, &mut self.channels), &mut cx.ops, Connection::pause);
+        client.drive(key, &mut self.active_tls, &mut cx.ops, Connection::pause);
         self.deadlines.add(until, Timer::Throttled(key));
     }
 
@@ -348,10 +379,12 @@ impl Network {
         if client.throttled_until.is_none_or(|until| until > cx.now.mono) {
             return;
         }
+
         client.throttled_until = None;
         client.waited_until = cx.now.mono;
         // Throttled time does not count as idle time.
         client.last_active = cx.now.mono;
+
         self.runnable.push_back(key);
         self.update_receiving(cx, key);
     }
@@ -359,17 +392,18 @@ impl Network {
     /// Divides a completed turn's duration, in ns, among the clients whose requests it ran. It is
     /// called only by a driver that has a clock, and only while [`Self::wants_step_time`] is true.
     pub(crate) fn note_step_time(&mut self, ns: u64) {
-        let ran = std::mem::take(&mut self.quotas.ran);
-        let weights: u64 = ran.iter().map(|(.., weight)| weight).sum();
-        let now_ms = ms(self.quotas.ran_at);
-        for (user, client_id, weight) in &ran {
+        let turn_requests = std::mem::take(&mut self.quotas.turn_requests);
+        let weights: u64 = turn_requests.iter().map(|request| request.weight).sum();
+        let now_ms = ms(self.quotas.turn_started);
+        for TurnRequest { user, client_id, weight } in &turn_requests {
             let share = u128::from(ns) * u128::from(*weight) / u128::from(weights.max(1));
             let share = i64::try_from(share).unwrap_or(i64::MAX);
             let client = (user.name(), &**client_id);
             self.quotas.meters.charge(QuotaKind::Request, client, now_ms, share);
         }
+
         if self.quotas.timer.is_none() && !self.quotas.meters.is_empty() {
-            self.set_quota_timer(self.quotas.ran_at);
+            self.set_quota_timer(self.quotas.turn_started);
         }
     }
 
@@ -382,26 +416,29 @@ impl Network {
     pub(super) fn on_quotas_due(&mut self, cx: &mut Context) {
         let now = cx.now.mono;
         self.quotas.timer = None;
+
         if self.quotas.meters.has_news() {
-            let news: Arc<[Usage]> = self.quotas.meters.take_news().into();
+            let usage: Arc<[Usage]> = self.quotas.meters.take_news().into();
             for shard in (0..cx.setup.shards).map(ShardId) {
                 if shard != cx.id {
-                    cx.send(shard, NetworkMessage::QuotaUsage(Arc::clone(&news)));
+                    cx.send(shard, NetworkMessage::QuotaUsage(Arc::clone(&usage)));
                 }
             }
         }
+
         if now >= self.quotas.sweep_at {
             self.quotas.meters.sweep(ms(now));
             self.quotas.sweep_at = now.plus_ms(SWEEP_MS);
         }
+
         if !self.quotas.meters.is_empty() && !cx.is_stopping() {
             self.set_quota_timer(now);
         }
     }
 
     /// Adds the usage that another shard reported.
-    pub(super) fn on_quota_usage(&mut self, cx: &Context, news: &[Usage]) {
-        self.quotas.meters.on_news(ms(cx.now.mono), news);
+    pub(super) fn on_quota_usage(&mut self, cx: &Context, usage: &[Usage]) {
+        self.quotas.meters.on_news(ms(cx.now.mono), usage);
         if self.quotas.timer.is_none() && !self.quotas.meters.is_empty() {
             self.set_quota_timer(cx.now.mono);
         }
@@ -416,14 +453,17 @@ impl Network {
         let address = peer.ip().to_canonical();
         let limit = connections.limits.get(&address).copied().or(connections.default);
         let Some(limit) = limit else { return 0 };
+
         let now = cx.now.mono;
         if connections.rates.len() >= METERS_MAX {
             connections.rates.retain(|_, rate| !rate.is_idle(&config, ms(now)));
         }
+
         let rate = connections.rates.entry(address).or_default();
         rate.record(&config, ms(now), 1);
         let wait_ms = rate.throttle_ms(&config, ms(now), limit).min(wait_max);
         if wait_ms > 0 {
+            // A rejected connection does not count against the rate.
             rate.record(&config, ms(now), -1);
             cx.counters.connections_throttled.add(1);
         }
@@ -457,11 +497,11 @@ impl Network {
 
 /// Writes the throttle time into an encoded response whose body starts with that field. `header` is
 /// the number of bytes before the body.
-pub(super) fn report_wait(frame: &mut [u8], to: &ReplyTo, header: usize) {
-    let has_it = throttle_time_leads_from(to.api).is_some_and(|from| to.version >= from);
-    if let Some(place) = frame.get_mut(header..header + 4)
-        && has_it
+pub(super) fn write_throttle_time(frame: &mut [u8], to: &ReplyTo, header: usize) {
+    let has_field = throttle_time_leads_from(to.api).is_some_and(|from| to.version >= from);
+    if let Some(field) = frame.get_mut(header..header + 4)
+        && has_field
     {
-        place.copy_from_slice(&to.throttle_ms.to_be_bytes());
+        field.copy_from_slice(&to.throttle_ms.to_be_bytes());
     }
 }

@@ -152,11 +152,11 @@ impl Network {
     fn set_receiving(&mut self, cx: &mut Context, key: Key, may_receive: bool) {
         let Some(client) = self.clients.get_mut(key) else { return };
         if may_receive {
-            client.drive((key, &mut self.channels), &mut cx.ops, |connection, ops| {
+            client.drive(key, &mut self.active_tls, &mut cx.ops, |connection, ops| {
                 connection.resume(&cx.pool, ops);
             });
         } else {
-            client.drive((key, &mut self.channels), &mut cx.ops, Connection::pause);
+            client.drive(key, &mut self.active_tls, &mut cx.ops, Connection::pause);
         }
     }
 
@@ -183,7 +183,7 @@ impl Network {
         let piece_bytes = if sender.speed == Speed::Fast { usize::MAX } else { PIECE_BYTES };
         *sender = Sender { speed: sender.speed, since: cx.now.mono, ..Sender::default() };
         client.last_active = cx.now.mono;
-        client.drive((key, &mut self.channels), &mut cx.ops, |connection, ops| {
+        client.drive(key, &mut self.active_tls, &mut cx.ops, |connection, ops| {
             connection.admit(reservation, piece_bytes, &cx.pool, ops);
         });
         true

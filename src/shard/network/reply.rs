@@ -17,7 +17,8 @@ use crate::metrics::slowest::{CLIENT_ID_CHARS_MAX, SLOW_NS_MIN, SlowRequest, Slo
 use crate::shard::context::Context;
 use crate::shard::network::Network;
 use crate::shard::network::client::{Busy, Client};
-use crate::shard::network::quotas::report_wait;
+use crate::shard::network::limiter::ConnectionId;
+use crate::shard::network::quotas::write_throttle_time;
 use crate::shard::network::scheduler::{RESPONSE_NS_PER_BYTE, SENT_BYTES_PER_NS};
 use crate::shard::network::socket_buffers::SEND_BYTES_MIN;
 
@@ -45,13 +46,18 @@ pub(crate) struct ReplyTo {
 
 impl ReplyTo {
     /// Creates the destination for the reply to a raw SASL token.
-    pub(super) const fn bare(client: Key, slot: ReplySlot, frame_bytes: usize, now: Mono) -> Self {
+    pub(super) const fn for_raw_token(
+        client: Key,
+        slot: ReplySlot,
+        frame_bytes: usize,
+        now: Mono,
+    ) -> Self {
         Self {
             client,
             slot: Some(slot),
             correlation_id: 0,
             api: ApiKey::SaslAuthenticate,
-            version: BARE,
+            version: RAW_TOKEN_VERSION,
             frame_bytes,
             began: now,
             throttle_ms: 0,
@@ -66,13 +72,13 @@ impl ReplyTo {
     }
 
     /// Returns true if the reply is a raw SASL token, which has no header.
-    pub(super) const fn is_bare(&self) -> bool {
-        self.version == BARE
+    pub(super) const fn is_raw_token(&self) -> bool {
+        self.version == RAW_TOKEN_VERSION
     }
 }
 
 /// The pseudo-version that marks a raw SASL token.
-pub(crate) const BARE: i16 = -1;
+pub(crate) const RAW_TOKEN_VERSION: i16 = -1;
 
 /// The limit on [`Reader::repeated_text_bytes`] of a request.
 const REPEATED_TEXT_BYTES_MAX: u32 = 16 << 20;
@@ -130,10 +136,11 @@ impl Network {
             cx.work_ns += (writer.len() - body_at) * RESPONSE_NS_PER_BYTE;
             writer.end_frame(start);
             if to.throttle_ms > 0 {
-                report_wait(writer.as_mut_slice(), to, body_at);
+                write_throttle_time(writer.as_mut_slice(), to, body_at);
             }
             writer.check()
         };
+
         if let Some(slot) = to.slot
             && let Some(client) = self.clients.get_mut(to.client)
         {
@@ -183,54 +190,62 @@ impl Network {
         } else {
             self.reply_in_envelope(cx, to, &chunks);
         }
+
         self.end_request(cx, to);
     }
 
     fn end_request(&mut self, cx: &mut Context, to: &ReplyTo) {
         let took_ns = cx.now.mono.since(to.began);
         cx.counters.api(to.api).observe(took_ns);
-        self.note_if_slow(cx, to, took_ns);
+        self.record_if_slow(cx, to, took_ns);
+
         debug!(
             target: target::REQUESTS,
             api = to.api.name(),
-            peer = self.clients.get(to.client).map(|it| tracing::field::display(it.peer)),
-            client_id = self.clients.get(to.client).and_then(|it| it.client_id()),
+            peer = self.clients.get(to.client).map(|client| tracing::field::display(client.peer)),
+            client_id = self.clients.get(to.client).and_then(|client| client.client_id()),
             duration_us = took_ns / 1000,
             "request completed"
         );
+
         self.finish_request(to.client, to.frame_bytes);
     }
 
     /// Records a request in the slow request list if it is slow enough to qualify.
-    fn note_if_slow(&mut self, cx: &Context, to: &ReplyTo, took_ns: u64) {
+    fn record_if_slow(&mut self, cx: &Context, to: &ReplyTo, took_ns: u64) {
         let period = Slowest::period_of(cx.now.mono);
         if period != self.slow_period {
-            (self.slow_period, self.slow_ns_min) = (period, SLOW_NS_MIN);
+            self.slow_period = period;
+            self.slow_ns_min = SLOW_NS_MIN;
         }
+
         if to.queue_ns + took_ns > self.slow_ns_min {
-            self.note_slow(cx, to, took_ns);
+            self.record_slow(cx, to, took_ns);
         }
     }
 
     #[cold]
-    fn note_slow(&mut self, cx: &Context, to: &ReplyTo, took_ns: u64) {
+    fn record_slow(&mut self, cx: &Context, to: &ReplyTo, took_ns: u64) {
         let Some(client) = self.clients.get_mut(to.client) else { return };
+
         // These two wait for the other members of the group.
         let is_rebalance = matches!(to.api, ApiKey::JoinGroup | ApiKey::SyncGroup);
         let park_ns = if is_rebalance { took_ns } else { to.park_ns };
         let work_ns = took_ns.saturating_sub(park_ns);
         // The time in the queue behind a deliberate wait is deliberate too.
         let queue_ns = to.queue_ns.min(to.began.since(client.waited_until));
+
         if park_ns > 0 {
             client.waited_until = cx.now.mono;
         }
         if queue_ns + work_ns <= self.slow_ns_min {
             return;
         }
-        let name = client.client_id().unwrap_or_default();
+
+        let client_id = client.client_id().unwrap_or_default();
         self.slow_ns_min = cx.counters.slowest.note(SlowRequest {
             api: to.api,
-            client_id: name.chars().take(CLIENT_ID_CHARS_MAX).collect(),
+            client_id: client_id.chars().take(CLIENT_ID_CHARS_MAX).collect(),
             peer: client.peer,
             ended: cx.now.mono,
             queue_ns,
@@ -245,7 +260,7 @@ impl Network {
     }
 
     /// Returns true if `client` represents a request that another broker forwarded to this node.
-    pub(crate) fn is_in_envelope(&self, client: Key) -> bool {
+    pub(crate) fn is_forwarded(&self, client: Key) -> bool {
         self.clients.get(client).is_some_and(|client| client.envelope.is_some())
     }
 
@@ -253,10 +268,13 @@ impl Network {
     fn reply_in_envelope(&mut self, cx: &mut Context, to: &ReplyTo, chunks: &[Chunk]) {
         /// The size of the length prefix, which the inner response omits.
         const LENGTH_BYTES: usize = 4;
-        if !self.is_in_envelope(to.client) {
+        if !self.is_forwarded(to.client) {
             return;
         }
-        let Some(outer) = self.clients.remove(to.client).and_then(|it| it.envelope) else { return };
+
+        let Some(outer) = self.clients.remove(to.client).and_then(|client| client.envelope) else {
+            return;
+        };
         let bytes = chunks.iter().flat_map(|chunk| match chunk {
             Chunk::Bytes(bytes) => bytes.to_vec(),
             // Controller responses are always encoded in memory.
@@ -268,9 +286,9 @@ impl Network {
 
     /// Fails a forwarded request with NOT_CONTROLLER. Returns false if it was not forwarded.
     pub(crate) fn refuse_in_envelope(&mut self, cx: &mut Context, to: &ReplyTo) -> bool {
-        let is_envelope = self.is_in_envelope(to.client);
+        let is_envelope = self.is_forwarded(to.client);
         if is_envelope
-            && let Some(outer) = self.clients.remove(to.client).and_then(|it| it.envelope)
+            && let Some(outer) = self.clients.remove(to.client).and_then(|client| client.envelope)
         {
             self.reply_envelope(cx, &outer, Err(ErrorCode::NotController));
             self.finish_request(to.client, to.frame_bytes);
@@ -297,13 +315,18 @@ impl Network {
         &mut self,
         cx: &Context,
         envelope: &ReplyTo,
-        (principal, ip): (Principal, IpAddr),
+        principal: Principal,
+        ip: IpAddr,
         client_id: Option<&str>,
     ) -> Option<Key> {
-        let outer = self.clients.get(envelope.client).filter(|_| !self.clients.is_full())?;
-        let connection = Connection::new(NOWHERE, cx.setup.request_bytes_max);
-        let addresses = (SocketAddr::new(ip, 0), outer.local);
-        let mut client = Client::new(connection, outer.listener, addresses, principal, cx.now.mono);
+        if self.clients.is_full() {
+            return None;
+        }
+        let outer = self.clients.get(envelope.client)?;
+
+        let connection = Connection::new(NO_SOCKET, cx.setup.request_bytes_max);
+        let id = ConnectionId { peer: SocketAddr::new(ip, 0), local: outer.local };
+        let mut client = Client::new(connection, outer.listener, id, principal, cx.now.mono);
         client.busy = Busy::Exclusive(None);
         client.set_client_id(client_id.map(str::as_bytes));
         client.envelope = Some(Box::new(*envelope));
@@ -312,4 +335,4 @@ impl Network {
 }
 
 /// A socket id that no real socket has.
-pub(crate) const NOWHERE: SocketId = SocketId { slot: u32::MAX, generation: 0 };
+pub(crate) const NO_SOCKET: SocketId = SocketId { slot: u32::MAX, generation: 0 };

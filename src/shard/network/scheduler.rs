@@ -263,7 +263,7 @@ impl Network {
             if client.login.is_none() {
                 return Some((frame, received));
             }
-            if let Some(frame) = self.pass(cx, key, frame) {
+            if let Some(frame) = self.filter_sasl_frame(cx, key, frame) {
                 return Some((frame, received));
             }
         }

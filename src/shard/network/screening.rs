@@ -109,7 +109,7 @@ impl Network {
         match screening.claim {
             Claim::Unknown => {}
             Claim::Client => {
-                client.drive((key, &mut self.channels), &mut cx.ops, Connection::pause);
+                client.drive(key, &mut self.active_tls, &mut cx.ops, Connection::pause);
                 self.apply_restriction(cx, id);
             }
             Claim::Node => {
@@ -118,7 +118,7 @@ impl Network {
                 cx.send(ShardId(0), NetworkMessage::ClaimsToBeNode(id));
 
                 let received = std::mem::take(&mut screening.received);
-                self.take_received(cx, key, Bytes::from(received));
+                self.on_plaintext(cx, key, Bytes::from(received));
             }
         }
         true
@@ -151,7 +151,7 @@ impl Network {
 
         // This also resumes a paused connection.
         if !received.is_empty() {
-            self.take_received(cx, key, Bytes::from(received));
+            self.on_plaintext(cx, key, Bytes::from(received));
         }
     }
 

@@ -23,7 +23,7 @@ use crate::shard::context::{Context, PartitionId, owner_of};
 use crate::shard::network::Network;
 
 /// Translates partition metadata for the clients of one listener.
-pub(crate) struct Telling<'a> {
+pub(crate) struct ListenerView<'a> {
     pub(crate) image: &'a Image,
     setup: &'a Setup,
     /// True if the listener has a separate address for each shard.
@@ -31,7 +31,7 @@ pub(crate) struct Telling<'a> {
 }
 
 /// A partition's leader and offline replicas, as reported to clients.
-pub(crate) struct Holders {
+pub(crate) struct AdvertisedReplicas {
     /// The leader's id, or -1 if there is none.
     pub(crate) leader: i32,
     pub(crate) offline: Vec<i32>,
@@ -40,8 +40,8 @@ pub(crate) struct Holders {
     node: BrokerId,
 }
 
-impl Telling<'_> {
-    pub(crate) fn holders(&self, topic: &Topic, partition: &Partition) -> Holders {
+impl ListenerView<'_> {
+    pub(crate) fn advertised(&self, topic: &Topic, partition: &Partition) -> AdvertisedReplicas {
         let node = BrokerId(self.setup.node_id);
         let id = PartitionId { topic: topic.id, index: partition.index };
         let own = if self.has_shards {
@@ -49,19 +49,22 @@ impl Telling<'_> {
         } else {
             node.0
         };
+
         let offline = self.image.offline_replicas(partition);
         // A replica in an offline log directory is not reported as the leader.
         let is_led = partition.leader != BrokerId::NONE && !offline.contains(&partition.leader);
-        let mut holders = Holders { leader: BrokerId::NONE.0, offline: Vec::new(), own, node };
-        holders.offline = holders.ids(&offline);
+
+        let mut advertised =
+            AdvertisedReplicas { leader: BrokerId::NONE.0, offline: Vec::new(), own, node };
+        advertised.offline = advertised.ids(&offline);
         if is_led {
-            holders.leader = holders.id(partition.leader);
+            advertised.leader = advertised.id(partition.leader);
         }
-        holders
+        advertised
     }
 }
 
-impl Holders {
+impl AdvertisedReplicas {
     /// Returns the advertised id of a broker that holds the partition.
     pub(crate) fn id(&self, broker: BrokerId) -> i32 {
         if broker == self.node { self.own } else { broker.0 }
@@ -84,18 +87,20 @@ impl Network {
     }
 
     /// Returns the metadata translation for a connection's listener.
-    pub(crate) fn telling<'a>(&self, cx: &'a Context, client: Key) -> Telling<'a> {
+    pub(crate) fn listener_view<'a>(&self, cx: &'a Context, client: Key) -> ListenerView<'a> {
         let listener = self.listener_of(cx, client);
-        let has_shards = listener.is_some_and(|it| cx.setup.shard_ports(&it.name).next().is_some());
-        Telling { image: &cx.image, setup: &cx.setup, has_shards }
+        let has_shards =
+            listener.is_some_and(|listener| cx.setup.shard_ports(&listener.name).next().is_some());
+        ListenerView { image: &cx.image, setup: &cx.setup, has_shards }
     }
 
     /// Returns true if a partition belongs in a listing of this node's data. A shard's own address
     /// lists only that shard's partitions, so that a client does not get each one once per shard.
-    pub(crate) fn is_wanted(&self, cx: &Context, client: Key, partition: PartitionId) -> bool {
+    pub(crate) fn is_listed_for(&self, cx: &Context, client: Key, partition: PartitionId) -> bool {
         if !has_replica(cx, partition) {
             return false;
         }
+
         let requested: Option<ShardId> =
             self.listener_of(cx, client).and_then(|listener| listener.shard);
         requested.is_none_or(|shard| owner_of(partition, cx.setup.shards) == shard)
@@ -104,24 +109,24 @@ impl Network {
 
 /// Returns true if this broker has a replica of the partition.
 fn has_replica(cx: &Context, partition: PartitionId) -> bool {
-    let me = BrokerId(cx.setup.node_id);
+    let this_broker = BrokerId(cx.setup.node_id);
     !cx.has_peers
         || cx
             .image
             .topic_by_id(partition.topic)
             .and_then(|topic| topic.partition(partition.index))
-            .is_some_and(|known| known.replicas.contains(&me))
+            .is_some_and(|partition| partition.replicas.contains(&this_broker))
 }
 
 /// Keeps the partitions that this broker leads.
 pub(crate) fn led_here(cx: &Context, mut partitions: Vec<PartitionId>) -> Vec<PartitionId> {
     if cx.has_peers {
-        let me = BrokerId(cx.setup.node_id);
+        let this_broker = BrokerId(cx.setup.node_id);
         let leader = |id: &PartitionId| {
             let topic = cx.image.topic_by_id(id.topic)?;
             Some(topic.partition(id.index)?.leader)
         };
-        partitions.retain(|id| leader(id) == Some(me));
+        partitions.retain(|id| leader(id) == Some(this_broker));
     }
     partitions
 }

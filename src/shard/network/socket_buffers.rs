@@ -69,7 +69,7 @@ impl Network {
 /// Limits what waits for a client in the kernel, and in the TLS layer.
 pub(super) fn limit_unsent(cx: &mut Context, client: &mut Client, bytes: usize) {
     cx.ops.push(Op::LimitSocket { socket: client.socket(), limit: SocketLimit::Unsent(bytes) });
-    if let Some(channel) = &mut client.channel {
+    if let Some(channel) = &mut client.tls {
         channel.limit_output(bytes);
     }
 }

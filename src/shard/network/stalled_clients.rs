@@ -8,7 +8,7 @@ use tracing::warn;
 
 use crate::logging::target;
 use crate::shard::context::Context;
-use crate::shard::network::audit::Audited;
+use crate::shard::network::audit::AuditKind;
 use crate::shard::network::{Network, Timer};
 
 const CHECK_INTERVAL_MS: u64 = 1_000;
@@ -56,7 +56,7 @@ impl Network {
         };
 
         cx.counters.connections_stalled_closed.add(1);
-        if let Some(omitted) = self.audit.admit(cx.now.mono, Audited::Refusal) {
+        if let Some(omitted) = self.audit.admit(cx.now.mono, AuditKind::Refusal) {
             warn!(
                 target: target::NETWORK,
                 peer = %client.peer,

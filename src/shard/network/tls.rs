@@ -11,7 +11,7 @@ use tracing::warn;
 
 use crate::logging::target;
 use crate::shard::context::{Context, MessageBatch};
-use crate::shard::network::audit::Audited;
+use crate::shard::network::audit::AuditKind;
 use crate::shard::network::{Network, Timer};
 
 /// The combined timeout of the TLS handshake and the SASL login, in ms. Without it, a silent client
@@ -19,10 +19,10 @@ use crate::shard::network::{Network, Timer};
 const HANDSHAKE_MS_MAX: u64 = 30_000;
 
 /// How long to wait for the TLS close notification to be sent before closing the socket, in ms.
-const PARTING_MS_MAX: u64 = 1_000;
+const TLS_SHUTDOWN_MS_MAX: u64 = 1_000;
 
 /// The error returned when a TLS listener cannot create a session.
-pub(crate) struct NotSecured;
+pub(crate) struct NoTlsSession;
 
 impl Network {
     /// Starts the timeout for a connection's TLS handshake and SASL login.
@@ -32,11 +32,11 @@ impl Network {
 
     pub(super) fn on_handshake_due(&mut self, cx: &mut Context, key: Key) {
         let Some(client) = self.clients.get(key) else { return };
-        if client.channel.as_ref().is_some_and(|channel| channel.is_opening()) {
+        if client.tls.as_ref().is_some_and(|channel| channel.is_opening()) {
             cx.counters.handshakes_failed.add(1);
             self.close_client(cx, key);
-        } else if client.login.as_ref().is_some_and(|login| !login.is_in()) {
-            self.note_refused_login(cx, cx.now.mono, key, None, "the handshake timed out");
+        } else if client.login.as_ref().is_some_and(|login| !login.is_authenticated()) {
+            self.record_failed_login(cx, cx.now.mono, key, None, "the handshake timed out");
             self.close_client(cx, key);
         }
     }
@@ -52,26 +52,27 @@ impl Network {
         token: Token,
         completion: Completion<MessageBatch>,
     ) {
-        let Some(ended) = self.channel_names.ended(token) else { return };
+        let Some(ended) = self.tls_tokens.ended(token) else { return };
         let Some(key) = self.client_of(ended.socket) else {
-            return self.on_secured_peer_completion(cx, ended, completion);
+            return self.on_peer_tls_completion(cx, ended, completion);
         };
         let client = self.clients.get_mut(key);
-        let Some(channel) = client.and_then(|client| client.channel.as_mut()) else { return };
+        let Some(channel) = client.and_then(|client| client.tls.as_mut()) else { return };
+
         match completion {
             Completion::Read { result, .. } => channel.on_read(ended, result),
             Completion::Computed { result, .. } => channel.on_computed(result, &cx.pool),
             _ => unreachable!("a TLS channel only reads and computes"),
         }
-        self.channels.push(key);
+        self.active_tls.push(key);
     }
 
     /// Runs the TLS channels until none has work left.
     pub(crate) fn run_channels(&mut self, cx: &mut Context) {
-        while let Some(key) = self.channels.pop() {
+        while let Some(key) = self.active_tls.pop() {
             while let Some(event) = self.clients.get_mut(key).and_then(|client| {
-                let channel = client.channel.as_mut()?;
-                channel.next(&cx.pool, &mut self.channel_names, &mut cx.ops)
+                let channel = client.tls.as_mut()?;
+                channel.next(&cx.pool, &mut self.tls_tokens, &mut cx.ops)
             }) {
                 self.on_channel_event(cx, key, event);
             }
@@ -81,30 +82,35 @@ impl Network {
     fn on_channel_event(&mut self, cx: &mut Context, key: Key, event: Event) {
         match event {
             Event::Opened => self.on_opened(cx, key),
-            Event::Received(data) => self.take_received(cx, key, data),
-            Event::Filled(buffer) => self.take_filled(cx, key, buffer),
-            Event::Sent => self.client_sent(cx, key),
+            Event::Received(data) => self.on_plaintext(cx, key, data),
+            Event::Filled(buffer) => self.on_plaintext_filled(cx, key, buffer),
+            Event::Sent => self.on_client_sent(cx, key),
             Event::Closed if self.linger(key) => {}
             Event::Closed => self.close_client(cx, key),
             Event::Failed(failure) => {
-                self.report_failed(cx, key, &failure.to_string());
+                self.report_tls_failure(cx, key, &failure.to_string());
                 self.close_client(cx, key);
             }
         }
     }
 
     /// Sends the TLS close notification for a removed client. The socket is closed afterwards.
-    pub(super) fn part(&mut self, cx: &mut Context, socket: SocketId, chunks: Vec<Chunk>) {
+    pub(super) fn begin_tls_shutdown(
+        &mut self,
+        cx: &mut Context,
+        socket: SocketId,
+        chunks: Vec<Chunk>,
+    ) {
         cx.ops.push(Op::Send { socket, chunks });
-        let until = cx.now.mono.plus_ms(PARTING_MS_MAX);
-        self.parting.insert(socket, until);
-        self.deadlines.add(until, Timer::Parting(socket));
+        let until = cx.now.mono.plus_ms(TLS_SHUTDOWN_MS_MAX);
+        self.tls_shutdowns.insert(socket, until);
+        self.deadlines.add(until, Timer::TlsShutdown(socket));
     }
 
-    /// Closes a socket that was passed to [`Self::part`]. Returns false for any other socket.
-    pub(super) fn end_parting(&mut self, cx: &mut Context, socket: SocketId) -> bool {
-        let Some(until) = self.parting.remove(&socket) else { return false };
-        self.deadlines.remove(until, Timer::Parting(socket));
+    /// Closes a socket that was passed to [`Self::begin_tls_shutdown`]. Returns false for any other socket.
+    pub(super) fn end_tls_shutdown(&mut self, cx: &mut Context, socket: SocketId) -> bool {
+        let Some(until) = self.tls_shutdowns.remove(&socket) else { return false };
+        self.deadlines.remove(until, Timer::TlsShutdown(socket));
         cx.ops.push(Op::Close { socket });
         true
     }
@@ -112,17 +118,19 @@ impl Network {
     /// Completes the TLS handshake. Without SASL, the certificate determines the principal.
     fn on_opened(&mut self, cx: &mut Context, key: Key) {
         cx.counters.handshakes.add(1);
+
         let Some(client) = self.clients.get_mut(key) else { return };
         let listener = usize::from(client.listener);
-        let Some(Some(secured)) = cx.setup.secured.get(listener) else { return };
+        let Some(Some(tls)) = cx.setup.secured.get(listener) else { return };
         if cx.setup.listeners[listener].security.protocol != SecurityProtocol::Ssl {
             return;
         }
-        let session = client.channel.as_ref().and_then(|channel| channel.session());
-        match session.and_then(|session| secured.principal(session)) {
+
+        let session = client.tls.as_ref().and_then(|channel| channel.session());
+        match session.and_then(|session| tls.principal(session)) {
             Some(principal) => client.principal = principal,
             None => {
-                self.report_failed(
+                self.report_tls_failure(
                     cx,
                     key,
                     "no rule of ssl.principal.mapping.rules matches the client's certificate",
@@ -133,17 +141,17 @@ impl Network {
     }
 
     /// Logs a TLS failure. The client often sees only that its connection was closed.
-    fn report_failed(&mut self, cx: &mut Context, key: Key, why: &str) {
+    fn report_tls_failure(&mut self, cx: &mut Context, key: Key, reason: &str) {
         let Some(client) = self.clients.get(key) else { return };
         cx.counters.handshakes_failed.add(1);
         let listener = &cx.setup.listeners[usize::from(client.listener)].name;
-        if let Some(omitted) = self.audit.admit(cx.now.mono, Audited::Refusal) {
+        if let Some(omitted) = self.audit.admit(cx.now.mono, AuditKind::Refusal) {
             warn!(
                 target: target::SECURITY,
                 listener,
                 peer = %client.peer,
                 omitted,
-                "TLS connection failed: {why}"
+                "TLS connection failed: {reason}"
             );
         }
     }
@@ -151,16 +159,17 @@ impl Network {
 
 /// Creates the TLS channel for a new connection if its listener uses TLS. On an error, the caller
 /// closes the connection.
-pub(crate) fn channel(
+pub(super) fn new_tls_channel(
     cx: &Context,
     socket: SocketId,
     listener: ListenerId,
-) -> Result<Option<Box<Channel>>, NotSecured> {
-    let number = usize::from(listener.0);
-    if !cx.setup.listeners[number].security.protocol.has_tls() {
+) -> Result<Option<Box<Channel>>, NoTlsSession> {
+    let index = usize::from(listener.0);
+    if !cx.setup.listeners[index].security.protocol.has_tls() {
         return Ok(None);
     }
-    let secured = cx.setup.secured.get(number).and_then(Option::as_ref);
-    let session = secured.ok_or(NotSecured)?.session(cx.now.wall).map_err(|_| NotSecured)?;
+
+    let tls = cx.setup.secured.get(index).and_then(Option::as_ref);
+    let session = tls.ok_or(NoTlsSession)?.session(cx.now.wall).map_err(|_| NoTlsSession)?;
     Ok(Some(Box::new(Channel::new(socket, session).offloading(cx.setup.kernel_tls_bytes))))
 }

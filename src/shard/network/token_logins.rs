@@ -11,7 +11,7 @@ use millrace_sasl::scram::{ClientFirst, Credential, Hash};
 
 use crate::shard::context::{Context, LOGINS_OWNER, MessageBatch};
 use crate::shard::network::reply::ReplyTo;
-use crate::shard::network::{Network, Pending};
+use crate::shard::network::{Network, PendingLogin};
 
 /// A first SCRAM message that is waiting for the token's secret to be hashed.
 #[derive(Debug)]
@@ -43,15 +43,20 @@ impl Network {
         &mut self,
         cx: &mut Context,
         to: ReplyTo,
-        (first, hash): (ClientFirst, Hash),
+        first: ClientFirst,
+        hash: Hash,
         nonce: String,
     ) {
-        let Some(config) = &cx.setup.delegation else { return };
+        let Some(config) = &cx.setup.delegation else {
+            debug_assert!(false, "a token is hashed only if delegation tokens are enabled");
+            return;
+        };
         let secret = config.key.secret_of(&first.user);
         let salt = millrace_sasl::scram::nonce(&cx.setup.secret, &first.user).into_bytes();
         let hashing = Hashing { hash, secret, salt, nonce: nonce.clone() };
+
         let login = TokenLogin { to, first, hash, nonce };
-        let key = self.requests.insert(Pending::TokenLogin(Box::new(login)));
+        let key = self.pending_logins.insert(PendingLogin::TokenLogin(Box::new(login)));
         let token = Token { owner: LOGINS_OWNER, seq: key.slot };
         cx.ops.push(Op::ComputeAside { token, work: Work::new(hashing, Hashing::run) });
     }
@@ -66,16 +71,19 @@ impl Network {
         let Completion::Computed { result, .. } = completion else {
             unreachable!("a login computes")
         };
-        let Some(key) = self.requests.key_at(token.seq) else { return };
+
+        let Some(key) = self.pending_logins.key_at(token.seq) else { return };
         let hashed = result.ok().and_then(Computed::take::<(String, Credential)>);
-        let Some(Pending::TokenLogin(login)) = self.requests.get(key) else { return };
+        let Some(PendingLogin::TokenLogin(login)) = self.pending_logins.get(key) else { return };
         if hashed.as_ref().is_some_and(|(nonce, _)| *nonce != login.nonce) {
             return;
         }
-        let Some(Pending::TokenLogin(login)) = self.requests.remove(key) else { return };
+
+        let Some(PendingLogin::TokenLogin(login)) = self.pending_logins.remove(key) else { return };
         let TokenLogin { to, first, hash, nonce } = *login;
-        let known = hashed.map(|(_, credential)| credential);
-        let (message, challenge) = first.challenge(hash, known, &nonce, &cx.setup.secret);
+        let credential = hashed.map(|(_, credential)| credential);
+        let (message, challenge) = first.challenge(hash, credential, &nonce, &cx.setup.secret);
+
         let client = self.clients.get_mut(to.client);
         let login = client.and_then(|client| client.login.as_mut());
         if let Some(exchange) = login.and_then(|login| login.exchange()) {

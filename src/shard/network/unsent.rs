@@ -149,7 +149,11 @@ impl Network {
     /// Returns `None` for a throttled request, whose response has a throttle time of its own.
     fn inputs_of(&self, request: &Request) -> Option<Inputs> {
         let client = self.clients.get(request.to.client)?;
-        (request.to.throttle_ms == 0).then(|| Inputs {
+        if request.to.throttle_ms != 0 {
+            return None;
+        }
+
+        Some(Inputs {
             api: request.to.api.code(),
             version: request.to.version,
             body: request.frame[request.body_at..].to_vec(),

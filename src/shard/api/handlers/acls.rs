@@ -30,8 +30,8 @@ use crate::shard::network::{ReplyTo, Request};
 const NONE_TO_DESCRIBE: &str = "No Authorizer is configured on the broker";
 
 /// Rejects the request as malformed if an ACL field is 0 (UNKNOWN), as Kafka does.
-fn known(numbers: [i8; 4]) -> Handled {
-    if numbers.contains(&0) {
+fn reject_unknown_values(fields: [i8; 4]) -> Handled {
+    if fields.contains(&0) {
         return Err(WireError::Invalid("an ACL field has the value UNKNOWN"));
     }
     Ok(())
@@ -41,7 +41,13 @@ impl Handler<'_> {
     pub(crate) fn handle_describe_acls(&mut self, request: &Request) -> Handled {
         let body: DescribeAclsRequest = request.decode()?;
         let DescribeAclsRequest { resource_type_filter, pattern_type_filter, .. } = body;
-        known([resource_type_filter, pattern_type_filter, body.operation, body.permission_type])?;
+        reject_unknown_values([
+            resource_type_filter,
+            pattern_type_filter,
+            body.operation,
+            body.permission_type,
+        ])?;
+
         let response = if self.network.has_authorizer() {
             let filter = AclFilter {
                 resource_type: resource_type_filter,
@@ -52,8 +58,8 @@ impl Handler<'_> {
                 operation: body.operation,
                 permission_type: body.permission_type,
             };
-            let found = filter.select(&self.cx.image);
-            DescribeAclsResponse { resources: by_resource(found), ..Default::default() }
+            let entries = filter.select(&self.cx.image);
+            DescribeAclsResponse { resources: by_resource(entries), ..Default::default() }
         } else {
             DescribeAclsResponse {
                 error_code: ErrorCode::SecurityDisabled.code(),
@@ -61,33 +67,42 @@ impl Handler<'_> {
                 ..Default::default()
             }
         };
+
         self.reply(&request.to, &response);
         Ok(())
     }
 
     pub(crate) fn handle_create_acls(&mut self, request: &Request) -> Handled {
         let body: CreateAclsRequest = request.decode()?;
-        for it in &body.creations {
-            known([it.resource_type, it.resource_pattern_type, it.operation, it.permission_type])?;
+        for acl in &body.creations {
+            reject_unknown_values([
+                acl.resource_type,
+                acl.resource_pattern_type,
+                acl.operation,
+                acl.permission_type,
+            ])?;
         }
         if !self.network.has_authorizer() {
             self.reply(&request.to, &creations_refused(&body, no_authorizer()));
             return Ok(());
         }
-        let entries = body.creations.into_iter().map(|it| AccessControlEntry {
+
+        let entries = body.creations.into_iter().map(|acl| AccessControlEntry {
             id: Uuid::ZERO,
-            resource_type: it.resource_type,
-            resource_name: it.resource_name,
-            pattern_type: it.resource_pattern_type,
-            principal: it.principal,
-            host: it.host,
-            operation: it.operation,
-            permission_type: it.permission_type,
+            resource_type: acl.resource_type,
+            resource_name: acl.resource_name,
+            pattern_type: acl.resource_pattern_type,
+            principal: acl.principal,
+            host: acl.host,
+            operation: acl.operation,
+            permission_type: acl.permission_type,
         });
         let entries: Vec<_> = entries.collect();
+
         let query = AdminRequest::CreateAcls(entries.clone());
         self.change_metadata(&request.to, query, |handler, to, result| {
-            let (mut response, mut outcome) = (CreateAclsResponse::default(), result.outcomes());
+            let mut response = CreateAclsResponse::default();
+            let mut outcome = result.outcomes();
             for entry in entries {
                 let (error_code, error_message) = outcome();
                 if error_code == 0 {
@@ -102,23 +117,29 @@ impl Handler<'_> {
 
     pub(crate) fn handle_delete_acls(&mut self, request: &Request) -> Handled {
         let body: DeleteAclsRequest = request.decode()?;
-        for it in &body.filters {
-            let kinds = [it.resource_type_filter, it.pattern_type_filter];
-            known([kinds[0], kinds[1], it.operation, it.permission_type])?;
+        for filter in &body.filters {
+            reject_unknown_values([
+                filter.resource_type_filter,
+                filter.pattern_type_filter,
+                filter.operation,
+                filter.permission_type,
+            ])?;
         }
         if !self.network.has_authorizer() {
             self.reply(&request.to, &deletions_refused(&body, no_authorizer()));
             return Ok(());
         }
-        let filters = body.filters.iter().cloned().map(|it| AclFilter {
-            resource_type: it.resource_type_filter,
-            resource_name: it.resource_name_filter,
-            pattern_type: it.pattern_type_filter,
-            principal: it.principal_filter,
-            host: it.host_filter,
-            operation: it.operation,
-            permission_type: it.permission_type,
+
+        let filters = body.filters.iter().cloned().map(|filter| AclFilter {
+            resource_type: filter.resource_type_filter,
+            resource_name: filter.resource_name_filter,
+            pattern_type: filter.pattern_type_filter,
+            principal: filter.principal_filter,
+            host: filter.host_filter,
+            operation: filter.operation,
+            permission_type: filter.permission_type,
         });
+
         let query = AdminRequest::DeleteAcls(filters.collect());
         self.change_metadata(&request.to, query, move |handler, to, result| {
             let AdminResponse::DeletedAcls(deleted) = result else {
@@ -127,8 +148,9 @@ impl Handler<'_> {
             for entry in deleted.iter().flatten() {
                 handler.report_changed(to, "removed", entry);
             }
-            let result = |gone: Vec<_>| DeleteAclsFilterResult {
-                matching_acls: gone.into_iter().map(matching).collect(),
+
+            let result = |entries: Vec<_>| DeleteAclsFilterResult {
+                matching_acls: entries.into_iter().map(matching).collect(),
                 ..Default::default()
             };
             let filter_results = deleted.into_iter().map(result).collect();
@@ -138,9 +160,9 @@ impl Handler<'_> {
     }
 
     /// Records an ACL change, and the principal that made it, in the audit log.
-    fn report_changed(&mut self, to: &ReplyTo, what: &str, entry: &AccessControlEntry) {
-        let did = format!("{what} an ACL: {}", Authorizer::describe(entry));
-        self.network.audit_change(self.cx.now.mono, to.client, &did);
+    fn report_changed(&mut self, to: &ReplyTo, verb: &str, entry: &AccessControlEntry) {
+        let action = format!("{verb} an ACL: {}", Authorizer::describe(entry));
+        self.network.audit_change(self.cx.now.mono, to.client, &action);
     }
 }
 
@@ -149,13 +171,15 @@ fn no_authorizer() -> Outcome {
 }
 
 pub(super) fn creations_refused(body: &CreateAclsRequest, error: Outcome) -> CreateAclsResponse {
-    let result = AclCreationResult { error_code: error.0, error_message: error.1 };
+    let (error_code, error_message) = error;
+    let result = AclCreationResult { error_code, error_message };
     CreateAclsResponse { results: vec![result; body.creations.len()], ..Default::default() }
 }
 
 pub(super) fn deletions_refused(body: &DeleteAclsRequest, error: Outcome) -> DeleteAclsResponse {
-    let mut result = DeleteAclsFilterResult { error_code: error.0, ..Default::default() };
-    result.error_message = error.1.or(result.error_message);
+    let (error_code, error_message) = error;
+    let mut result = DeleteAclsFilterResult { error_code, ..Default::default() };
+    result.error_message = error_message.or(result.error_message);
     DeleteAclsResponse { filter_results: vec![result; body.filters.len()], ..Default::default() }
 }
 
@@ -172,10 +196,16 @@ fn by_resource<'a>(
             permission_type: entry.permission_type,
         });
     }
-    let resource = |((resource_type, name, pattern_type), acls): ((i8, &str, i8), _)| {
-        DescribeAclsResource { resource_type, resource_name: name.to_owned(), pattern_type, acls }
-    };
-    resources.into_iter().map(resource).collect()
+
+    resources
+        .into_iter()
+        .map(|((resource_type, name, pattern_type), acls)| DescribeAclsResource {
+            resource_type,
+            resource_name: name.to_owned(),
+            pattern_type,
+            acls,
+        })
+        .collect()
 }
 
 fn matching(entry: AccessControlEntry) -> DeleteAclsMatchingAcl {

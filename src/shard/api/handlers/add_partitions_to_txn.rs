@@ -28,6 +28,7 @@ impl Handler<'_> {
             return self
                 .reply(to, &AddPartitionsToTxnResponse { error_code, ..Default::default() });
         }
+
         let transactions = if version >= BATCH_FROM {
             body.transactions
         } else {
@@ -43,14 +44,19 @@ impl Handler<'_> {
             return self.refuse_excessive(to);
         }
 
-        let mut results: Vec<_> =
-            transactions.iter().map(|it| self.check_partitions(client, it, version)).collect();
+        let mut results: Vec<_> = transactions
+            .iter()
+            .map(|transaction| self.check_partitions(client, transaction, version))
+            .collect();
         let valid = transactions.into_iter().zip(&results).filter(|(_, result)| is_valid(result));
         let requests: Vec<_> = valid.map(|(transaction, _)| request_of(transaction)).collect();
         self.request_from_transactions(to, requests, move |handler, to, responses| {
-            for (result, response) in results.iter_mut().filter(|it| is_valid(it)).zip(responses) {
+            for (result, response) in
+                results.iter_mut().filter(|result| is_valid(result)).zip(responses)
+            {
                 put_codes(result, &response, to);
             }
+
             let mut response = AddPartitionsToTxnResponse::default();
             if version >= BATCH_FROM {
                 response.results_by_transaction = results;
@@ -71,15 +77,17 @@ impl Handler<'_> {
         // Topic ACLs are skipped for inter-broker requests. A client that is not authorized for the
         // transactional id must not learn anything about the topics.
         let id = (ResourceKind::TransactionalId, transaction.transactional_id.as_str());
-        let is_judged = version < BATCH_FROM && self.network.sees(client, Operation::Write, id);
-        let is_unjudged = version < BATCH_FROM && !is_judged;
+        let checks_topic_acls =
+            version < BATCH_FROM && self.network.may_quietly(client, Operation::Write, id);
+        let hides_topics = version < BATCH_FROM && !checks_topic_acls;
+
         let topics = transaction.topics.iter().map(|topic| {
             let is_granted =
-                !is_judged || self.network.may_topic(client, Operation::Write, &topic.name);
+                !checks_topic_acls || self.network.may_topic(client, Operation::Write, &topic.name);
             let info = self.cx.image.topic(&topic.name);
             let is_internal = is_internal_topic(&topic.name);
             let code = |index: i32| match info {
-                _ if is_unjudged => ErrorCode::None,
+                _ if hides_topics => ErrorCode::None,
                 _ if !is_granted => ErrorCode::TopicAuthorizationFailed,
                 Some(_) if is_internal && version < BATCH_FROM => {
                     ErrorCode::TopicAuthorizationFailed
@@ -87,6 +95,7 @@ impl Handler<'_> {
                 Some(info) if info.partition(index).is_some() => ErrorCode::None,
                 Some(_) | None => ErrorCode::UnknownTopicOrPartition,
             };
+
             let partitions =
                 topic.partitions.iter().map(|index| AddPartitionsToTxnPartitionResult {
                     partition_index: *index,
@@ -97,12 +106,15 @@ impl Handler<'_> {
                 results_by_partition: partitions.collect(),
             }
         });
+
         let transactional_id = transaction.transactional_id.clone();
         let mut result =
             AddPartitionsToTxnResult { transactional_id, topic_results: topics.collect() };
+
         if !is_valid(&result) {
-            let all = result.topic_results.iter_mut().flat_map(|it| &mut it.results_by_partition);
-            for partition in all.filter(|it| it.partition_error_code == 0) {
+            let partitions =
+                result.topic_results.iter_mut().flat_map(|topic| &mut topic.results_by_partition);
+            for partition in partitions.filter(|partition| partition.partition_error_code == 0) {
                 partition.partition_error_code = ErrorCode::OperationNotAttempted.code();
             }
         }
@@ -125,6 +137,7 @@ fn request_of(transaction: AddPartitionsToTxnTransaction) -> TxnRequest {
     });
     let partitions = partitions.collect();
     let transactional_id = transaction.transactional_id;
+
     if transaction.verify_only {
         TxnRequest::Verify { transactional_id, producer, partitions }
     } else {
@@ -133,8 +146,8 @@ fn request_of(transaction: AddPartitionsToTxnTransaction) -> TxnRequest {
 }
 
 fn is_valid(result: &AddPartitionsToTxnResult) -> bool {
-    let mut partitions = result.topic_results.iter().flat_map(|it| &it.results_by_partition);
-    partitions.all(|it| it.partition_error_code == 0)
+    let mut partitions = result.topic_results.iter().flat_map(|topic| &topic.results_by_partition);
+    partitions.all(|partition| partition.partition_error_code == 0)
 }
 
 fn put_codes(result: &mut AddPartitionsToTxnResult, response: &TxnResponse, to: &ReplyTo) {

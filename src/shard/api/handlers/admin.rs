@@ -65,7 +65,8 @@ impl AdminResponse {
     /// failed as a whole, that is the outcome of each item.
     pub(super) fn outcomes(self) -> impl FnMut() -> Outcome {
         let whole = self.outcome();
-        let mut items = if let Self::Items(items) = self { items } else { Vec::new() }.into_iter();
+        let items = if let Self::Items(items) = self { items } else { Vec::new() };
+        let mut items = items.into_iter();
         move || items.next().map_or_else(|| whole.clone(), outcome_of)
     }
 }
@@ -79,9 +80,11 @@ impl Handler<'_> {
         request: AdminRequest,
         then: impl Then<AdminResponse>,
     ) -> Key {
-        let charge = strict_quota_from(to.api).map(|it| self.network.mutation_charge(to, it));
+        let charge =
+            strict_quota_from(to.api).map(|version| self.network.mutation_charge(to, version));
         let is_for_broker = matches!(request, AdminRequest::Brokers(_));
         let waiting = Waiting { to: *to, is_for_broker, then: Box::new(then) };
+
         let key = self.park(to, Pending::Admin(Box::new(waiting)));
         self.cx.request_from_controller(self.cx.ticket(key, 0), request, charge);
         key
@@ -110,6 +113,7 @@ impl Handler<'_> {
     ) {
         let topics = names.iter().map(|name| self.implicit_topic(name.as_ref())).collect();
         let key = self.change_metadata(to, AdminRequest::CreateTopics(topics, Mode::Apply), then);
+
         let is_lookup = to.api == ApiKey::FindCoordinator;
         let wait_ms = if is_lookup { COORDINATOR_WAIT_MS } else { IMPLICIT_TOPIC_WAIT_MS };
         self.set_deadline(self.cx.now.mono.plus_ms(wait_ms), key);
@@ -126,7 +130,7 @@ impl Handler<'_> {
     fn implicit_topic(&self, name: &str) -> NewTopic {
         let setup = &self.cx.setup;
         // As in Kafka, the controller's defaults apply only where this broker has none of its own.
-        let own = |name| setup.statics.get(name);
+        let is_set = |name| setup.statics.get(name).is_some();
         match name {
             OFFSETS_TOPIC => offsets_topic::new_topic(&self.cx.view(), &self.cx.image),
             SHARE_STATE_TOPIC => shares::new_topic(&self.cx.view(), &self.cx.image),
@@ -134,9 +138,12 @@ impl Handler<'_> {
             _ => NewTopic {
                 name: name.to_owned(),
                 id: Uuid::ZERO,
-                partitions: own("num.partitions").map_or(-1, |_| setup.partitions_default),
-                replication_factor: own("default.replication.factor")
-                    .map_or(-1, |_| setup.replication_factor_default),
+                partitions: if is_set("num.partitions") { setup.partitions_default } else { -1 },
+                replication_factor: if is_set("default.replication.factor") {
+                    setup.replication_factor_default
+                } else {
+                    -1
+                },
                 assignments: Vec::new(),
                 configs: Vec::new(),
             },
@@ -145,8 +152,10 @@ impl Handler<'_> {
 
     /// Continues a request with the controller's response and the mutation quota's throttle time.
     pub(crate) fn on_admin_response(&mut self, key: Key, mut result: AdminResponse, wait_ms: u64) {
+        // The request is gone if it has timed out.
         let Some(Pending::Admin(waiting)) = self.api.requests.remove(key) else { return };
         let Waiting { mut to, is_for_broker, then } = *waiting;
+
         if is_for_broker && matches!(result, AdminResponse::LogFailed) {
             result = AdminResponse::Elsewhere;
         } else if !is_for_broker && matches!(result, AdminResponse::Elsewhere) {
@@ -157,10 +166,12 @@ impl Handler<'_> {
             }
             result = AdminResponse::LogFailed;
         }
+
         // An implicit creation is not throttled: the client only sees that its topic is missing.
         if wait_ms > 0 && !matches!(to.api, ApiKey::Metadata | ApiKey::StreamsGroupHeartbeat) {
             to = self.network.mutation_throttled(self.cx, &to, wait_ms);
         }
+
         then(self, &to, result);
     }
 }

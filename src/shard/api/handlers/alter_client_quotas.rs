@@ -17,12 +17,13 @@ impl Handler<'_> {
         let requested = body.entries.iter_mut().map(|entry| {
             // As in Kafka, only the last name that is given for each entity type counts.
             let names: BTreeMap<_, _> =
-                entry.entity.drain(..).map(|it| (it.entity_type, it.entity_name)).collect();
+                entry.entity.drain(..).map(|part| (part.entity_type, part.entity_name)).collect();
             let part = |(entity_type, entity_name)| EntityData { entity_type, entity_name };
             entry.entity.extend(names.clone().into_iter().map(part));
             let changes = entry.ops.drain(..).map(|op| (op.key, (!op.remove).then_some(op.value)));
             AlterQuota { entity: names.into_iter().collect(), changes: changes.collect() }
         });
+
         let query = AdminRequest::AlterClientQuotas(requested.collect(), mode(body.validate_only));
         self.change_metadata(to, query, |handler, to, result| {
             handler.reply(to, &quotas_response(body, result.outcomes()));

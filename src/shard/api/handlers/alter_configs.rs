@@ -33,7 +33,7 @@ use crate::shard::api::handlers::counts;
 use crate::shard::api::requests::Pending;
 use crate::shard::api::table::Handled;
 use crate::shard::context::AdminRequest;
-use crate::shard::network::{ReplyTo, Request, Requested, wanted};
+use crate::shard::network::{ReloadRequest, ReplyTo, Request, desired_tls};
 
 /// Settings that are dynamic in Kafka but require a restart here.
 const FIXED: [&str; 2] = ["listener.security.protocol.map", "listeners"];
@@ -47,15 +47,28 @@ struct Resource {
     /// The resource type in its wire form.
     kind: i8,
     name: String,
-    /// The name, operation (in its wire form) and value of each change.
-    changes: Vec<(String, i8, Option<String>)>,
+    changes: Vec<Change>,
+}
+
+/// A change of one setting.
+#[derive(Debug)]
+struct Change {
+    name: String,
+    /// The operation in its wire form.
+    op: i8,
+    value: Option<String>,
+}
+
+impl Change {
+    fn is_tls(&self) -> bool {
+        base_name(&self.name).starts_with("ssl.")
+    }
 }
 
 impl Resource {
     /// Returns true if the change affects a listener's TLS settings.
     fn changes_security(&self) -> bool {
-        self.kind == ResourceType::Broker.id()
-            && self.changes.iter().any(|(name, ..)| base_name(name).starts_with("ssl."))
+        self.kind == ResourceType::Broker.id() && self.changes.iter().any(Change::is_tls)
     }
 }
 
@@ -76,9 +89,18 @@ impl Handler<'_> {
             self.handle_mirror(request, &body);
             return Ok(());
         }
-        let resources = body.resources.into_iter().map(|it| {
-            let changes = it.configs.into_iter().map(|it| (it.name, AlterOp::SET_ID, it.value));
-            Resource { kind: it.resource_type, name: it.resource_name, changes: changes.collect() }
+
+        let resources = body.resources.into_iter().map(|resource| {
+            let changes = resource.configs.into_iter().map(|config| Change {
+                name: config.name,
+                op: AlterOp::SET_ID,
+                value: config.value,
+            });
+            Resource {
+                kind: resource.resource_type,
+                name: resource.resource_name,
+                changes: changes.collect(),
+            }
         });
         self.begin_alter(request, resources.collect(), mode(body.validate_only));
         Ok(())
@@ -86,9 +108,17 @@ impl Handler<'_> {
 
     pub(crate) fn handle_incremental_alter_configs(&mut self, request: &Request) -> Handled {
         let body: IncrementalAlterConfigsRequest = request.decode()?;
-        let resources = body.resources.into_iter().map(|it| {
-            let changes = it.configs.into_iter().map(|it| (it.name, it.config_operation, it.value));
-            Resource { kind: it.resource_type, name: it.resource_name, changes: changes.collect() }
+        let resources = body.resources.into_iter().map(|resource| {
+            let changes = resource.configs.into_iter().map(|config| Change {
+                name: config.name,
+                op: config.config_operation,
+                value: config.value,
+            });
+            Resource {
+                kind: resource.resource_type,
+                name: resource.resource_name,
+                changes: changes.collect(),
+            }
         });
         self.begin_alter(request, resources.collect(), mode(body.validate_only));
         Ok(())
@@ -96,36 +126,45 @@ impl Handler<'_> {
 
     /// Validates the request, loads any new TLS certificates, and then sends it to the controller.
     fn begin_alter(&mut self, request: &Request, resources: Vec<Resource>, mode: Mode) {
-        let (to, client) = (&request.to, request.to.client);
-        let counts = counts(resources.iter().map(|it| (it.kind, it.name.as_str())));
+        let to = &request.to;
+        let client = request.to.client;
+        let counts =
+            counts(resources.iter().map(|resource| (resource.kind, resource.name.as_str())));
         let plans = resources.iter().map(|resource| {
             // Authorize first, so that no error message echoes a rejected value (CVE-2026-112375).
-            let named = (resource.kind, resource.name.as_str());
-            self.check_config_right(client, Operation::AlterConfigs, named)?;
-            if counts[&named] > 1 {
+            self.authorize_config(client, Operation::AlterConfigs, resource.kind, &resource.name)?;
+            if counts[&(resource.kind, resource.name.as_str())] > 1 {
                 return Err(invalid_request("Each resource must appear at most once."));
             }
             self.plan_resource(to, resource, mode)
         });
         let plans: Vec<_> = plans.collect();
         let plans: Vec<_> = resources.into_iter().zip(plans).collect();
-        let is_own = !self.network.is_in_envelope(client);
-        let secures = plans.iter().find(|(it, plan)| {
-            is_own
+
+        let is_direct = !self.network.is_forwarded(client);
+        let tls_change = plans.iter().find(|(resource, plan)| {
+            is_direct
                 && plan.is_ok()
-                && it.changes_security()
-                && self.check_broker_id(&it.name).is_ok()
+                && resource.changes_security()
+                && self.check_broker_id(&resource.name).is_ok()
         });
-        let wanted = secures.map(|it| self.after(to, &it.0, |view| wanted(&self.cx.setup, view)));
+        let desired = tls_change.map(|(resource, _)| {
+            self.with_altered_view(to, resource, |view| desired_tls(&self.cx.setup, view))
+        });
+
         let altering = Altering { request: request.clone(), plans, mode };
-        match wanted {
+        match desired {
             None => self.alter(altering, None),
-            Some(Ok(wanted)) => {
+            Some(Ok(desired)) => {
                 let request = self.api.requests.insert(Pending::Certificates(Box::new(altering)));
                 let is_dry_run = mode != Mode::Apply;
-                self.network.renew(self.cx, Some(Requested { request, is_dry_run }), wanted);
+                self.network.reload_certificates(
+                    self.cx,
+                    Some(ReloadRequest { request, is_dry_run }),
+                    desired,
+                );
             }
-            Some(Err(why)) => self.alter(altering, Some(&why)),
+            Some(Err(error)) => self.alter(altering, Some(&error.to_string())),
         }
     }
 
@@ -133,22 +172,29 @@ impl Handler<'_> {
     /// the reason and the TLS changes are rejected.
     pub(crate) fn alter(&mut self, altering: Altering, refused: Option<&str>) {
         let Altering { request, mut plans, mode } = altering;
-        if let Some(why) = refused {
-            for (_, plan) in plans.iter_mut().filter(|it| it.1.is_ok() && it.0.changes_security()) {
-                *plan = Err(invalid_request(why));
+        if let Some(reason) = refused {
+            for (resource, plan) in &mut plans {
+                if plan.is_ok() && resource.changes_security() {
+                    *plan = Err(invalid_request(reason));
+                }
             }
         }
-        if self.is_to_forward(&request) {
+
+        if self.must_forward(&request) {
             // The request is forwarded unchanged, so the controller would also apply a broker
             // resource whose outcome this broker has already decided.
-            let own = [ResourceType::Broker.id(), ResourceType::BrokerLogger.id()];
-            if !plans.iter().any(|(it, plan)| own.contains(&it.kind) && plan.is_err()) {
+            let broker_kinds = [ResourceType::Broker.id(), ResourceType::BrokerLogger.id()];
+            if !plans
+                .iter()
+                .any(|(resource, plan)| broker_kinds.contains(&resource.kind) && plan.is_err())
+            {
                 return self.forward(&request);
             }
-            let why =
+            let reason =
                 "not changed because the request also has a broker resource; send it separately";
-            return self.reply_altered(&request.to, plans, || invalid_request(why));
+            return self.reply_altered(&request.to, plans, || invalid_request(reason));
         }
+
         let requested = plans.iter().filter_map(|(_, plan)| plan.clone().ok()).collect();
         let query = if is_incremental(&request.to) {
             AdminRequest::IncrementalAlterConfigs(requested, mode)
@@ -166,7 +212,12 @@ impl Handler<'_> {
         self.check_broker_id(&resource.name)?;
         let levels = &self.cx.setup.log_levels;
         let changes = level_changes(levels, resource)?;
-        for (logger, level) in changes.into_iter().filter(|_| mode == Mode::Apply) {
+
+        if mode != Mode::Apply {
+            return Ok(());
+        }
+
+        for (logger, level) in changes {
             let new_level = level.map_or("unset", LogLevel::name);
             info!(target: target::CONFIG, logger, new_level, "changing a log level");
             levels.set(logger, level);
@@ -181,20 +232,23 @@ impl Handler<'_> {
         plans: Vec<(Resource, Plan)>,
         mut outcome: impl FnMut() -> Outcome,
     ) {
-        let results = plans.into_iter().map(|(it, plan)| {
+        let results = plans.into_iter().map(|(resource, plan)| {
             let (error_code, error_message) = plan.err().unwrap_or_else(&mut outcome);
-            let (resource_type, resource_name) = (it.kind, it.name);
+            let resource_type = resource.kind;
+            let resource_name = resource.name;
             AlterConfigsResourceResponse { error_code, error_message, resource_type, resource_name }
         });
+
         if !is_incremental(to) {
             let responses = results.collect();
             return self.reply(to, &AlterConfigsResponse { responses, ..Default::default() });
         }
-        let results = results.map(|it| incremental::AlterConfigsResourceResponse {
-            error_code: it.error_code,
-            error_message: it.error_message,
-            resource_type: it.resource_type,
-            resource_name: it.resource_name,
+
+        let results = results.map(|result| incremental::AlterConfigsResourceResponse {
+            error_code: result.error_code,
+            error_message: result.error_message,
+            resource_type: result.resource_type,
+            resource_name: result.resource_name,
         });
         let responses = results.collect();
         self.reply(to, &IncrementalAlterConfigsResponse { responses, ..Default::default() });
@@ -203,28 +257,30 @@ impl Handler<'_> {
     fn plan_resource(&self, to: &ReplyTo, resource: &Resource, mode: Mode) -> Plan {
         let client = to.client;
         let mut names = BTreeSet::new();
-        if !resource.changes.iter().all(|(name, ..)| names.insert(name)) {
+        if !resource.changes.iter().all(|change| names.insert(&change.name)) {
             return Err(invalid_request("Error due to duplicate config keys"));
         }
-        let delete = AlterOp::DELETE_ID;
-        if let Some((name, ..)) =
-            resource.changes.iter().find(|(_, op, value)| *op != delete && value.is_none())
-        {
+        let lacks_value =
+            |change: &&Change| change.op != AlterOp::DELETE_ID && change.value.is_none();
+        if let Some(Change { name, .. }) = resource.changes.iter().find(lacks_value) {
             return Err(invalid_request(&format!("Null value not supported for : {name}")));
         }
+
         let kind = match ResourceType::from_id(resource.kind) {
             Some(ResourceType::BrokerLogger) if is_incremental(to) => {
+                // Nothing goes to the controller, so success is also a final outcome.
                 return Err(self.set_log_levels(resource, mode).err().unwrap_or((0, None)));
             }
             None | Some(ResourceType::BrokerLogger) => {
-                let why = format!("Unknown resource type {}", resource.kind);
-                return Err(invalid_request(&why));
+                let reason = format!("Unknown resource type {}", resource.kind);
+                return Err(invalid_request(&reason));
             }
             Some(kind) => kind,
         };
+
         if kind != ResourceType::Broker {
             self.check_values(to, kind, resource)?;
-        } else if !self.network.is_in_envelope(client) {
+        } else if !self.network.is_forwarded(client) {
             // A forwarding broker has already validated the change against its listeners and files.
             // With --bootstrap-controller, clients send every node's changes to the active
             // controller.
@@ -234,7 +290,8 @@ impl Handler<'_> {
             check_security(resource)?;
             self.check_values(to, kind, resource)?;
         }
-        let changes = resource.changes.iter().map(|(name, op, value)| {
+
+        let changes = resource.changes.iter().map(|Change { name, op, value }| {
             // In Kafka an unknown operation makes forwarding fail with UNKNOWN_SERVER_ERROR. Broker
             // resources get a different error because they are validated before forwarding.
             let op = AlterOp::from_id(*op).ok_or_else(|| {
@@ -246,6 +303,7 @@ impl Handler<'_> {
             Ok(AlterConfig { name: name.clone(), op, value: value.clone() })
         });
         let changes = changes.collect::<Result<_, Outcome>>()?;
+
         Ok(AlterResource {
             resource: ConfigResource { kind, name: resource.name.clone() },
             changes,
@@ -260,38 +318,44 @@ impl Handler<'_> {
         resource: &Resource,
     ) -> Result<(), Outcome> {
         let view = self.cx.view();
-        let of_broker = resource.changes.iter().filter(|_| kind == ResourceType::Broker);
-        let names = || of_broker.clone().map(|(name, ..)| name.as_str());
+        let broker_changes = if kind == ResourceType::Broker { &resource.changes[..] } else { &[] };
+        let names = || broker_changes.iter().map(|change| change.name.as_str());
         let is_fixed = |name: &&str| FIXED.contains(name) || name.starts_with("config.providers");
         if let Some(name) = names().find(is_fixed) {
-            let why = format!("'{name}' is read at startup and cannot be changed dynamically");
-            return Err(invalid_request(&why));
+            let reason = format!("'{name}' is read at startup and cannot be changed dynamically");
+            return Err(invalid_request(&reason));
         }
-        for (name, op, value) in &resource.changes {
-            let Some(value) = value.as_deref().filter(|_| *op == AlterOp::SET_ID) else { continue };
+
+        for change in resource.changes.iter().filter(|change| change.op == AlterOp::SET_ID) {
+            let Change { name, value: Some(value), .. } = change else { continue };
             if kind == ResourceType::Broker {
-                check_broker_value(&view, name, value).map_err(|why| invalid_request(&why))?;
+                check_broker_value(&view, name, value)
+                    .map_err(|reason| invalid_request(&reason))?;
             } else if kind == ResourceType::Group {
                 check_group_value(&view, name, value).map_err(invalid_config)?;
             } else if kind == ResourceType::ClientMetrics && name == "match" {
                 check_client_match(value).map_err(invalid_config)?;
             }
         }
+
         if kind == ResourceType::Group {
             let before =
                 self.cx.image.config(&ConfigResource { kind, name: resource.name.clone() });
             check_group_times(&view, &altered(to, before, resource)).map_err(invalid_config)?;
         }
-        if let Some((_, op, value)) = of_broker.clone().find(|(name, ..)| name == CORDONED) {
-            self.check_cordoned(to, *op, value.as_deref().unwrap_or_default())?;
+
+        if let Some(change) = broker_changes.iter().find(|change| change.name == CORDONED) {
+            self.check_cordoned(to, change.op, change.value.as_deref().unwrap_or_default())?;
         }
+
         // Limits inherited from Kafka may already be invalid. That must not block other changes.
         if names().any(|name| name.starts_with(PER_IP)) {
-            self.after(to, resource, |view| self.check_connections(view))?;
+            self.with_altered_view(to, resource, |view| self.check_connections(view))?;
         }
         if names().any(|name| base_name(name).starts_with("sasl.")) {
-            self.after(to, resource, |view| self.check_logins(view))?;
+            self.with_altered_view(to, resource, |view| self.check_logins(view))?;
         }
+
         Ok(())
     }
 
@@ -303,6 +367,7 @@ impl Handler<'_> {
                 "{CORDONED} needs metadata.version 4.3-IV0 or later"
             )));
         }
+
         let view = self.cx.view();
         let mut entries: Vec<String> = split_list(value).into_iter().map(str::to_owned).collect();
         match AlterOp::from_id(op) {
@@ -313,17 +378,24 @@ impl Handler<'_> {
         if !entries.is_empty() && self.network.is_at_controller(self.cx, to.client) {
             return Err(invalid_config(format!("{CORDONED} must be set through its broker")));
         }
+
         entries.dedup();
         cordon::check(&view, &self.cx.setup.log_dirs, &entries)
-            .map_err(|right| invalid_request(&format!("{CORDONED} must be {right}")))
+            .map_err(|expected| invalid_request(&format!("{CORDONED} must be {expected}")))
     }
 
     /// Runs `check` on the configuration that would result from the change.
-    fn after<T>(&self, to: &ReplyTo, resource: &Resource, check: impl FnOnce(&View<'_>) -> T) -> T {
+    fn with_altered_view<T>(
+        &self,
+        to: &ReplyTo,
+        resource: &Resource,
+        check: impl FnOnce(&View<'_>) -> T,
+    ) -> T {
         let view = self.cx.view();
         let is_for_all = resource.name.is_empty();
         let before = if is_for_all { view.cluster } else { view.broker };
         let after = altered(to, before, resource);
+
         if is_for_all {
             check(&View { cluster: Some(&after), ..view })
         } else {
@@ -336,14 +408,14 @@ impl Handler<'_> {
     fn check_logins(&self, view: &View<'_>) -> Result<(), Outcome> {
         for listener in &self.cx.setup.listeners {
             ListenerSecurity::resolve(view, &listener.name, listener.security.protocol)
-                .map_err(|why| invalid_request(&why.to_string()))?;
+                .map_err(|reason| invalid_request(&reason.to_string()))?;
         }
         Ok(())
     }
 
     /// Rejects connection limits that would lock out every client, so that none could revert them.
     fn check_connections(&self, view: &View<'_>) -> Result<(), Outcome> {
-        let limits = connections(view).map_err(|why| invalid_request(&why.to_string()))?;
+        let limits = connections(view).map_err(|reason| invalid_request(&reason.to_string()))?;
         let is_unknown = |host: &&String| {
             host.parse::<IpAddr>().is_err() && !self.cx.setup.hosts.contains_key(host.as_str())
         };
@@ -358,11 +430,12 @@ impl Handler<'_> {
 
     /// Authorizes reading or changing a resource's configuration. Topics and groups need an ACL on
     /// the resource itself; all other resource types need one on the cluster.
-    pub(super) fn check_config_right(
+    pub(super) fn authorize_config(
         &self,
         client: Key,
         operation: Operation,
-        (kind, name): (i8, &str),
+        kind: i8,
+        name: &str,
     ) -> Result<(), Outcome> {
         let (resource, error) = match ResourceType::from_id(kind) {
             Some(ResourceType::Topic) => {
@@ -373,33 +446,37 @@ impl Handler<'_> {
             }
             _ => ((ResourceKind::Cluster, CLUSTER_NAME), ErrorCode::ClusterAuthorizationFailed),
         };
-        self.network.may(client, operation, resource).then_some(()).ok_or((error.code(), None))
+
+        if self.network.may(client, operation, resource) {
+            Ok(())
+        } else {
+            Err((error.code(), None))
+        }
     }
 
     /// Rejects a broker resource name that is not this broker's id.
     pub(super) fn check_broker_id(&self, name: &str) -> Result<(), Outcome> {
         let own = self.cx.setup.node_id;
-        let why = match name.parse::<i32>() {
+        let reason = match name.parse::<i32>() {
             Ok(id) if self.cx.setup.meant_id(id) == own => return Ok(()),
             Ok(id) => format!("Unexpected broker id, expected {own}, but received {id}"),
             Err(_) => format!("Node id must be an integer, but it is: {name}"),
         };
-        Err(invalid_request(&why))
+        Err(invalid_request(&reason))
     }
 }
 
 /// Requires a TLS change to target one listener of one broker, as each has its own certificate.
 fn check_security(resource: &Resource) -> Result<(), Outcome> {
-    let is_one = |(name, ..): &&(String, i8, Option<String>)| base_name(name).starts_with("ssl.");
-    for (name, op, _) in resource.changes.iter().filter(is_one) {
+    for Change { name, op, .. } in resource.changes.iter().filter(|change| change.is_tls()) {
         if base_name(name) == name {
-            let why = "These security configs can be dynamically updated only per-listener using the \
+            let reason = "These security configs can be dynamically updated only per-listener using the \
                        listener prefix";
-            return Err(invalid_request(&format!("{why}: [{name}]")));
+            return Err(invalid_request(&format!("{reason}: [{name}]")));
         }
         if resource.name.is_empty() {
-            let why = "Cannot update these configs at default cluster level";
-            return Err(invalid_request(&format!("{why}: [{name}]")));
+            let reason = "Cannot update these configs at default cluster level";
+            return Err(invalid_request(&format!("{reason}: [{name}]")));
         }
         if ![AlterOp::SET_ID, AlterOp::DELETE_ID].contains(op) {
             return Err(invalid_request(&format!(
@@ -416,18 +493,24 @@ fn level_changes<'a>(
     levels: &LogLevels,
     resource: &'a Resource,
 ) -> Result<Vec<(&'a str, Option<LogLevel>)>, Outcome> {
-    let changes = resource.changes.iter().map(|(logger, op, value)| {
+    let changes = resource.changes.iter().map(|Change { name: logger, op, value }| {
         if ![AlterOp::SET_ID, AlterOp::DELETE_ID].contains(op) {
             return Err(invalid_request("a log level supports only the SET and DELETE operations"));
         }
         if !levels.contains(logger) {
             return Err(invalid_config(format!("Logger {logger} does not exist!")));
         }
+
         if *op == AlterOp::DELETE_ID {
             let is_root = logger == LogLevels::ROOT;
-            let why = "the level of the root logger cannot be deleted";
-            return if is_root { Err(invalid_request(why)) } else { Ok((logger.as_str(), None)) };
+            let reason = "the level of the root logger cannot be deleted";
+            return if is_root {
+                Err(invalid_request(reason))
+            } else {
+                Ok((logger.as_str(), None))
+            };
         }
+
         let name = value.as_deref().unwrap_or_default();
         let level = LogLevel::from_name(name).ok_or_else(|| {
             invalid_config(format!(
@@ -441,8 +524,12 @@ fn level_changes<'a>(
 
 /// Returns a resource's settings as they are after the request.
 fn altered(to: &ReplyTo, before: Option<&Overrides>, resource: &Resource) -> Overrides {
-    let mut after = before.filter(|_| is_incremental(to)).cloned().unwrap_or_default();
-    for (name, op, value) in &resource.changes {
+    let mut after = match before {
+        Some(before) if is_incremental(to) => before.clone(),
+        Some(_) | None => Overrides::default(),
+    };
+
+    for Change { name, op, value } in &resource.changes {
         match value {
             Some(value) if *op == AlterOp::SET_ID => after.insert(name.clone(), value.clone()),
             Some(_) | None => after.remove(name),

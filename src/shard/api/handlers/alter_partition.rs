@@ -24,21 +24,31 @@ impl Handler<'_> {
                 leader_epoch: partition.leader_epoch,
                 partition_epoch: partition.partition_epoch,
                 isr: if to.version >= EPOCHS_FROM {
-                    let known = partition.new_isr_with_epochs.into_iter();
-                    known.map(|it| (BrokerId(it.broker_id), it.broker_epoch)).collect()
+                    let members = partition.new_isr_with_epochs.into_iter();
+                    members
+                        .map(|member| (BrokerId(member.broker_id), member.broker_epoch))
+                        .collect()
                 } else {
                     partition.new_isr.into_iter().map(|id| (BrokerId(id), -1)).collect()
                 },
                 leader_recovery_state: partition.leader_recovery_state,
             }));
         }
-        let requested: Vec<_> = changes.iter().map(|it| (it.topic, it.partition)).collect();
-        let (broker, epoch) = (BrokerId(body.broker_id), body.broker_epoch);
+
+        let requested: Vec<_> =
+            changes.iter().map(|change| (change.topic, change.partition)).collect();
+        let broker = BrokerId(body.broker_id);
+        let epoch = body.broker_epoch;
         let query = BrokerRequest::AlterPartitions { broker, epoch, changes };
+
         self.request_for_broker(to, query, |handler, to, result| {
-            let error_code = result.outcome().0;
-            let results =
-                if let AdminResponse::AlteredPartitions(it) = result { it } else { Vec::new() };
+            let (error_code, _) = result.outcome();
+            let results = if let AdminResponse::AlteredPartitions(results) = result {
+                results
+            } else {
+                Vec::new()
+            };
+
             let mut topics: Vec<ResponseTopicData> = Vec::new();
             for ((topic_id, partition_index), result) in requested.into_iter().zip(results) {
                 let data = ResponsePartitionData { partition_index, ..isr_outcome(result) };
@@ -47,6 +57,7 @@ impl Handler<'_> {
                     None => topics.push(ResponseTopicData { topic_id, partitions: vec![data] }),
                 }
             }
+
             handler.reply(to, &AlterPartitionResponse { error_code, topics, ..Default::default() });
         });
     }

@@ -29,9 +29,10 @@ impl Handler<'_> {
         warn!(
             target: target::NETWORK,
             api = to.api.name(),
-            peer = self.network.client(to.client).map(|it| tracing::field::display(it.peer)),
+            peer = self.network.client(to.client).map(|client| tracing::field::display(client.peer)),
             "refused a request that has too many items or repeats them too often"
         );
+
         self.cx.counters.frames_refused.add(1);
         self.network.close_client(self.cx, to.client);
         self.network.finish_request(to.client, to.frame_bytes);

@@ -35,8 +35,9 @@ impl Handler<'_> {
         let api_keys = if self.network.is_at_controller(self.cx, request.to.client) {
             api_keys
         } else {
-            self.within_controller(api_keys)
+            self.restrict_to_controller(api_keys)
         };
+
         if !advertised(request.to.api).is_some_and(|row| row.serves(version)) {
             let error_code = ErrorCode::UnsupportedVersion.code();
             // The client needs the supported ApiVersions range to retry. Source: KIP-511.
@@ -46,30 +47,29 @@ impl Handler<'_> {
             self.reply(&to, &response);
             return Ok(());
         }
+
         let body: ApiVersionsRequest = request.decode()?;
-        let (name, software_version) = (body.client_software_name, body.client_software_version);
+        let name = body.client_software_name;
+        let software_version = body.client_software_version;
         let is_named = is_software_name(&name) && is_software_name(&software_version);
-        let meant = if version >= 3 && !is_named {
+        let checked = if version >= 3 && !is_named {
             Err(ErrorCode::InvalidRequest)
         } else {
-            self.is_meant(body.cluster_id.as_deref(), body.node_id)
+            self.check_destination(body.cluster_id.as_deref(), body.node_id)
         };
-        if let Err(error) = meant {
+        if let Err(error) = checked {
             let error_code = error.code();
             let response = ApiVersionsResponse { error_code, ..Default::default() };
             self.reply(&request.to, &response);
             return Ok(());
         }
+
         if body.wants_report {
             self.report_node(&request.to);
             return Ok(());
         }
-        if let Some(client) = self.network.client_mut(request.to.client) {
-            client.software = Some((name, software_version));
-            if let Some(login) = &mut client.login {
-                login.on_greeted();
-            }
-        }
+
+        self.network.record_greeting(request.to.client, name, software_version);
         self.network.recognize_greeting(self.cx, request.to.client);
         if !body.padding.is_empty() && self.network.is_node(request.to.client) {
             self.cx.send(ShardId(0), MetadataMessage::Witnessed);
@@ -82,6 +82,7 @@ impl Handler<'_> {
             min_version: feature.min_supported_version,
             max_version: feature.max_supported_version,
         });
+
         let response = ApiVersionsResponse {
             api_keys,
             // Before version 4, clients reject a minimum level of 0 (KAFKA-17011).
@@ -112,16 +113,17 @@ impl Handler<'_> {
     }
 
     /// Restricts forwarded APIs to the versions that the active controller also supports.
-    fn within_controller(&self, mut api_keys: Vec<ApiVersion>) -> Vec<ApiVersion> {
+    fn restrict_to_controller(&self, mut api_keys: Vec<ApiVersion>) -> Vec<ApiVersion> {
         let Some(apis) = self.metadata.controller_apis() else { return api_keys };
         let is_forwarded = |code| {
             ApiKey::from_code(code).and_then(table::row).is_some_and(|row| row.is_forwarded())
         };
+
         api_keys.retain_mut(|own| {
             if !is_forwarded(own.api_key) {
                 return true;
             }
-            let Some(theirs) = apis.iter().find(|it| it.api_key == own.api_key) else {
+            let Some(theirs) = apis.iter().find(|api| api.api_key == own.api_key) else {
                 return false;
             };
             own.min_version = own.min_version.max(theirs.min_version);
@@ -133,7 +135,7 @@ impl Handler<'_> {
 
     /// Checks that this is the cluster and node that the client expects. A client must send both
     /// ids or neither (`None` and [`ANY_NODE`]).
-    fn is_meant(&self, cluster_id: Option<&str>, node_id: i32) -> Result<(), ErrorCode> {
+    fn check_destination(&self, cluster_id: Option<&str>, node_id: i32) -> Result<(), ErrorCode> {
         match (cluster_id, node_id) {
             (None, ANY_NODE) => Ok(()),
             (None, _) | (Some(_), ANY_NODE) => Err(ErrorCode::InvalidRequest),
@@ -161,11 +163,11 @@ mod tests {
 
     #[test]
     fn software_names_are_checked_as_kafka_does() {
-        for right in ["librdkafka", "apache-kafka-java", "2.15.0", "a", "franz-go"] {
-            assert!(is_software_name(right), "{right}");
+        for valid in ["librdkafka", "apache-kafka-java", "2.15.0", "a", "franz-go"] {
+            assert!(is_software_name(valid), "{valid}");
         }
-        for wrong in ["", "-a", "a-", "a b", "a/b", "."] {
-            assert!(!is_software_name(wrong), "{wrong}");
+        for invalid in ["", "-a", "a-", "a b", "a/b", "."] {
+            assert!(!is_software_name(invalid), "{invalid}");
         }
     }
 }

@@ -28,18 +28,26 @@ impl Handler<'_> {
                 }));
             }
         }
-        let (broker, epoch) = (BrokerId(body.broker_id), body.broker_epoch);
+
+        let broker = BrokerId(body.broker_id);
+        let epoch = body.broker_epoch;
         let query = BrokerRequest::AssignReplicas { broker, epoch, replicas };
         self.request_for_broker(to, query, |handler, to, result| {
-            let (error_code, mut outcome) = (result.outcome().0, result.outcomes());
+            let (error_code, _) = result.outcome();
             let mut response = AssignReplicasToDirsResponse { error_code, ..Default::default() };
-            for directory in body.directories.into_iter().filter(|_| error_code == 0) {
+            if error_code != 0 {
+                return handler.reply(to, &response);
+            }
+
+            let mut outcome = result.outcomes();
+            for directory in body.directories {
                 let topics = directory.topics.iter().map(|topic| {
-                    let each = topic.partitions.iter().map(|it| ResponsePartitionData {
-                        partition_index: it.partition_index,
-                        error_code: outcome().0,
-                    });
-                    ResponseTopicData { topic_id: topic.topic_id, partitions: each.collect() }
+                    let partitions =
+                        topic.partitions.iter().map(|partition| ResponsePartitionData {
+                            partition_index: partition.partition_index,
+                            error_code: outcome().0,
+                        });
+                    ResponseTopicData { topic_id: topic.topic_id, partitions: partitions.collect() }
                 });
                 let topics = topics.collect();
                 response.directories.push(ResponseDirectoryData { id: directory.id, topics });

@@ -20,18 +20,25 @@ impl Handler<'_> {
         let duplicated = counts.iter().filter(|(_, count)| **count > 1).map(|(name, _)| {
             result(name.clone(), failure(ErrorCode::InvalidRequest, "Duplicate topic name."))
         });
-        let (mut results, mut topics): (Vec<_>, _) = (duplicated.collect(), Vec::new());
-        for it in body.topics.into_iter().filter(|topic| counts[&topic.name] == 1) {
-            if self.network.may_topic(to.client, Operation::Alter, &it.name) {
-                let assignments = it
-                    .assignments
-                    .map(|all| all.iter().map(|it| self.meant_brokers(&it.broker_ids)).collect());
-                topics.push(NewPartitions { topic: it.name, total: it.count, assignments });
+
+        let mut results: Vec<_> = duplicated.collect();
+        let mut topics = Vec::new();
+        for topic in body.topics.into_iter().filter(|topic| counts[&topic.name] == 1) {
+            if self.network.may_topic(to.client, Operation::Alter, &topic.name) {
+                let assignments = topic.assignments.map(|assignments| {
+                    assignments
+                        .iter()
+                        .map(|replicas| self.resolve_broker_ids(&replicas.broker_ids))
+                        .collect()
+                });
+                topics.push(NewPartitions { topic: topic.name, total: topic.count, assignments });
             } else {
-                results.push(result(it.name, (ErrorCode::TopicAuthorizationFailed.code(), None)));
+                results
+                    .push(result(topic.name, (ErrorCode::TopicAuthorizationFailed.code(), None)));
             }
         }
-        let names: Vec<_> = topics.iter().map(|it| it.topic.clone()).collect();
+
+        let names: Vec<_> = topics.iter().map(|request| request.topic.clone()).collect();
         let query = AdminRequest::CreatePartitions(topics, mode(body.validate_only));
         self.change_metadata(to, query, move |handler, to, response| {
             let mut outcome = response.outcomes();
@@ -41,8 +48,11 @@ impl Handler<'_> {
     }
 }
 
-fn result(name: String, (error_code, message): Outcome) -> CreatePartitionsTopicResult {
+fn result(name: String, outcome: Outcome) -> CreatePartitionsTopicResult {
+    let (error_code, mut error_message) = outcome;
     // Kafka omits the message for an unknown topic.
-    let error_message = message.filter(|_| error_code != ErrorCode::UnknownTopicOrPartition.code());
+    if error_code == ErrorCode::UnknownTopicOrPartition.code() {
+        error_message = None;
+    }
     CreatePartitionsTopicResult { name, error_code, error_message }
 }

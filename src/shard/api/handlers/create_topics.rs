@@ -22,6 +22,7 @@ impl Handler<'_> {
     pub(crate) fn create_topics(&mut self, to: &ReplyTo, body: CreateTopicsRequest) {
         let (topics, denied): (Vec<_>, Vec<_>) =
             body.topics.into_iter().partition(|topic| self.may_create(to.client, &topic.name));
+
         let names: Vec<String> = topics.iter().map(|topic| topic.name.clone()).collect();
         let topics = topics.into_iter().map(|topic| self.new_topic(topic)).collect();
         let query = AdminRequest::CreateTopics(topics, mode(body.validate_only));
@@ -56,8 +57,9 @@ impl Handler<'_> {
         let configs: BTreeMap<_, _> =
             topic.configs.into_iter().map(|config| (config.name, config.value)).collect();
         let assignments = topic.assignments.iter();
-        let assignments =
-            assignments.map(|it| (it.partition_index, self.meant_brokers(&it.broker_ids)));
+        let assignments = assignments.map(|assignment| {
+            (assignment.partition_index, self.resolve_broker_ids(&assignment.broker_ids))
+        });
         NewTopic {
             name: topic.name,
             id: Uuid::ZERO,
@@ -70,7 +72,7 @@ impl Handler<'_> {
 
     fn created(&self, client: Key, created: CreatedTopic) -> CreatableTopicResult {
         let topic = (ResourceKind::Topic, created.name.as_str());
-        if !self.network.sees(client, Operation::DescribeConfigs, topic) {
+        if !self.network.may_quietly(client, Operation::DescribeConfigs, topic) {
             return CreatableTopicResult {
                 name: created.name,
                 topic_id: created.id,
@@ -79,17 +81,19 @@ impl Handler<'_> {
                 ..Default::default()
             };
         }
+
         let view = self.cx.view();
         let configs = describe::describe_topic(&view, Some(&created.configs), None);
         // Values that the client supplied are returned verbatim.
-        let written = |name: &String| created.configs.get(name).cloned();
+        let supplied = |name: &String| created.configs.get(name).cloned();
         let configs = configs.into_iter().map(|config| CreatableTopicConfigs {
-            value: written(&config.name).or(config.value),
+            value: supplied(&config.name).or(config.value),
             name: config.name,
             read_only: config.read_only,
             config_source: config.source.id(),
             is_sensitive: config.sensitive,
         });
+
         CreatableTopicResult {
             name: created.name,
             topic_id: created.id,
@@ -102,7 +106,8 @@ impl Handler<'_> {
     }
 }
 
-fn refused(name: String, (error_code, error_message): Outcome) -> CreatableTopicResult {
+fn refused(name: String, outcome: Outcome) -> CreatableTopicResult {
+    let (error_code, error_message) = outcome;
     let configs = Some(Vec::new());
     CreatableTopicResult { name, error_code, error_message, configs, ..Default::default() }
 }

@@ -34,7 +34,7 @@ use crate::shard::context::{AdminRequest, AdminResponse};
 use crate::shard::network::{ReplyTo, Request};
 
 /// Splits a principal into type and name. Kafka always writes the type; the fallback is `User`.
-fn parts(text: &str) -> (String, String) {
+fn split_principal(text: &str) -> (String, String) {
     let (kind, name) = text.split_once(':').unwrap_or((Principal::USER, text));
     (kind.to_owned(), name.to_owned())
 }
@@ -43,18 +43,28 @@ fn principal(kind: &str, name: &str) -> Option<Principal> {
     Principal::parse(&format!("{kind}:{name}"))
 }
 
+/// Returns the error code and the expiry time that a response reports for a changed token.
+fn error_and_expiry(result: Result<DelegationToken, i16>) -> (i16, i64) {
+    match result {
+        Ok(token) => (0, token.expiration_timestamp),
+        Err(code) => (code, -1),
+    }
+}
+
 impl Handler<'_> {
     /// Checks that the client's authentication method permits token requests.
     fn may_use_tokens(&self, key: Key) -> Result<(), ErrorCode> {
+        // The connection may have closed while the request waited for startup.
         let Some(client) = self.network.client(key) else { return Ok(()) };
         let protocol = self.cx.setup.listeners[usize::from(client.listener)].security.protocol;
-        let is_known = match protocol {
+        let is_authenticated = match protocol {
             SecurityProtocol::Plaintext => false,
             SecurityProtocol::Ssl => client.principal != Principal::anonymous(),
             SecurityProtocol::SaslPlaintext | SecurityProtocol::SaslSsl => true,
         };
-        let is_by_token = client.login.as_ref().is_some_and(|login| login.is_by_token);
-        if is_known && !is_by_token {
+        let uses_delegation_token =
+            client.login.as_ref().is_some_and(|login| login.uses_delegation_token);
+        if is_authenticated && !uses_delegation_token {
             Ok(())
         } else {
             Err(ErrorCode::DelegationTokenRequestNotAllowed)
@@ -62,7 +72,7 @@ impl Handler<'_> {
     }
 
     /// Checks that delegation tokens are enabled on this node.
-    fn has_tokens(&self) -> Result<(), ErrorCode> {
+    fn check_tokens_enabled(&self) -> Result<(), ErrorCode> {
         match self.cx.setup.delegation {
             Some(_) => Ok(()),
             None => Err(ErrorCode::DelegationTokenAuthDisabled),
@@ -70,10 +80,12 @@ impl Handler<'_> {
     }
 
     /// Returns the id of the token whose HMAC is `secret`.
-    fn token_with(&self, secret: &[u8]) -> Option<String> {
+    fn find_token_id(&self, secret: &[u8]) -> Option<String> {
         let key = &self.cx.setup.delegation.as_ref()?.key;
         let mut tokens = self.cx.image.delegation_tokens();
-        tokens.find(|it| key.is_secret_of(&it.token_id, secret)).map(|it| it.token_id.clone())
+        tokens
+            .find(|token| key.is_secret_of(&token.token_id, secret))
+            .map(|token| token.token_id.clone())
     }
 
     /// Forwards a permitted request, or sends its change to this node's controller. `then` gets the
@@ -84,13 +96,15 @@ impl Handler<'_> {
         change: Result<TokenChange, ErrorCode>,
         then: impl Then<Result<DelegationToken, i16>>,
     ) {
-        if change.is_ok() && self.is_to_forward(request) {
+        if change.is_ok() && self.must_forward(request) {
             return self.forward(request);
         }
-        let query = match change.and_then(|change| self.has_tokens().map(|()| change)) {
+
+        let query = match change.and_then(|change| self.check_tokens_enabled().map(|()| change)) {
             Ok(change) => AdminRequest::ChangeToken(change),
             Err(error) => return then(self, &request.to, Err(error.code())),
         };
+
         self.change_metadata(&request.to, query, |handler, to, result| {
             let AdminResponse::ChangedToken(token) = result else {
                 return then(handler, to, Err(result.outcome().0));
@@ -101,7 +115,7 @@ impl Handler<'_> {
 
     fn hmac_of(&self, token: &DelegationToken) -> Bytes {
         let config = self.cx.setup.delegation.as_ref();
-        config.map(|it| it.key.secret_of(&token.token_id)).unwrap_or_default().into()
+        config.map(|config| config.key.secret_of(&token.token_id)).unwrap_or_default().into()
     }
 
     /// Creates a token for the client or, if the client is authorized, for another owner.
@@ -109,18 +123,20 @@ impl Handler<'_> {
         let body: CreateDelegationTokenRequest = request.decode()?;
         let client = request.to.client;
         let requester = self.network.user_of(client);
-        let wanted = body.owner_principal_name.filter(|name| !name.is_empty());
+
+        let owner_name = body.owner_principal_name.filter(|name| !name.is_empty());
         let kind = body.owner_principal_type.unwrap_or_default();
-        let owner = match &wanted {
+        let owner = match &owner_name {
             Some(name) => principal(&kind, name),
             None => Some(requester.clone()),
         };
         let renewers: Option<Vec<Principal>> = body
             .renewers
             .iter()
-            .map(|it| principal(&it.principal_type, &it.principal_name))
-            .map(|it| it.filter(|renewer| renewer.kind() == Principal::USER))
+            .map(|renewer| principal(&renewer.principal_type, &renewer.principal_name))
+            .map(|renewer| renewer.filter(|renewer| renewer.kind() == Principal::USER))
             .collect();
+
         let may_have = |owner: &Principal| {
             let user = (ResourceKind::User, owner.as_str());
             *owner == requester || self.network.may(client, Operation::CreateTokens, user)
@@ -132,6 +148,7 @@ impl Handler<'_> {
             (Some(_), Some(renewers)) => Ok(renewers),
             _ => Err(ErrorCode::InvalidPrincipalType),
         });
+
         let owner = owner.unwrap_or_else(|| requester.clone());
         let mut response = CreateDelegationTokenResponse {
             principal_type: owner.kind().to_owned(),
@@ -143,14 +160,17 @@ impl Handler<'_> {
             max_timestamp_ms: -1,
             ..Default::default()
         };
+
         let lifetime_ms_max = body.max_lifetime_ms;
         let create = |renewers| TokenChange::Create { owner, requester, renewers, lifetime_ms_max };
         self.change_token(request, checked.map(create), move |handler, to, token| {
             match token {
                 Ok(token) => {
-                    let (id, owner) = (&token.token_id, &token.owner);
-                    let did = format!("created the delegation token {id} of {owner}");
-                    handler.network.audit_change(handler.cx.now.mono, to.client, &did);
+                    let id = &token.token_id;
+                    let owner = &token.owner;
+                    let action = format!("created the delegation token {id} of {owner}");
+                    handler.network.audit_change(handler.cx.now.mono, to.client, &action);
+
                     response.issue_timestamp_ms = token.issue_timestamp;
                     response.expiry_timestamp_ms = token.expiration_timestamp;
                     response.max_timestamp_ms = token.max_timestamp;
@@ -168,14 +188,21 @@ impl Handler<'_> {
     pub(crate) fn handle_renew_delegation_token(&mut self, request: &Request) -> Handled {
         let body: RenewDelegationTokenRequest = request.decode()?;
         let change = self.may_use_tokens(request.to.client).map(|()| {
-            let (id, by) = (self.token_with(&body.hmac), self.network.user_of(request.to.client));
+            let id = self.find_token_id(&body.hmac);
+            let by = self.network.user_of(request.to.client);
             TokenChange::Renew { id, by, period_ms: body.renew_period_ms }
         });
+
         self.change_token(request, change, |handler, to, token| {
-            let mut response = RenewDelegationTokenResponse::default();
-            (response.error_code, response.expiry_timestamp_ms) =
-                token.map_or_else(|code| (code, -1), |it| (0, it.expiration_timestamp));
-            handler.reply(to, &response);
+            let (error_code, expiry_timestamp_ms) = error_and_expiry(token);
+            handler.reply(
+                to,
+                &RenewDelegationTokenResponse {
+                    error_code,
+                    expiry_timestamp_ms,
+                    ..Default::default()
+                },
+            );
         });
         Ok(())
     }
@@ -184,14 +211,21 @@ impl Handler<'_> {
     pub(crate) fn handle_expire_delegation_token(&mut self, request: &Request) -> Handled {
         let body: ExpireDelegationTokenRequest = request.decode()?;
         let change = self.may_use_tokens(request.to.client).map(|()| {
-            let (id, by) = (self.token_with(&body.hmac), self.network.user_of(request.to.client));
+            let id = self.find_token_id(&body.hmac);
+            let by = self.network.user_of(request.to.client);
             TokenChange::Expire { id, by, period_ms: body.expiry_time_period_ms }
         });
+
         self.change_token(request, change, |handler, to, token| {
-            let mut response = ExpireDelegationTokenResponse::default();
-            (response.error_code, response.expiry_timestamp_ms) =
-                token.map_or_else(|code| (code, -1), |it| (0, it.expiration_timestamp));
-            handler.reply(to, &response);
+            let (error_code, expiry_timestamp_ms) = error_and_expiry(token);
+            handler.reply(
+                to,
+                &ExpireDelegationTokenResponse {
+                    error_code,
+                    expiry_timestamp_ms,
+                    ..Default::default()
+                },
+            );
         });
         Ok(())
     }
@@ -204,30 +238,43 @@ impl Handler<'_> {
         body: DescribeDelegationTokenRequest,
     ) {
         let mut response = DescribeDelegationTokenResponse::default();
-        if let Err(error) = self.may_use_tokens(to.client).and_then(|()| self.has_tokens()) {
+        if let Err(error) =
+            self.may_use_tokens(to.client).and_then(|()| self.check_tokens_enabled())
+        {
             response.error_code = error.code();
             return self.reply(to, &response);
         }
-        let owners: Option<Vec<Principal>> = body.owners.map(|all| {
-            all.iter().filter_map(|it| principal(&it.principal_type, &it.principal_name)).collect()
+
+        let owners: Option<Vec<Principal>> = body.owners.map(|owners| {
+            owners
+                .iter()
+                .filter_map(|owner| principal(&owner.principal_type, &owner.principal_name))
+                .collect()
         });
         let requester = self.network.user_of(to.client);
-        let sees = |operation, resource| self.network.sees(to.client, operation, resource);
+        let is_allowed =
+            |operation, resource| self.network.may_quietly(to.client, operation, resource);
         let tokens = self.cx.image.delegation_tokens().filter(|token| {
-            owners.as_ref().is_none_or(|all| all.iter().any(|it| is_token_of(token, it)))
+            owners
+                .as_ref()
+                .is_none_or(|owners| owners.iter().any(|owner| is_token_of(token, owner)))
                 && (is_token_of(token, &requester)
-                    || sees(Operation::Describe, (ResourceKind::DelegationToken, &token.token_id))
-                    || sees(Operation::DescribeTokens, (ResourceKind::User, &token.owner)))
+                    || is_allowed(
+                        Operation::Describe,
+                        (ResourceKind::DelegationToken, &token.token_id),
+                    )
+                    || is_allowed(Operation::DescribeTokens, (ResourceKind::User, &token.owner)))
         });
-        response.tokens = tokens.map(|token| self.described(token)).collect();
+
+        response.tokens = tokens.map(|token| self.describe_token(token)).collect();
         self.reply(to, &response);
     }
 
-    fn described(&self, token: &DelegationToken) -> DescribedDelegationToken {
-        let (principal_type, principal_name) = parts(&token.owner);
-        let (requester_type, requester_name) = parts(&token.requester);
+    fn describe_token(&self, token: &DelegationToken) -> DescribedDelegationToken {
+        let (principal_type, principal_name) = split_principal(&token.owner);
+        let (requester_type, requester_name) = split_principal(&token.requester);
         let renewers = token.renewers.iter().map(|renewer| {
-            let (principal_type, principal_name) = parts(renewer);
+            let (principal_type, principal_name) = split_principal(renewer);
             DescribedDelegationTokenRenewer { principal_type, principal_name }
         });
         DescribedDelegationToken {

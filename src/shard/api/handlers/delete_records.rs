@@ -18,10 +18,14 @@ impl Handler<'_> {
     pub(crate) fn delete_records(&mut self, to: &ReplyTo, body: DeleteRecordsRequest) {
         // As in Kafka, the last offset of a repeated partition wins, and empty topics are dropped.
         let mut topics: BTreeMap<String, BTreeMap<i32, i64>> = BTreeMap::new();
-        for topic in body.topics.into_iter().filter(|it| !it.partitions.is_empty()) {
-            let offsets = topic.partitions.iter().map(|it| (it.partition_index, it.offset));
+        for topic in body.topics.into_iter().filter(|topic| !topic.partitions.is_empty()) {
+            let offsets = topic
+                .partitions
+                .iter()
+                .map(|partition| (partition.partition_index, partition.offset));
             topics.entry(topic.name).or_default().extend(offsets);
         }
+        // A negative timeout means no wait.
         let wait_ms = u64::try_from(body.timeout_ms).unwrap_or(0);
 
         let plan = move |handler: &mut Handler<'_>,
@@ -30,13 +34,16 @@ impl Handler<'_> {
                          (name, offsets): (String, BTreeMap<i32, i64>)| {
             let allowed =
                 match handler.cx.topics.by_name(&handler.cx.setup, &handler.cx.image, &name) {
-                    Some(it) if it.is_internal => Err(ErrorCode::InvalidTopicException),
+                    Some(topic) if topic.is_internal => Err(ErrorCode::InvalidTopicException),
                     // A compact-only topic must retain the last record of each key.
-                    Some(it) if it.log_config.cleanup_compact && !it.log_config.cleanup_delete => {
+                    Some(topic)
+                        if topic.log_config.cleanup_compact && !topic.log_config.cleanup_delete =>
+                    {
                         Err(ErrorCode::PolicyViolation)
                     }
                     _ => Ok(()),
                 };
+
             let find = handler.partitions_for(to, Operation::Delete, &name);
             let partitions = offsets.into_iter().map(|(partition_index, offset)| {
                 let id = find(partition_index).and_then(|id| allowed.map(|()| id));
@@ -50,8 +57,10 @@ impl Handler<'_> {
 
         self.gather_topics(to, topics.into_iter(), plan, |handler, to, topics, results| {
             let mut response = DeleteRecordsResponse { topics, ..Default::default() };
-            let partitions = response.topics.iter_mut().flat_map(|it| &mut it.partitions);
-            for (partition, result) in partitions.filter(|it| it.error_code == 0).zip(results) {
+            let partitions = response.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
+            for (partition, result) in
+                partitions.filter(|partition| partition.error_code == 0).zip(results)
+            {
                 let OwnerResponse::DeletedRecords(result) = result else { continue };
                 match result {
                     Ok(log_start_offset) => partition.low_watermark = log_start_offset,

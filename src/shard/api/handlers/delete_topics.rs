@@ -29,30 +29,35 @@ impl Handler<'_> {
             } else {
                 ErrorCode::TopicDeletionDisabled
             };
-            let refused =
-                |it: DeleteTopicState| result((it.name, it.topic_id), (error.code(), None));
+            let refused = |topic| result(topic, (error.code(), None));
             return self.reply_delete_topics(to, topics.into_iter().map(refused).collect());
         }
-        let (requested, mut results) = sort_out(topics);
+
+        let (requested, mut results) = validate_topics(topics);
         let (requested, denied): (Vec<_>, Vec<_>) =
             requested.into_iter().partition(|topic| self.may_delete(to.client, topic));
         results.extend(denied.into_iter().map(|topic| self.denied(to.client, topic)));
         if requested.is_empty() {
             return self.reply_delete_topics(to, results);
         }
+
         let query = AdminRequest::DeleteTopics(requested.clone());
         self.change_metadata(to, query, move |handler, to, response| {
             if let AdminResponse::DeletedTopics(outcomes) = response {
-                let each = requested.into_iter().zip(outcomes);
-                results.extend(each.filter_map(|(topic, it)| handler.responded(topic, it)));
+                let outcomes = requested.into_iter().zip(outcomes);
+                results.extend(
+                    outcomes.filter_map(|(topic, outcome)| handler.deletion_result(topic, outcome)),
+                );
             } else {
-                results.extend(requested.into_iter().map(|it| result(parts(it), log_failed())));
+                results.extend(
+                    requested.into_iter().map(|topic| result(as_requested(topic), log_failed())),
+                );
             }
             handler.reply_delete_topics(to, results);
         });
     }
 
-    fn known(&self, topic: &TopicRef) -> Option<&std::sync::Arc<Topic>> {
+    fn resolve_topic(&self, topic: &TopicRef) -> Option<&std::sync::Arc<Topic>> {
         match topic {
             TopicRef::Name(name) => self.cx.image.topic(name),
             TopicRef::Id(id) => self.cx.image.topic_by_id(*id),
@@ -61,42 +66,51 @@ impl Handler<'_> {
 
     /// Returns true if the client has the Delete permission on the cluster or on this topic.
     fn may_delete(&self, client: Key, topic: &TopicRef) -> bool {
-        let name = match (topic, self.known(topic)) {
-            (_, Some(known)) => &*known.name,
+        let name = match (topic, self.resolve_topic(topic)) {
+            (_, Some(existing)) => &*existing.name,
             (TopicRef::Name(name), None) => name.as_str(),
             // An unknown topic id has no name to authorize against.
             (TopicRef::Id(_), None) => return true,
         };
-        self.network.sees_cluster(client, Operation::Delete)
+        self.network.may_cluster_quietly(client, Operation::Delete)
             || self.network.may_topic(client, Operation::Delete, name)
     }
 
     /// Builds the authorization error. Without the Describe permission, the client gets back only
     /// the name or id that it sent.
     fn denied(&self, client: Key, topic: TopicRef) -> DeletableTopicResult {
-        let seen = self.known(&topic).filter(|known| self.network.sees_topic(client, &known.name));
-        let topic = seen.map_or(parts(topic), |it| (Some(it.name.to_string()), it.id));
+        let topic = match self.resolve_topic(&topic) {
+            Some(existing) if self.network.can_see_topic(client, &existing.name) => {
+                name_and_id(existing)
+            }
+            Some(_) | None => as_requested(topic),
+        };
         result(topic, failure(ErrorCode::TopicAuthorizationFailed, "Topic authorization failed."))
     }
 
     /// Builds the result for one topic. Returns `None` for the id of a topic that was also
     /// requested by name, because the result for the name covers both.
-    fn responded(
+    fn deletion_result(
         &self,
         topic: TopicRef,
         outcome: Result<(String, Uuid), Refusal>,
     ) -> Option<DeletableTopicResult> {
         let refusal = match outcome {
-            Ok((name, id)) => return Some(result((Some(name), id), (0, None))),
+            Ok((name, topic_id)) => {
+                return Some(result(DeleteTopicState { name: Some(name), topic_id }, (0, None)));
+            }
             Err(refusal) => refusal,
         };
-        let is_twice = refusal.kind == RefusalKind::InvalidRequest;
-        if is_twice && matches!(topic, TopicRef::Id(_)) {
+
+        let is_duplicate = refusal.kind == RefusalKind::InvalidRequest;
+        if is_duplicate && matches!(topic, TopicRef::Id(_)) {
             return None;
         }
-        let is_found = is_twice || refusal.kind == RefusalKind::ThrottlingQuotaExceeded;
-        let known = self.known(&topic).filter(|_| is_found);
-        let topic = known.map_or(parts(topic), |it| (Some(it.name.to_string()), it.id));
+        let was_resolved = is_duplicate || refusal.kind == RefusalKind::ThrottlingQuotaExceeded;
+        let topic = match self.resolve_topic(&topic) {
+            Some(existing) if was_resolved => name_and_id(existing),
+            Some(_) | None => as_requested(topic),
+        };
         Some(result(topic, outcome_of(Err(refusal))))
     }
 
@@ -108,47 +122,56 @@ impl Handler<'_> {
 
 /// Splits the topics into valid references and error results. As in Kafka, a duplicated name or id
 /// gets a single error entry.
-fn sort_out(topics: Vec<DeleteTopicState>) -> (Vec<TopicRef>, Vec<DeletableTopicResult>) {
+fn validate_topics(topics: Vec<DeleteTopicState>) -> (Vec<TopicRef>, Vec<DeletableTopicResult>) {
     let mut counts: BTreeMap<TopicRef, u32> = BTreeMap::new();
     let mut refused = Vec::new();
     for topic in topics {
-        let handle = match (topic.name, topic.topic_id) {
+        let reference = match (topic.name, topic.topic_id) {
             (Some(name), Uuid::ZERO) => TopicRef::Name(name),
             (None, id) if id != Uuid::ZERO => TopicRef::Id(id),
             (name, id) => {
-                let why = if name.is_some() {
+                let reason = if name.is_some() {
                     "You may not specify both topic name and topic id."
                 } else {
                     "Neither topic name nor id were specified."
                 };
-                refused.push(result((name, id), failure(ErrorCode::InvalidRequest, why)));
+                let topic = DeleteTopicState { name, topic_id: id };
+                refused.push(result(topic, failure(ErrorCode::InvalidRequest, reason)));
                 continue;
             }
         };
-        *counts.entry(handle).or_default() += 1;
+        *counts.entry(reference).or_default() += 1;
     }
+
     let mut requested = Vec::new();
     for (topic, count) in counts {
         if count == 1 {
             requested.push(topic);
         } else {
-            let (name, id) = parts(topic);
-            let why = if name.is_some() { "Duplicate topic name." } else { "Duplicate topic id." };
-            refused.push(result((name, id), failure(ErrorCode::InvalidRequest, why)));
+            let topic = as_requested(topic);
+            let reason =
+                if topic.name.is_some() { "Duplicate topic name." } else { "Duplicate topic id." };
+            refused.push(result(topic, failure(ErrorCode::InvalidRequest, reason)));
         }
     }
     (requested, refused)
 }
 
-fn parts(topic: TopicRef) -> (Option<String>, Uuid) {
+/// Identifies a topic only by what the client sent.
+fn as_requested(topic: TopicRef) -> DeleteTopicState {
     match topic {
-        TopicRef::Name(name) => (Some(name), Uuid::ZERO),
-        TopicRef::Id(id) => (None, id),
+        TopicRef::Name(name) => DeleteTopicState { name: Some(name), topic_id: Uuid::ZERO },
+        TopicRef::Id(topic_id) => DeleteTopicState { name: None, topic_id },
     }
 }
 
-fn result((name, topic_id): (Option<String>, Uuid), outcome: Outcome) -> DeletableTopicResult {
-    DeletableTopicResult { name, topic_id, error_code: outcome.0, error_message: outcome.1 }
+fn name_and_id(topic: &Topic) -> DeleteTopicState {
+    DeleteTopicState { name: Some(topic.name.to_string()), topic_id: topic.id }
+}
+
+fn result(topic: DeleteTopicState, outcome: Outcome) -> DeletableTopicResult {
+    let (error_code, error_message) = outcome;
+    DeletableTopicResult { name: topic.name, topic_id: topic.topic_id, error_code, error_message }
 }
 
 #[cfg(test)]
@@ -156,12 +179,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_comes_twice_is_refused_once_and_not_asked_for() {
+    fn duplicate_topic_gets_one_error_and_is_not_deleted() {
         let by_name =
             |name: &str| DeleteTopicState { name: Some(name.to_owned()), topic_id: Uuid::ZERO };
         let by_id = |id| DeleteTopicState { name: None, topic_id: Uuid(id) };
         let both = DeleteTopicState { name: Some("c".to_owned()), topic_id: Uuid(9) };
-        let (requested, refused) = sort_out(vec![
+
+        let (requested, refused) = validate_topics(vec![
             by_name("a"),
             by_name("b"),
             by_name("a"),
@@ -172,8 +196,9 @@ mod tests {
             both,
             by_id(0),
         ]);
+
         assert_eq!(requested, [TopicRef::Name("b".to_owned()), TopicRef::Id(Uuid(8))]);
         assert_eq!(refused.len(), 4);
-        assert!(refused.iter().all(|it| it.error_code == ErrorCode::InvalidRequest.code()));
+        assert!(refused.iter().all(|result| result.error_code == ErrorCode::InvalidRequest.code()));
     }
 }

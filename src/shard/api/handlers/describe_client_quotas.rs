@@ -27,8 +27,8 @@ impl Handler<'_> {
             Ok(filter) => {
                 let part = |(entity_type, entity_name)| EntityData { entity_type, entity_name };
                 let limit = |(key, value)| ValueData { key, value };
-                let found = self.cx.image.quotas_matching(&filter, body.strict);
-                let entries = found.map(|(entity, limits)| EntryData {
+                let matches = self.cx.image.quotas_matching(&filter, body.strict);
+                let entries = matches.map(|(entity, limits)| EntryData {
                     entity: entity.clone().into_iter().map(part).collect(),
                     values: limits.clone().into_iter().map(limit).collect(),
                 });
@@ -36,8 +36,10 @@ impl Handler<'_> {
             }
             Err((error, message)) => (error, message, None),
         };
+
         let mut response = DescribeClientQuotasResponse { entries, ..Default::default() };
-        (response.error_code, response.error_message) = (error.code(), Some(message));
+        response.error_code = error.code();
+        response.error_message = Some(message);
         self.reply(to, &response);
     }
 }
@@ -62,13 +64,14 @@ fn filter(
             let message = format!("Unsupported entity type {kind}");
             return Err((ErrorCode::UnsupportedVersion, message));
         }
-        let wanted = match (component.match_type, &component.r#match) {
+
+        let pattern = match (component.match_type, &component.r#match) {
             (MATCH_EXACT, Some(name)) => QuotaMatch::Exactly(Some(name.clone())),
             (MATCH_DEFAULT, None) => QuotaMatch::Exactly(None),
             (MATCH_ANY, None) => QuotaMatch::Any,
             (MATCH_EXACT, None) => {
-                let why = "Request specified MATCH_TYPE_EXACT, but set match string to null.";
-                return refuse(why.to_owned());
+                let reason = "Request specified MATCH_TYPE_EXACT, but set match string to null.";
+                return refuse(reason.to_owned());
             }
             (kind @ (MATCH_DEFAULT | MATCH_ANY), Some(_)) => {
                 let kind = if kind == MATCH_DEFAULT { "DEFAULT" } else { "SPECIFIED" };
@@ -78,12 +81,13 @@ fn filter(
             }
             (other, _) => return refuse(format!("Unknown match type {other}")),
         };
-        filter.insert(kind.to_owned(), wanted);
+        filter.insert(kind.to_owned(), pattern);
     }
+
     if filter.contains_key(IP) && filter.len() > 1 {
-        let why = "Invalid entity filter component combination. IP filter component should not be \
+        let reason = "Invalid entity filter component combination. IP filter component should not be \
                    used with user or clientId filter component.";
-        return refuse(why.to_owned());
+        return refuse(reason.to_owned());
     }
     Ok(filter)
 }

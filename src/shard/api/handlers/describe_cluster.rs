@@ -22,15 +22,19 @@ impl Handler<'_> {
             (response.error_code, response.error_message) = error;
             return self.reply(to, &response);
         }
+
         response.endpoint_type = body.endpoint_type;
         response.cluster_id = self.cx.cluster_id.to_string();
-        (response.controller_id, response.brokers) = match body.endpoint_type {
-            CONTROLLERS if !self.cx.is_member() => {
-                (self.cx.setup.node_id, self.controllers_for(to))
+        response.controller_id = self.cx.setup.node_id;
+        if body.endpoint_type == CONTROLLERS {
+            response.brokers = self.controllers_for(to);
+            if self.cx.is_member() {
+                response.controller_id = self.cx.active_controller.0;
             }
-            CONTROLLERS => (self.cx.active_controller.0, self.controllers_for(to)),
-            _ => (self.cx.setup.node_id, self.nodes_for(to.client, body.include_fenced_brokers)),
-        };
+        } else {
+            response.brokers = self.nodes_for(to.client, body.include_fenced_brokers);
+        }
+
         if body.include_cluster_authorized_operations {
             response.cluster_authorized_operations = self.network.cluster_operations(to.client);
         }
@@ -40,38 +44,43 @@ impl Handler<'_> {
     fn check_endpoint_type(&self, to: &ReplyTo, endpoint_type: i8) -> Result<(), Outcome> {
         let at_controller = self.network.is_at_controller(self.cx, to.client);
         if at_controller && !self.network.may_cluster(to.client, Operation::Alter) {
-            let why = "Cluster authorization failed.";
-            return Err(failure(ErrorCode::ClusterAuthorizationFailed, why));
+            let reason = "Cluster authorization failed.";
+            return Err(failure(ErrorCode::ClusterAuthorizationFailed, reason));
         }
-        let (here, wanted) = match (endpoint_type, at_controller) {
+
+        let (actual, wanted) = match (endpoint_type, at_controller) {
             (BROKERS, false) | (CONTROLLERS, true) => return Ok(()),
             (BROKERS, true) => ("CONTROLLER", "BROKER"),
             (CONTROLLERS, false) => ("BROKER", "CONTROLLER"),
             (other, _) => {
-                let why = format!("Unsupported endpoint type {other}");
-                return Err(failure(ErrorCode::UnsupportedEndpointType, why));
+                let reason = format!("Unsupported endpoint type {other}");
+                return Err(failure(ErrorCode::UnsupportedEndpointType, reason));
             }
         };
-        let why = format!(
-            "The request was sent to an endpoint of type {here}, but we wanted an endpoint of \
+        let reason = format!(
+            "The request was sent to an endpoint of type {actual}, but we wanted an endpoint of \
              type {wanted}"
         );
-        Err(failure(ErrorCode::MismatchedEndpointType, why))
+        Err(failure(ErrorCode::MismatchedEndpointType, reason))
     }
 
     /// Lists the registered controllers' endpoints on the request's listener. Source: KIP-919.
     fn controllers_for(&self, to: &ReplyTo) -> Vec<DescribeClusterBroker> {
-        let name = self.network.listener_of(self.cx, to.client).map(|it| &it.name);
+        let name = self.network.listener_of(self.cx, to.client).map(|listener| &listener.name);
         let setup = &self.cx.setup;
         let controllers = if setup.controller_role().is_some() {
-            self.cx.image.controllers().map(|it| (it.id.0, &it.endpoints)).collect()
+            self.cx
+                .image
+                .controllers()
+                .map(|controller| (controller.id.0, &controller.endpoints))
+                .collect()
         } else {
             // A controller registers only in a quorum that uses controller listeners.
             vec![(setup.node_id, &setup.controller_endpoints)]
         };
 
         let described = controllers.into_iter().filter_map(|(broker_id, endpoints)| {
-            let endpoint = endpoints.iter().find(|it| Some(&it.name) == name)?;
+            let endpoint = endpoints.iter().find(|endpoint| Some(&endpoint.name) == name)?;
             Some(DescribeClusterBroker {
                 broker_id,
                 host: endpoint.host.clone(),

@@ -44,13 +44,17 @@ impl Handler<'_> {
                 resource_name: resource.resource_name.clone(),
                 ..Default::default()
             };
-            let (kind, name) = (resource.resource_type, resource.resource_name.as_str());
-            let granted =
-                handler.check_config_right(to.client, Operation::DescribeConfigs, (kind, name));
+
+            let granted = handler.authorize_config(
+                to.client,
+                Operation::DescribeConfigs,
+                resource.resource_type,
+                &resource.resource_name,
+            );
             match granted.and_then(|()| handler.describe_resource(&resource)) {
                 Ok(configs) => {
-                    let each = configs.into_iter().map(|config| shown(config, &body));
-                    result.configs = each.collect();
+                    result.configs =
+                        configs.into_iter().map(|config| config_entry(config, &body)).collect();
                 }
                 Err(error) => (result.error_code, result.error_message) = error,
             }
@@ -70,7 +74,9 @@ impl Handler<'_> {
             .map(|keys| keys.iter().map(String::as_str).collect());
         let wanted: Wanted<'_> = keys.as_deref();
         let view = self.cx.view();
-        let own = |kind| self.cx.image.config(&ConfigResource { kind, name: name.to_owned() });
+        let overrides =
+            |kind| self.cx.image.config(&ConfigResource { kind, name: name.to_owned() });
+
         match ResourceType::from_id(resource.resource_type) {
             Some(ResourceType::Topic) => {
                 self.check_topic(name)?;
@@ -91,22 +97,22 @@ impl Handler<'_> {
                 Err(failure(ErrorCode::InvalidRequest, "Group name must not be empty"))
             }
             Some(ResourceType::ClientMetrics) if name.is_empty() => {
-                let why = "Client metrics subscription name must not be empty";
-                Err(failure(ErrorCode::InvalidRequest, why))
+                let reason = "Client metrics subscription name must not be empty";
+                Err(failure(ErrorCode::InvalidRequest, reason))
             }
             Some(kind @ ResourceType::Group) => {
-                Ok(describe::describe_group(&view, own(kind), wanted))
+                Ok(describe::describe_group(&view, overrides(kind), wanted))
             }
             Some(kind @ ResourceType::ClientMetrics) => {
-                Ok(describe::describe_client_metrics(own(kind), wanted))
+                Ok(describe::describe_client_metrics(overrides(kind), wanted))
             }
             None => Err(failure(ErrorCode::InvalidRequest, MALFORMED)),
         }
     }
 
     fn check_topic(&self, name: &str) -> Result<(), Outcome> {
-        if let Err(why) = topic_name_check(name) {
-            return Err(failure(ErrorCode::InvalidTopicException, &why));
+        if let Err(reason) = topic_name_check(name) {
+            return Err(failure(ErrorCode::InvalidTopicException, &reason));
         }
         if self.cx.image.topic(name).is_none() {
             return Err(failure(ErrorCode::UnknownTopicOrPartition, "there is no such topic"));
@@ -123,9 +129,12 @@ impl Handler<'_> {
         } else {
             body.resource_types.iter().map(|kind| ResourceType::from_id(*kind)).collect()
         };
+
         let mut response = ListConfigResourcesResponse::default();
         if let Some(kinds) = kinds {
-            response.config_resources.extend(kinds.into_iter().flat_map(|it| self.resources(it)));
+            response
+                .config_resources
+                .extend(kinds.into_iter().flat_map(|kind| self.resources(kind)));
         } else {
             response.error_code = ErrorCode::UnsupportedVersion.code();
         }
@@ -154,15 +163,18 @@ impl Handler<'_> {
 fn is_excessive(resources: &[DescribeConfigsResource]) -> bool {
     const BROKERS_MAX: usize = 1_000;
     const GROUPS_MAX: usize = 20_000;
-    let count =
-        |kind: ResourceType| resources.iter().filter(|it| it.resource_type == kind.id()).count();
+    let count = |kind: ResourceType| {
+        resources.iter().filter(|resource| resource.resource_type == kind.id()).count()
+    };
 
     count(ResourceType::Broker) + count(ResourceType::BrokerLogger) > BROKERS_MAX
         || count(ResourceType::Group) + count(ResourceType::ClientMetrics) > GROUPS_MAX
-        || is_repetitive(resources.iter().map(|it| (it.resource_type, &it.resource_name)))
+        || is_repetitive(
+            resources.iter().map(|resource| (resource.resource_type, &resource.resource_name)),
+        )
 }
 
-fn shown(config: Described, body: &DescribeConfigsRequest) -> DescribeConfigsResourceResult {
+fn config_entry(config: Described, body: &DescribeConfigsRequest) -> DescribeConfigsResourceResult {
     let synonyms = config.synonyms.into_iter().map(|synonym| DescribeConfigsSynonym {
         name: synonym.name,
         value: synonym.value,
@@ -176,9 +188,10 @@ fn shown(config: Described, body: &DescribeConfigsRequest) -> DescribeConfigsRes
         is_sensitive: config.sensitive,
         synonyms: if body.include_synonyms { synonyms.collect() } else { Vec::new() },
         config_type: config.kind,
-        documentation: config
-            .documentation
-            .filter(|_| body.include_documentation)
-            .map(str::to_owned),
+        documentation: if body.include_documentation {
+            config.documentation.map(str::to_owned)
+        } else {
+            None
+        },
     }
 }

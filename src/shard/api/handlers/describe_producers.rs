@@ -50,8 +50,10 @@ impl Handler<'_> {
 
         self.gather_topics(to, body.topics.into_iter(), plan, |handler, to, topics, results| {
             let mut response = DescribeProducersResponse { topics, ..Default::default() };
-            let partitions = response.topics.iter_mut().flat_map(|it| &mut it.partitions);
-            for (partition, result) in partitions.filter(|it| it.error_code == 0).zip(results) {
+            let partitions = response.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
+            for (partition, result) in
+                partitions.filter(|partition| partition.error_code == 0).zip(results)
+            {
                 let OwnerResponse::Producers(result) = result else { continue };
                 match result {
                     Ok(producers) => partition.active_producers = producers,

@@ -26,6 +26,7 @@ impl Handler<'_> {
                 },
             );
         }
+
         let topics = body.topics.into_iter().map(|topic| ResponseTopicData {
             topic_name: topic.topic_name,
             partitions: topic.partitions.iter().map(unknown).collect(),
@@ -37,15 +38,19 @@ impl Handler<'_> {
 
 /// Builds the response. One with an error refers the client to the current leader.
 fn describe(reply: MetadataLogResponse) -> DescribeQuorumResponse {
-    let (error_code, (leader_id, leader_epoch)) = (reply.error.code(), reply.leader);
+    let error_code = reply.error.code();
+    let (leader_id, leader_epoch) = reply.leader;
     let mut partition =
         ResponsePartitionData { error_code, leader_id, leader_epoch, ..Default::default() };
     let mut response = DescribeQuorumResponse::default();
-    if let Found::Quorum(standing) = reply.found {
-        partition.high_watermark = standing.high_watermark;
-        (partition.current_voters, partition.observers) = (standing.voters, standing.observers);
-        response.nodes = standing.nodes;
+
+    if let Found::Quorum(quorum) = reply.found {
+        partition.high_watermark = quorum.high_watermark;
+        partition.current_voters = quorum.voters;
+        partition.observers = quorum.observers;
+        response.nodes = quorum.nodes;
     }
+
     let topic_name = CLUSTER_METADATA_TOPIC.to_owned();
     response.topics.push(ResponseTopicData { topic_name, partitions: vec![partition] });
     response

@@ -14,7 +14,7 @@ use millrace_replication::controller::{is_internal_topic, topic_name_check};
 use millrace_replication::image::{Partition, Topic};
 
 use crate::shard::api::Handler;
-use crate::shard::network::{ReplyTo, Telling};
+use crate::shard::network::{ListenerView, ReplyTo};
 
 impl Handler<'_> {
     /// Responds from the image with topics in name order, starting at the cursor.
@@ -23,38 +23,42 @@ impl Handler<'_> {
         to: &ReplyTo,
         body: DescribeTopicPartitionsRequest,
     ) {
-        if is_cursor_right(&body) {
+        if is_cursor_valid(&body) {
             return self.reply(to, &self.page(to.client, &body));
         }
-        let topics = body.topics.iter().map(|it| entry(&it.name, ErrorCode::InvalidRequest));
+
+        let topics = body.topics.iter().map(|topic| entry(&topic.name, ErrorCode::InvalidRequest));
         let topics = topics.collect();
         self.reply(to, &DescribeTopicPartitionsResponse { topics, ..Default::default() });
     }
 
+    /// Describes topics from the cursor until the partition limit is reached.
     fn page(
         &self,
         client: Key,
         body: &DescribeTopicPartitionsRequest,
     ) -> DescribeTopicPartitionsResponse {
-        let telling = self.network.telling(self.cx, client);
+        let listener_view = self.network.listener_view(self.cx, client);
         let view = self.cx.view();
         let limit = view.int("max.request.partition.size.limit");
         let limit = body.response_partition_limit.min(limit).max(1);
-        let mut left = usize::try_from(limit).unwrap_or(1);
-        let (from, first) = body
+        let mut remaining = usize::try_from(limit).unwrap_or(1);
+        let (first_topic, first) = body
             .cursor
             .as_ref()
             .map_or(("", 0), |cursor| (cursor.topic_name.as_str(), cursor.partition_index));
+
         let names: BTreeSet<&str> = if body.topics.is_empty() {
-            let names = self.cx.image.topics_from(from).map(|topic| &*topic.name);
-            names.filter(|name| self.network.sees_topic(client, name)).collect()
+            let names = self.cx.image.topics_from(first_topic).map(|topic| &*topic.name);
+            names.filter(|name| self.network.can_see_topic(client, name)).collect()
         } else {
             let names = body.topics.iter().map(|topic| topic.name.as_str());
-            names.filter(|name| *name >= from).collect()
+            names.filter(|name| *name >= first_topic).collect()
         };
+
         let mut response = DescribeTopicPartitionsResponse::default();
         for name in names {
-            if left == 0 {
+            if remaining == 0 {
                 response.next_cursor = Some(cursor(name, 0));
                 break;
             }
@@ -63,6 +67,7 @@ impl Handler<'_> {
                 response.topics.push(entry(name, ErrorCode::TopicAuthorizationFailed));
                 continue;
             }
+
             let topic = self.cx.image.topic(name);
             let error = match topic {
                 Some(_) => ErrorCode::None,
@@ -77,13 +82,17 @@ impl Handler<'_> {
                 response.topics.push(entry);
                 continue;
             };
-            let first = if name == from { first } else { 0 };
+
+            let first = if name == first_topic { first } else { 0 };
             let mut rest = topic.partitions().filter(|partition| partition.index >= first);
-            let taken = rest.by_ref().take(left);
-            entry.partitions.extend(taken.map(|it| describe_partition(&telling, topic, it)));
+            let taken = rest.by_ref().take(remaining);
+            entry.partitions.extend(
+                taken.map(|partition| describe_partition(&listener_view, topic, partition)),
+            );
             entry.topic_id = topic.id;
-            left -= entry.partitions.len();
+            remaining -= entry.partitions.len();
             response.topics.push(entry);
+
             if let Some(next) = rest.next() {
                 response.next_cursor = Some(cursor(name, next.index));
                 break;
@@ -94,7 +103,7 @@ impl Handler<'_> {
 }
 
 /// Checks that the cursor names a requested topic and a non-negative partition index.
-fn is_cursor_right(body: &DescribeTopicPartitionsRequest) -> bool {
+fn is_cursor_valid(body: &DescribeTopicPartitionsRequest) -> bool {
     let Some(cursor) = &body.cursor else { return true };
     let is_requested =
         body.topics.is_empty() || body.topics.iter().any(|topic| topic.name == cursor.topic_name);
@@ -106,26 +115,27 @@ fn cursor(topic: &str, partition_index: i32) -> Cursor {
 }
 
 fn entry(name: &str, error: ErrorCode) -> DescribeTopicPartitionsResponseTopic {
-    let (error_code, name) = (error.code(), Some(name.to_owned()));
+    let error_code = error.code();
+    let name = Some(name.to_owned());
     DescribeTopicPartitionsResponseTopic { error_code, name, ..Default::default() }
 }
 
 fn describe_partition(
-    telling: &Telling<'_>,
+    listener_view: &ListenerView<'_>,
     topic: &Topic,
     partition: &Partition,
 ) -> DescribeTopicPartitionsResponsePartition {
-    let holders = telling.holders(topic, partition);
-    let has_leader = holders.leader != BrokerId::NONE.0;
+    let advertised = listener_view.advertised(topic, partition);
+    let has_leader = advertised.leader != BrokerId::NONE.0;
     DescribeTopicPartitionsResponsePartition {
         error_code: if has_leader { 0 } else { ErrorCode::LeaderNotAvailable.code() },
         partition_index: partition.index,
-        leader_id: holders.leader,
+        leader_id: advertised.leader,
         leader_epoch: partition.leader_epoch,
-        replica_nodes: holders.ids(&partition.replicas),
-        isr_nodes: holders.ids(&partition.isr),
-        eligible_leader_replicas: Some(holders.ids(&partition.eligible_leader_replicas)),
-        last_known_elr: Some(holders.ids(&partition.last_known_elr)),
-        offline_replicas: holders.offline,
+        replica_nodes: advertised.ids(&partition.replicas),
+        isr_nodes: advertised.ids(&partition.isr),
+        eligible_leader_replicas: Some(advertised.ids(&partition.eligible_leader_replicas)),
+        last_known_elr: Some(advertised.ids(&partition.last_known_elr)),
+        offline_replicas: advertised.offline,
     }
 }

@@ -33,7 +33,7 @@ impl Handler<'_> {
                     Some(TxnResponse::Described(Err(error))) => state.error_code = error.code(),
                     _ => state.error_code = ErrorCode::InvalidRequest.code(),
                 }
-                state.topics.retain(|it| handler.network.sees_topic(to.client, &it.topic));
+                state.topics.retain(|entry| handler.network.can_see_topic(to.client, &entry.topic));
                 response.transaction_states.push(state);
             }
             handler.reply(to, &response);

@@ -19,26 +19,32 @@ const NOT_NEEDED: i16 = ErrorCode::ElectionNotNeeded.code();
 impl Handler<'_> {
     /// Handles an election. A request for all partitions omits those that need none.
     pub(crate) fn elect_leaders(&mut self, to: &ReplyTo, body: ElectLeadersRequest) {
-        let is_for_all = body.topic_partitions.is_none();
-        let is_listed = move |it: &PartitionResult| !is_for_all || it.error_code != NOT_NEEDED;
-        let mut response = ElectLeadersResponse::default();
-        let kind = ElectionType::from_id(body.election_type);
-        let Some(kind) = kind.filter(|_| self.cx.has_peers) else {
-            return self.report_leaders(to, body);
+        let kind = match ElectionType::from_id(body.election_type) {
+            Some(kind) if self.cx.has_peers => kind,
+            Some(_) | None => return self.report_leaders(to, body),
         };
-        let pairs = |it: TopicPartitions| std::iter::repeat(it.topic).zip(it.partitions);
-        let partitions = body.topic_partitions.map(|it| it.into_iter().flat_map(pairs).collect());
+
+        let is_for_all = body.topic_partitions.is_none();
+        let pairs = |entry: TopicPartitions| std::iter::repeat(entry.topic).zip(entry.partitions);
+        let partitions =
+            body.topic_partitions.map(|topics| topics.into_iter().flat_map(pairs).collect());
         let query = BrokerRequest::ElectLeaders(kind, partitions);
         self.request_for_broker(to, query, move |handler, to, reply| {
-            response.error_code = reply.outcome().0;
-            let elected = if let AdminResponse::Elected(it) = reply { it } else { Vec::new() };
-            let all = &mut response.replica_election_results;
+            let (error_code, _) = reply.outcome();
+            let mut response = ElectLeadersResponse { error_code, ..Default::default() };
+            let elected =
+                if let AdminResponse::Elected(elected) = reply { elected } else { Vec::new() };
+
+            let topics = &mut response.replica_election_results;
             for ((topic, index), outcome) in elected {
-                let it = result(index, outcome_of(outcome));
-                match all.last_mut().filter(|last| last.topic == topic) {
-                    _ if !is_listed(&it) => {}
-                    Some(last) => last.partition_result.push(it),
-                    None => all.push(ReplicaElectionResult { topic, partition_result: vec![it] }),
+                let partition = result(index, outcome_of(outcome));
+                if is_for_all && partition.error_code == NOT_NEEDED {
+                    continue;
+                }
+                match topics.last_mut().filter(|last| last.topic == topic) {
+                    Some(last) => last.partition_result.push(partition),
+                    None => topics
+                        .push(ReplicaElectionResult { topic, partition_result: vec![partition] }),
                 }
             }
             handler.reply(to, &response);
@@ -68,8 +74,9 @@ impl Handler<'_> {
                 let results = partitions
                     .iter()
                     .map(|&index| result(index, handler.elect(&topic, index, kind)));
-                let partition_result =
-                    results.filter(|it| !is_for_all || it.error_code != NOT_NEEDED).collect();
+                let partition_result = results
+                    .filter(|partition| !is_for_all || partition.error_code != NOT_NEEDED)
+                    .collect();
                 response
                     .replica_election_results
                     .push(ReplicaElectionResult { topic, partition_result });
@@ -85,25 +92,28 @@ impl Handler<'_> {
         let Some(kind) = ElectionType::from_id(kind) else {
             return failure(ErrorCode::InvalidRequest, format!("Unknown election type {kind}"));
         };
-        let Some(it) = self.cx.image.partition(name, index) else {
-            let why = match self.cx.image.topic(name) {
+        let Some(partition) = self.cx.image.partition(name, index) else {
+            let reason = match self.cx.image.topic(name) {
                 Some(_) => format!("No such partition as {name}-{index}"),
                 None => format!("No such topic as {name}"),
             };
-            return failure(ErrorCode::UnknownTopicOrPartition, why);
+            return failure(ErrorCode::UnknownTopicOrPartition, reason);
         };
-        if kind == ElectionType::Preferred && it.replicas.first() != Some(&it.leader) {
-            let why = "The preferred leader was not available.";
-            failure(ErrorCode::PreferredLeaderNotAvailable, why)
-        } else if it.leader == BrokerId::NONE {
-            let why = "Eligible topic partition leaders are not available.";
-            failure(ErrorCode::EligibleLeadersNotAvailable, why)
+
+        if kind == ElectionType::Preferred && partition.replicas.first() != Some(&partition.leader)
+        {
+            let reason = "The preferred leader was not available.";
+            failure(ErrorCode::PreferredLeaderNotAvailable, reason)
+        } else if partition.leader == BrokerId::NONE {
+            let reason = "Eligible topic partition leaders are not available.";
+            failure(ErrorCode::EligibleLeadersNotAvailable, reason)
         } else {
             failure(ErrorCode::ElectionNotNeeded, "Leader election not needed for topic partition.")
         }
     }
 }
 
-fn result(partition_id: i32, (error_code, error_message): Outcome) -> PartitionResult {
+fn result(partition_id: i32, outcome: Outcome) -> PartitionResult {
+    let (error_code, error_message) = outcome;
     PartitionResult { partition_id, error_code, error_message }
 }

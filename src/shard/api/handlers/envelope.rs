@@ -19,15 +19,38 @@ impl Handler<'_> {
     /// Unwraps the inner request and dispatches it.
     pub(crate) fn handle_envelope(&mut self, request: &Request) -> Result<(), WireError> {
         let body: EnvelopeRequest = request.decode()?;
-        if self.cx.control == Control::Elsewhere {
-            self.network.reply_envelope(self.cx, &request.to, Err(ErrorCode::NotController));
-            return Ok(());
-        }
-        let opened = open(&body).filter(|_| !self.api.requests.is_full());
-        let Some((principal, ip)) = opened else {
-            self.network.reply_envelope(self.cx, &request.to, Err(ErrorCode::InvalidRequest));
-            return Ok(());
+        let inner = match self.unwrap_envelope(&request.to, body)? {
+            Ok(inner) => inner,
+            Err(error) => {
+                self.network.reply_envelope(self.cx, &request.to, Err(error));
+                return Ok(());
+            }
         };
+
+        let client = inner.to.client;
+        if self.handle_if_authorized(&inner).is_err() && self.network.client(client).is_some() {
+            self.network.close_client(self.cx, client);
+            self.network.reply_envelope(self.cx, &request.to, Err(ErrorCode::InvalidRequest));
+        }
+        Ok(())
+    }
+
+    /// Creates the inner request and its connection entry. A [`WireError`] closes the broker's
+    /// connection, whereas an [`ErrorCode`] fails only this envelope.
+    fn unwrap_envelope(
+        &mut self,
+        outer: &ReplyTo,
+        body: EnvelopeRequest,
+    ) -> Result<Result<Request, ErrorCode>, WireError> {
+        if self.cx.control == Control::Elsewhere {
+            return Ok(Err(ErrorCode::NotController));
+        }
+        let invalid = Ok(Err(ErrorCode::InvalidRequest));
+        let Some((principal, ip)) = original_client(&body) else { return invalid };
+        if self.api.requests.is_full() {
+            return invalid;
+        }
+
         let frame = body.request_data;
         let mut reader = Reader::new(&frame);
         let header = RequestHeader::decode(&mut reader)?;
@@ -35,18 +58,12 @@ impl Handler<'_> {
             && millrace_net::api_versions::advertised(header.key)
                 .is_some_and(|row| row.serves(header.version));
         if !is_served {
-            self.network.reply_envelope(self.cx, &request.to, Err(ErrorCode::InvalidRequest));
-            return Ok(());
+            return invalid;
         }
-        let Some(client) = self.network.add_forwarded_client(
-            self.cx,
-            &request.to,
-            (principal, ip),
-            header.client_id,
-        ) else {
-            self.network.reply_envelope(self.cx, &request.to, Err(ErrorCode::InvalidRequest));
-            return Ok(());
-        };
+
+        let client =
+            self.network.add_forwarded_client(self.cx, outer, principal, ip, header.client_id);
+        let Some(client) = client else { return invalid };
         let to = ReplyTo {
             client,
             slot: None,
@@ -55,19 +72,14 @@ impl Handler<'_> {
             version: header.version,
             frame_bytes: 0,
             throttle_ms: 0,
-            ..request.to
+            ..*outer
         };
-        let inner = Request { to, body_at: reader.position(), frame: frame.clone() };
-        if self.handle_if_authorized(&inner).is_err() && self.network.client(client).is_some() {
-            self.network.close_client(self.cx, client);
-            self.network.reply_envelope(self.cx, &request.to, Err(ErrorCode::InvalidRequest));
-        }
-        Ok(())
+        Ok(Ok(Request { to, body_at: reader.position(), frame: frame.clone() }))
     }
 }
 
 /// Returns the principal and address of the client that sent the inner request.
-fn open(body: &EnvelopeRequest) -> Option<(Principal, IpAddr)> {
+fn original_client(body: &EnvelopeRequest) -> Option<(Principal, IpAddr)> {
     let address = &body.client_host_address;
     let ip = if let Ok(octets) = <[u8; 4]>::try_from(&address[..]) {
         IpAddr::from(octets)
@@ -76,6 +88,7 @@ fn open(body: &EnvelopeRequest) -> Option<(Principal, IpAddr)> {
     } else {
         return None;
     };
+
     let principal = match &body.request_principal {
         None => Principal::anonymous(),
         Some(bytes) => principal_of(bytes).ok()?,

@@ -66,6 +66,7 @@ impl Handler<'_> {
         let mut reader = Reader::new(&request.frame);
         reader.raw(request.body_at)?;
         let body = FetchRequestView::decode(&mut reader, request.to.version)?;
+
         if body.partition_count >= ITEMS_MAX as usize {
             return Err(WireError::Invalid("the request has too many partitions"));
         }
@@ -73,6 +74,7 @@ impl Handler<'_> {
             self.refuse_isolation(&request.to, &body);
             return Ok(());
         }
+
         if body.replica.replica_id >= 0 && is_of_metadata(&body) {
             return self.fetch_metadata_log(request);
         }
@@ -89,44 +91,50 @@ impl Handler<'_> {
         body: &FetchRequestView<'_>,
         by_id: bool,
     ) -> Result<(Key, FetchKind), ErrorCode> {
-        let (id, epoch) = (body.session_id, body.session_epoch);
+        let id = body.session_id;
+        let epoch = body.session_epoch;
+        // Epoch 0 asks for a new session, and epoch -1 for none. Both close the previous one.
         if (-1..=0).contains(&epoch) {
             self.close_session(id);
-            let mut it = self.api.fetches.spare.pop().unwrap_or_default();
-            self.api.fetches.spare_partitions -= it.parts.capacity();
-            it.parts.fill(body, topic_key(&self.cx.image, by_id));
+
+            let mut subscription = self.api.fetches.spare.pop().unwrap_or_default();
+            self.api.fetches.spare_partitions -= subscription.parts.capacity();
+            subscription.parts.fill(body, topic_key(&self.cx.image, by_id));
             let kind = if epoch == 0 { FetchKind::Full } else { FetchKind::Sessionless };
-            return Ok((self.api.requests.insert(Pending::Fetch(it)), kind));
+            return Ok((self.api.requests.insert(Pending::Fetch(subscription)), kind));
         }
+
         let (key, rank) = self.api.fetches.sessions.resume(self.cx.now.mono, id, epoch, by_id)?;
-        let it = match self.api.requests.get_mut(key) {
-            Some(Pending::Fetch(it))
-                if it.parts.count() + body.partition_count < ITEMS_MAX as usize =>
+        let subscription = match self.api.requests.get_mut(key) {
+            Some(Pending::Fetch(subscription))
+                if subscription.parts.count() + body.partition_count < ITEMS_MAX as usize =>
             {
-                it
+                subscription
             }
             _ => {
                 self.close_session(id);
                 return Err(ErrorCode::FetchSessionIdNotFound);
             }
         };
-        if let Some(at) = it.unused_at.take() {
-            self.api.deadlines.remove(at, key);
+        if let Some(deadline) = subscription.unused_at.take() {
+            self.api.deadlines.remove(deadline, key);
         }
 
         let image = Arc::clone(&self.cx.image);
-        it.parts.update(body, topic_key(&image, by_id), |part| {
+        subscription.parts.update(body, topic_key(&image, by_id), |part| {
             self.replicas.unwatch(self.cx, part.waiter);
         });
-        rank.partitions = it.parts.count();
+        rank.partitions = subscription.parts.count();
+
         let mut kind = FetchKind::Incremental(id);
         if rank.partitions == 0 {
             self.api.fetches.sessions.close(id);
-            it.session_id = None;
+            subscription.session_id = None;
             kind = FetchKind::Sessionless;
         }
+
         // The session's previous fetch may still be waiting on another connection.
-        if let Some(mut previous) = it.fetch.take() {
+        if let Some(mut previous) = subscription.fetch.take() {
             self.api.deadlines.reset(&mut previous.timer, None, key);
             self.refuse_fetch(&previous.to, ErrorCode::InvalidFetchSessionEpoch);
         }
@@ -134,18 +142,23 @@ impl Handler<'_> {
     }
 
     fn fetch_of(&self, request: &Request, body: &FetchRequestView<'_>, kind: FetchKind) -> Fetch {
-        let (client, replica) = (request.to.client, BrokerId(body.replica.replica_id));
+        let client = request.to.client;
+        let replica = BrokerId(body.replica.replica_id);
         // Quotas and reading from a nearby replica apply only to consumers.
         let (bytes_max, near) = if replica.0 < 0 {
             (self.network.fetch_bytes_max(self.cx, request), self.broker_in(body.rack_id))
         } else {
             (self.cx.setup.fetch_bytes_max, BrokerId::NONE)
         };
+
+        // Negative limits count as 0.
         let max_bytes = u32::try_from(body.max_bytes).unwrap_or(0).min(bytes_max);
         // `min_bytes` is capped at the response size limit. Source: Kafka's KafkaApis.
         let min_bytes = u64::try_from(body.min_bytes).unwrap_or(0).min(max_bytes.into());
         let wait_ms = u64::try_from(body.max_wait_ms).unwrap_or(0);
+        let may_wait = wait_ms > 0 && min_bytes > 0;
         let may_replicate = || self.network.may_cluster(client, Operation::ClusterAction);
+
         Fetch {
             to: request.to,
             kind,
@@ -161,7 +174,7 @@ impl Handler<'_> {
             min_bytes,
             max_bytes,
             has_negative_limit: body.max_bytes < 0,
-            deadline: (wait_ms > 0 && min_bytes > 0).then(|| self.cx.now.mono.plus_ms(wait_ms)),
+            deadline: if may_wait { Some(self.cx.now.mono.plus_ms(wait_ms)) } else { None },
             timer: None,
             has_read: false,
             parked: None,
@@ -170,14 +183,17 @@ impl Handler<'_> {
 
     /// Looks up and authorizes the active partitions, and starts to read them.
     fn begin_fetch(&mut self, key: Key, mut fetch: Fetch) {
-        self.attach(&fetch.to, key);
-        let Some(Pending::Fetch(it)) = self.api.requests.get_mut(key) else { return };
+        self.network.attach_request(fetch.to.client, key);
+        let Some(Pending::Fetch(subscription)) = self.api.requests.get_mut(key) else {
+            debug_assert!(false, "subscribe returned a stale key");
+            return;
+        };
 
         // Without memory nothing is kept: the fetch does not wait, and it has no session.
         self.network.release_decoded(fetch.to.client);
-        if !fetch.is_follower && !it.reserve(&self.cx.setup.memory.fetches) {
+        if !fetch.is_follower && !subscription.reserve(&self.cx.setup.memory.fetches) {
             self.cx.report_backpressure(Resource::FetchMemory);
-            if let Some(id) = it.session_id.take() {
+            if let Some(id) = subscription.session_id.take() {
                 self.api.fetches.sessions.close(id);
             }
             fetch.kind = FetchKind::Sessionless;
@@ -185,81 +201,106 @@ impl Handler<'_> {
         }
 
         let Requester { client, replica, .. } = fetch.requester;
-        if it.requester.replace(fetch.requester) != Some(fetch.requester) {
-            it.parts.activate_all();
+        if subscription.requester.replace(fetch.requester) != Some(fetch.requester) {
+            subscription.parts.activate_all();
         }
-        let may_read = |name: &str| match replica.0 {
-            0.. => fetch.is_follower,
-            _ => self.network.may_topic(client, Operation::Read, name),
+
+        let may_read = |name: &str| {
+            if replica.0 >= 0 {
+                fetch.is_follower
+            } else {
+                self.network.may_topic(client, Operation::Read, name)
+            }
         };
         // Consecutive partitions of a topic share one lookup and one authorization check.
         let mut topic = Err(ErrorCode::UnknownTopicId);
         let mut previous = None;
-        it.parts.for_each_active(|_, entry| {
+        subscription.parts.for_each_active(|_, entry| {
             if previous.as_ref() != Some(&entry.topic) {
                 topic = find_topic(&self.cx.image, previous.insert(entry.topic.clone()), may_read);
             }
-            let id =
-                topic.and_then(|it| find_partition(self.cx, it, entry.request.partition, replica));
+            let id = topic
+                .and_then(|topic| find_partition(self.cx, topic, entry.request.partition, replica));
             let part = &mut entry.state;
-            (part.id, part.result) = (id.ok(), id.err().map(Err));
-            (part.is_stale, part.was_woken) = (true, false);
+            part.id = id.ok();
+            part.result = id.err().map(Err);
+            part.is_stale = true;
+            part.was_woken = false;
         });
+
         if fetch.is_follower {
             if self.cx.has_peers && fetch.kind == FetchKind::Full {
                 self.network.recognize_node(self.cx, client);
             }
             self.replicas.announce_follower_fetch(self.cx, replica);
         }
-        if fetch.deadline.is_none() && it.parts.active().len() < it.parts.count() {
+
+        if fetch.deadline.is_none()
+            && subscription.parts.active().len() < subscription.parts.count()
+        {
             // The wake-up for an acknowledged record may still be on its way from another shard.
             let origin = self.cx.id;
             for shard in (0..self.cx.setup.shards).map(ShardId).filter(|shard| *shard != origin) {
-                it.in_flight += 1;
+                subscription.in_flight += 1;
                 self.cx.send(shard, FetchMessage::Barrier(origin, key));
             }
         }
-        it.fetch = Some(fetch);
+
+        subscription.fetch = Some(fetch);
         self.advance_fetch(key);
     }
 
     /// Reads what has changed. It then responds if there is enough data, and otherwise waits.
     fn advance_fetch(&mut self, key: Key) {
-        let Some(Pending::Fetch(it)) = self.api.requests.get_mut(key) else { return };
-        let Some(fetch) = it.fetch.as_mut().filter(|_| it.in_flight == 0) else { return };
-        let now = self.cx.now.mono;
-        fetch.to.park_ns += fetch.parked.take().map_or(0, |parked| now.since(parked));
-        if !fetch.has_read || it.is_woken && !it.is_enough() {
-            it.read(self.cx, self.replicas, key);
+        let Some(Pending::Fetch(subscription)) = self.api.requests.get_mut(key) else { return };
+        // A session has no fetch between requests.
+        let Some(fetch) = &mut subscription.fetch else { return };
+        if subscription.in_flight > 0 {
+            return;
         }
-        if it.in_flight == 0 && it.is_enough() {
+
+        let now = self.cx.now.mono;
+        if let Some(parked) = fetch.parked.take() {
+            fetch.to.park_ns += now.since(parked);
+        }
+        if !fetch.has_read || subscription.is_woken && !subscription.is_enough() {
+            subscription.read(self.cx, self.replicas, key);
+        }
+
+        if subscription.in_flight == 0 && subscription.is_enough() {
             self.respond_to_fetch(key);
-        } else if let Some(fetch) = &mut it.fetch {
-            fetch.parked = (it.in_flight == 0).then_some(now);
+        } else if let Some(fetch) = &mut subscription.fetch {
+            fetch.parked = if subscription.in_flight == 0 { Some(now) } else { None };
             self.api.deadlines.reset(&mut fetch.timer, fetch.deadline, key);
         }
     }
 
     /// Handles the result of one partition read.
     pub(crate) fn on_fetch_response(&mut self, key: Key, slot: u32, response: OwnerResponse) {
-        let Some(Pending::Fetch(it)) = self.api.requests.get_mut(key) else { return };
+        let Some(Pending::Fetch(subscription)) = self.api.requests.get_mut(key) else {
+            debug_assert!(false, "the caller has found the subscription");
+            return;
+        };
         let OwnerResponse::Read(result) = response else { return };
-        self.replicas.unwatch(self.cx, it.on_read(slot, result));
+
+        self.replicas.unwatch(self.cx, subscription.on_read(slot, result));
         self.advance_fetch(key);
     }
 
     pub(crate) fn on_fetch_message(&mut self, message: FetchMessage) {
         match message {
             FetchMessage::Wake(ticket, waiter) => {
-                if let Some(Pending::Fetch(it)) = self.api.requests.get_mut(ticket.request) {
-                    it.on_woken(self.cx, ticket.request, ticket.item, waiter);
+                if let Some(Pending::Fetch(subscription)) =
+                    self.api.requests.get_mut(ticket.request)
+                {
+                    subscription.on_woken(self.cx, ticket.request, ticket.item, waiter);
                 }
             }
             FetchMessage::Unwatch(waiter) => self.replicas.unwatch(self.cx, Some(waiter)),
             FetchMessage::Barrier(origin, key) => self.cx.send(origin, FetchMessage::Resume(key)),
             FetchMessage::Resume(key) => {
-                if let Some(Pending::Fetch(it)) = self.api.requests.get_mut(key) {
-                    it.in_flight -= 1;
+                if let Some(Pending::Fetch(subscription)) = self.api.requests.get_mut(key) {
+                    subscription.in_flight -= 1;
                     self.advance_fetch(key);
                 }
             }
@@ -269,8 +310,8 @@ impl Handler<'_> {
 
     /// Handles the deadline of a long poll or of an unused session, whose consumer may have ended.
     pub(crate) fn on_fetch_due(&mut self, key: Key) {
-        let Some(Pending::Fetch(it)) = self.api.requests.get_mut(key) else { return };
-        let Some(id) = it.unused_at.take().and(it.session_id) else {
+        let Some(Pending::Fetch(subscription)) = self.api.requests.get_mut(key) else { return };
+        let Some(id) = subscription.unused_at.take().and(subscription.session_id) else {
             return self.expire_fetch(key);
         };
 
@@ -279,14 +320,14 @@ impl Handler<'_> {
             self.close_session(id);
         } else {
             let unused_at = self.cx.now.mono.plus_ms(UNUSED_SESSION_MS);
-            self.api.deadlines.reset(&mut it.unused_at, Some(unused_at), key);
+            self.api.deadlines.reset(&mut subscription.unused_at, Some(unused_at), key);
         }
     }
 
     /// Completes a long-polling fetch with the data that it has.
     pub(crate) fn expire_fetch(&mut self, key: Key) {
-        if let Some(Pending::Fetch(it)) = self.api.requests.get_mut(key)
-            && let Some(fetch) = &mut it.fetch
+        if let Some(Pending::Fetch(subscription)) = self.api.requests.get_mut(key)
+            && let Some(fetch) = &mut subscription.fetch
         {
             fetch.deadline = None;
             self.advance_fetch(key);
@@ -295,8 +336,8 @@ impl Handler<'_> {
 
     /// Cancels a fetch whose client has disconnected.
     pub(crate) fn abandon_fetch(&mut self, key: Key) {
-        if let Some(Pending::Fetch(it)) = self.api.requests.get(key)
-            && let Some(fetch) = &it.fetch
+        if let Some(Pending::Fetch(subscription)) = self.api.requests.get(key)
+            && let Some(fetch) = &subscription.fetch
         {
             self.network.finish_request(fetch.to.client, fetch.to.frame_bytes);
             self.end_fetch(key, false);
@@ -311,34 +352,43 @@ impl Handler<'_> {
 
     /// Frees a session that has left the cache. A fetch that it is serving completes first.
     fn release_session(&mut self, key: Key) {
-        let Some(Pending::Fetch(it)) = self.api.requests.get_mut(key) else { return };
-        it.session_id = None;
-        if it.fetch.is_none() {
+        let Some(Pending::Fetch(subscription)) = self.api.requests.get_mut(key) else { return };
+        subscription.session_id = None;
+        if subscription.fetch.is_none() {
             self.end_fetch(key, false);
         }
     }
 
     /// Ends a subscription's fetch, and frees the subscription unless it belongs to a session.
     fn end_fetch(&mut self, key: Key, is_delivered: bool) {
-        let Some(Pending::Fetch(it)) = self.api.requests.get_mut(key) else { return };
-        if let Some(at) = it.fetch.take().and_then(|fetch| fetch.timer) {
-            self.api.deadlines.remove(at, key);
+        let Some(Pending::Fetch(subscription)) = self.api.requests.get_mut(key) else { return };
+        if let Some(deadline) = subscription.fetch.take().and_then(|fetch| fetch.timer) {
+            self.api.deadlines.remove(deadline, key);
         }
-        if it.reservation.is_some() {
-            let unused_at = it.session_id.map(|_| self.cx.now.mono.plus_ms(UNUSED_SESSION_MS));
-            self.api.deadlines.reset(&mut it.unused_at, unused_at, key);
+        if subscription.reservation.is_some() {
+            let unused_at = if subscription.session_id.is_some() {
+                Some(self.cx.now.mono.plus_ms(UNUSED_SESSION_MS))
+            } else {
+                None
+            };
+            self.api.deadlines.reset(&mut subscription.unused_at, unused_at, key);
         }
-        if it.session_id.is_some() {
-            return it.drop_results(is_delivered);
+
+        if subscription.session_id.is_some() {
+            return subscription.drop_results(is_delivered);
         }
-        let Some(Pending::Fetch(mut it)) = self.api.requests.remove(key) else { return };
-        it.parts.clear(|part| self.replicas.unwatch(self.cx, part.waiter));
-        it.in_flight = 0;
-        it.reservation = None;
+
+        let Some(Pending::Fetch(mut subscription)) = self.api.requests.remove(key) else { return };
+        subscription.parts.clear(|part| self.replicas.unwatch(self.cx, part.waiter));
+        subscription.in_flight = 0;
+        subscription.reservation = None;
+
         let fetches = &mut self.api.fetches;
-        if (1..=SPARE_PARTITIONS_MAX - fetches.spare_partitions).contains(&it.parts.capacity()) {
-            fetches.spare_partitions += it.parts.capacity();
-            fetches.spare.push(it);
+        if (1..=SPARE_PARTITIONS_MAX - fetches.spare_partitions)
+            .contains(&subscription.parts.capacity())
+        {
+            fetches.spare_partitions += subscription.parts.capacity();
+            fetches.spare.push(subscription);
         }
     }
 
@@ -349,6 +399,7 @@ impl Handler<'_> {
         if !is_rack_aware || rack.is_empty() || self.cx.setup.rack.as_deref() == Some(rack) {
             return BrokerId::NONE;
         }
+
         let near = self.cx.image.brokers().find(|broker| broker.rack.as_deref() == Some(rack));
         near.map_or(BrokerId::NONE, |broker| broker.id)
     }
@@ -360,7 +411,9 @@ fn topic_key(image: &Image, by_id: bool) -> impl Fn(&str, Uuid) -> TopicKey {
         if by_id {
             return TopicKey::Id(id);
         }
-        TopicKey::Name(image.topic(name).map_or_else(|| Arc::from(name), |it| Arc::clone(&it.name)))
+        TopicKey::Name(
+            image.topic(name).map_or_else(|| Arc::from(name), |topic| Arc::clone(&topic.name)),
+        )
     }
 }
 
@@ -377,6 +430,7 @@ fn find_topic<'a>(
             (Some(topic), &topic.name)
         }
     };
+
     if !may_read(name) {
         return Err(ErrorCode::TopicAuthorizationFailed);
     }
@@ -390,8 +444,8 @@ fn find_partition(
     index: i32,
     replica: BrokerId,
 ) -> Result<PartitionId, ErrorCode> {
-    let known = topic.partition(index).ok_or(ErrorCode::UnknownTopicOrPartition)?;
-    if replica.0 >= 0 && (replica.0 == cx.setup.node_id || !known.replicas.contains(&replica)) {
+    let partition = topic.partition(index).ok_or(ErrorCode::UnknownTopicOrPartition)?;
+    if replica.0 >= 0 && (replica.0 == cx.setup.node_id || !partition.replicas.contains(&replica)) {
         return Err(ErrorCode::NotLeaderOrFollower);
     }
     Ok(PartitionId { topic: topic.id, index })

@@ -31,16 +31,18 @@ const REPLICA_ID_UNTIL: i16 = 14;
 
 /// Returns true if a replica's fetch is for the metadata log.
 pub(super) fn is_of_metadata(body: &FetchRequestView<'_>) -> bool {
-    let is_meant = |topic: millrace_net::fetch_request::FetchTopicView<'_>| {
+    let is_metadata = |topic: millrace_net::fetch_request::FetchTopicView<'_>| {
         topic.topic_id == METADATA_TOPIC_ID || topic.name == CLUSTER_METADATA_TOPIC
     };
-    body.topics().next().is_some_and(is_meant)
+    body.topics().next().is_some_and(is_metadata)
 }
 
 /// Like [`is_of_metadata`], for a decoded request.
 pub(crate) fn names_metadata(body: &FetchRequest) -> bool {
     let topic = body.topics.first();
-    topic.is_some_and(|it| it.topic_id == METADATA_TOPIC_ID || it.topic == CLUSTER_METADATA_TOPIC)
+    topic.is_some_and(|topic| {
+        topic.topic_id == METADATA_TOPIC_ID || topic.topic == CLUSTER_METADATA_TOPIC
+    })
 }
 
 impl Handler<'_> {
@@ -60,6 +62,7 @@ impl Handler<'_> {
     pub(super) fn fetch_metadata_log(&mut self, request: &Request) -> Handled {
         let body: FetchRequest = request.decode()?;
         let to = request.to;
+
         let refusal =
             if self.network.admit_node_request(self.cx, self.cx.now.mono, to.client, to.api) {
                 self.network.refusal_of_node(self.cx, &to, body.cluster_id.as_deref())
@@ -71,10 +74,12 @@ impl Handler<'_> {
             self.reply(&to, &response);
             return Ok(());
         }
-        let partitions = body.topics.first().map(|topic| topic.partitions.as_slice());
-        let Some([partition]) = partitions.filter(|_| body.topics.len() == 1) else {
+
+        let partitions = if let [topic] = &body.topics[..] { &topic.partitions[..] } else { &[] };
+        let [partition] = partitions else {
             return Err(WireError::Invalid("a metadata log fetch must have exactly one partition"));
         };
+
         let is_old = to.version <= REPLICA_ID_UNTIL;
         let node = if is_old { body.replica_id } else { body.replica_state.replica_id };
         let wait_ms = u64::try_from(body.max_wait_ms).unwrap_or(0);
@@ -88,6 +93,7 @@ impl Handler<'_> {
             until: self.cx.now.mono.plus_ms(wait_ms),
             is_at_controller: self.network.is_at_controller(self.cx, to.client),
         };
+
         self.request_metadata(&to, MetadataLogRequest::Log(follow), |handler, to, result| {
             handler.finish_fetch_metadata_log(to, result);
         });
@@ -98,11 +104,17 @@ impl Handler<'_> {
     pub(crate) fn finish_metadata(&mut self, ticket: Ticket, response: MetadataLogResponse) {
         let pending = self.api.requests.remove(ticket.request);
         let Some(Pending::Metadata(to, then)) = pending else { return };
+
         // A fetch of the metadata log is a long poll.
         let to = if to.api == ApiKey::Fetch { to.parked_until(self.cx.now.mono) } else { *to };
-        let Found::Said(it) = response.found else { return then(self, &to, response) };
+        let Found::Said(quorum) = response.found else { return then(self, &to, response) };
         self.network.reply_with(self.cx, &to, |writer, version| {
-            responses::write(writer, (to.api, version), (&it.known, &it.response), it.content);
+            responses::write(
+                writer,
+                (to.api, version),
+                (&quorum.known, &quorum.response),
+                quorum.content,
+            );
         });
     }
 
@@ -116,9 +128,11 @@ impl Handler<'_> {
             current_leader: LeaderIdAndEpoch { leader_id, leader_epoch },
             ..Default::default()
         };
+
         let mut records = None;
         if let Found::Log { plan, high_watermark, log_start } = response.found {
-            (data.high_watermark, data.last_stable_offset) = (high_watermark, high_watermark);
+            data.high_watermark = high_watermark;
+            data.last_stable_offset = high_watermark;
             data.log_start_offset = log_start;
             records = plan.map(chunk);
         } else if let Found::Diverging(epoch, end_offset) = response.found {
@@ -126,14 +140,16 @@ impl Handler<'_> {
         } else if let Found::InSnapshot(end_offset, epoch) = response.found {
             data.snapshot_id = SnapshotId { end_offset, epoch };
         }
+
         let head = FetchResponseHead::default();
         let mut writer = FetchResponseWriter::new(to.correlation_id, to.version, head, 1);
         let name = if to.version < TOPIC_IDS_FROM { CLUSTER_METADATA_TOPIC } else { "" };
         writer.topic(name, METADATA_TOPIC_ID, 1);
         writer.partition(&data, records);
-        let address = self.controller_address(to, response.leader.0, response.address);
+
+        let address = self.controller_address(to, leader_id, response.address);
         let endpoints = address.map(|(host, port)| NodeEndpoint {
-            node_id: response.leader.0,
+            node_id: leader_id,
             host,
             port: i32::from(port),
             ..Default::default()
@@ -142,15 +158,15 @@ impl Handler<'_> {
         self.network.reply_chunks(self.cx, to, chunks);
     }
 
-    /// Returns the controller's address on the connection's listener. `known` is its address if the
+    /// Returns the controller's address on the connection's listener. `remote` is its address if the
     /// controller is another node.
     pub(super) fn controller_address(
         &self,
         to: &ReplyTo,
         leader: i32,
-        known: Option<(String, u16)>,
+        remote: Option<(String, u16)>,
     ) -> Option<(String, u16)> {
-        known.or_else(|| {
+        remote.or_else(|| {
             let nodes = self.nodes_for(to.client, true);
             let node = nodes.into_iter().find(|node| node.broker_id == leader)?;
             Some((node.host, u16::try_from(node.port).ok()?))

@@ -19,10 +19,17 @@ impl Handler<'_> {
             [topic] if topic.name == CLUSTER_METADATA_TOPIC => topic.partitions.first(),
             _ => None,
         };
-        let (Some(requested), None) = (requested, refusal) else {
-            let error_code = refusal.unwrap_or(ErrorCode::InvalidRequest).code();
+        if let Some(error) = refusal {
+            return self.reply(
+                to,
+                &FetchSnapshotResponse { error_code: error.code(), ..Default::default() },
+            );
+        }
+        let Some(requested) = requested else {
+            let error_code = ErrorCode::InvalidRequest.code();
             return self.reply(to, &FetchSnapshotResponse { error_code, ..Default::default() });
         };
+
         let piece = Piece {
             node: (body.replica_id, requested.replica_directory_id),
             epoch: requested.current_leader_epoch,
@@ -36,6 +43,7 @@ impl Handler<'_> {
             position: requested.position,
             ..Default::default()
         };
+
         self.request_metadata(
             to,
             MetadataLogRequest::Snapshot(piece),
@@ -44,8 +52,10 @@ impl Handler<'_> {
                 part.error_code = reply.error.code();
                 part.current_leader = LeaderIdAndEpoch { leader_id: node_id, leader_epoch };
                 if let Found::Piece(bytes, size) = reply.found {
-                    (part.unaligned_records, part.size) = (bytes, size);
+                    part.unaligned_records = bytes;
+                    part.size = size;
                 }
+
                 let mut response = FetchSnapshotResponse::default();
                 let name = CLUSTER_METADATA_TOPIC.to_owned();
                 response.topics.push(ResponseTopicSnapshot { name, partitions: vec![part] });

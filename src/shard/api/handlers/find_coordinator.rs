@@ -33,13 +33,16 @@ impl Handler<'_> {
         if to.version < BATCH_FROM {
             body.coordinator_keys = vec![std::mem::take(&mut body.key)];
         }
+
         // A client that may not describe any of the keys must not trigger topic creation.
-        let sees = |kind, key: &str| {
+        let may_describe = |kind, key: &str| {
             let (operation, name) = permission(kind, key);
-            self.network.sees(to.client, operation, (kind, name))
+            self.network.may_quietly(to.client, operation, (kind, name))
         };
         match kind_of(body.key_type, to.version) {
-            Some((kind, topic)) if body.coordinator_keys.iter().any(|key| sees(kind, key)) => {
+            Some((kind, topic))
+                if body.coordinator_keys.iter().any(|key| may_describe(kind, key)) =>
+            {
                 self.with_topic(to, topic, |handler, to, ()| handler.reply_coordinators(to, body));
             }
             _ => self.reply_coordinators(to, body),
@@ -51,22 +54,40 @@ impl Handler<'_> {
         let mut response = FindCoordinatorResponse::default();
         for key in body.coordinator_keys {
             let node = self.coordinator_id(to, body.key_type, &key).and_then(|id| {
-                let why = "The coordinator is not available.";
+                let reason = "The coordinator is not available.";
                 let node = nodes.iter().find(|node| Some(node.broker_id) == id);
-                node.ok_or_else(|| failure(ErrorCode::CoordinatorNotAvailable, why))
+                node.ok_or_else(|| failure(ErrorCode::CoordinatorNotAvailable, reason))
             });
+
             // In the single-key versions, the error message of a success is "NONE".
             let success = if to.version < BATCH_FROM { ErrorCode::None.name() } else { "" };
-            let (node_id, host, port, (error_code, error_message)) = match node {
-                Ok(it) => (it.broker_id, it.host.clone(), it.port, (0, Some(success.to_owned()))),
-                Err(error) => (-1, String::new(), -1, error),
+            let coordinator = match node {
+                Ok(node) => Coordinator {
+                    key,
+                    node_id: node.broker_id,
+                    host: node.host.clone(),
+                    port: node.port,
+                    error_code: 0,
+                    error_message: Some(success.to_owned()),
+                },
+                Err((error_code, error_message)) => Coordinator {
+                    key,
+                    node_id: -1,
+                    host: String::new(),
+                    port: -1,
+                    error_code,
+                    error_message,
+                },
             };
+
             if to.version < BATCH_FROM {
-                (response.node_id, response.host, response.port) = (node_id, host, port);
-                (response.error_code, response.error_message) = (error_code, error_message);
+                response.node_id = coordinator.node_id;
+                response.host = coordinator.host;
+                response.port = coordinator.port;
+                response.error_code = coordinator.error_code;
+                response.error_message = coordinator.error_message;
             } else {
-                let found = Coordinator { key, node_id, host, port, error_code, error_message };
-                response.coordinators.push(found);
+                response.coordinators.push(coordinator);
             }
         }
         self.reply(to, &response);
@@ -81,6 +102,7 @@ impl Handler<'_> {
     ) -> Result<Option<i32>, Outcome> {
         let (kind, topic) = kind_of(key_type, to.version)
             .ok_or_else(|| failure(ErrorCode::InvalidRequest, MALFORMED))?;
+
         let (operation, name) = permission(kind, key);
         if !self.network.may(to.client, operation, (kind, name)) {
             return Err(if key_type == KEY_GROUP {
@@ -88,17 +110,18 @@ impl Handler<'_> {
             } else if key_type == KEY_SHARE {
                 failure(ErrorCode::ClusterAuthorizationFailed, "Cluster authorization failed.")
             } else {
-                let why = "Transactional Id authorization failed.";
-                failure(ErrorCode::TransactionalIdAuthorizationFailed, why)
+                let reason = "Transactional Id authorization failed.";
+                failure(ErrorCode::TransactionalIdAuthorizationFailed, reason)
             });
         }
         if key_type == KEY_SHARE && ShareKey::parse(key).is_none() {
             return Err(failure(ErrorCode::InvalidRequest, MALFORMED));
         }
+
         let id = offsets_topic::coordinator_partition_of(&self.cx.image, topic, key);
         Ok(self.cx.image.topic(topic).and_then(|topic| {
             let partition = topic.partition(id?.index)?;
-            Some(self.network.telling(self.cx, to.client).holders(topic, partition).leader)
+            Some(self.network.listener_view(self.cx, to.client).advertised(topic, partition).leader)
         }))
     }
 }

@@ -21,7 +21,7 @@ use crate::shard::network::ReplyTo;
 pub(crate) struct Waiting {
     to: ReplyTo,
     results: Vec<Option<OwnerResponse>>,
-    left: usize,
+    outstanding: usize,
     /// The requests that later slices send.
     unsent: IntoIter<(usize, PartitionId, OwnerRequest)>,
     follows_leaders: bool,
@@ -65,7 +65,13 @@ impl Gather {
         id: Result<PartitionId, ErrorCode>,
         request: OwnerRequest,
     ) -> i16 {
-        id.map(|id| self.add(id, request)).err().map_or(0, ErrorCode::code)
+        match id {
+            Ok(id) => {
+                self.add(id, request);
+                0
+            }
+            Err(error) => error.code(),
+        }
     }
 
     /// Adds a request for a share coordinator on any broker.
@@ -87,23 +93,26 @@ impl Handler<'_> {
         if results.len() >= ITEMS_MAX as usize {
             return self.refuse_excessive(to);
         }
-        let left = requests.len() + share_states.len();
-        if left == 0 {
+
+        let outstanding = requests.len() + share_states.len();
+        if outstanding == 0 {
             return then(self, to, results.into_iter().flatten());
         }
 
         let budget = &self.cx.setup.memory.admin_responses;
-        let reservation = (left > SLICE_WORK).then(|| budget.charge(left * ITEM_BYTES));
+        let reservation =
+            (outstanding > SLICE_WORK).then(|| budget.charge(outstanding * ITEM_BYTES));
         let waiting = Waiting {
             to: *to,
             results,
-            left,
+            outstanding,
             unsent: requests.into_iter(),
             follows_leaders,
             then: Box::new(then),
             _reservation: reservation,
         };
         let key = self.park(to, Pending::Gather(Box::new(waiting)));
+
         self.send_gather_slice(key);
         for (item, request) in share_states {
             let ticket =
@@ -164,10 +173,20 @@ impl Handler<'_> {
 
     /// Stores one partition's result, and continues the request if it was the last.
     pub(crate) fn on_gather_response(&mut self, key: Key, item: u32, response: OwnerResponse) {
-        let Some(Pending::Gather(waiting)) = self.api.requests.get_mut(key) else { return };
-        let Some(result) = waiting.results.get_mut(item as usize) else { return };
-        waiting.left -= usize::from(result.replace(response).is_none());
-        if waiting.left == 0
+        let Some(Pending::Gather(waiting)) = self.api.requests.get_mut(key) else {
+            debug_assert!(false, "the caller has found the request");
+            return;
+        };
+        let Some(result) = waiting.results.get_mut(item as usize) else {
+            debug_assert!(false, "the ticket names the unknown item {item}");
+            return;
+        };
+
+        if result.replace(response).is_none() {
+            waiting.outstanding -= 1;
+        }
+
+        if waiting.outstanding == 0
             && let Some(Pending::Gather(waiting)) = self.api.requests.remove(key)
         {
             (waiting.then)(self, &waiting.to, waiting.results.into_iter().flatten());

@@ -25,11 +25,13 @@ impl Handler<'_> {
 
         let mut gather = Gather::default();
         for id in coordinators(self.cx) {
-            if self.network.is_wanted(self.cx, to.client, id) {
-                let (states, types) = (body.states_filter.clone(), body.types_filter.clone());
+            if self.network.is_listed_for(self.cx, to.client, id) {
+                let states = body.states_filter.clone();
+                let types = body.types_filter.clone();
                 gather.add(id, OwnerRequest::Group(Box::new(GroupRequest::List { states, types })));
             }
         }
+
         self.gather(to, gather, |handler, to, results| {
             let mut response = ListGroupsResponse::default();
             for result in results {
@@ -40,13 +42,14 @@ impl Handler<'_> {
                     Err(error) => response.error_code = error.code(),
                 }
             }
+
             if response.error_code != 0 {
                 // The whole request fails, because a partial list would look complete.
                 response.groups.clear();
-            } else if !handler.network.sees_cluster(to.client, Operation::Describe) {
-                response.groups.retain(|it| {
-                    let group = (ResourceKind::Group, it.group_id.as_str());
-                    handler.network.sees(to.client, Operation::Describe, group)
+            } else if !handler.network.may_cluster_quietly(to.client, Operation::Describe) {
+                response.groups.retain(|listed| {
+                    let group = (ResourceKind::Group, listed.group_id.as_str());
+                    handler.network.may_quietly(to.client, Operation::Describe, group)
                 });
             }
             handler.reply(to, &response);
@@ -80,8 +83,9 @@ impl Handler<'_> {
         let names: BTreeSet<String> = body.groups_names.into_iter().collect();
         let requests = names.clone().into_iter().map(|group_id| GroupRequest::Delete { group_id });
         self.request_from_groups(to, requests, |handler, to, results| {
-            let results = names.into_iter().zip(results).map(|(group_id, it)| {
-                let error_code = if let GroupResponse::Deleted(it) = it { it.code() } else { 0 };
+            let results = names.into_iter().zip(results).map(|(group_id, result)| {
+                let error_code =
+                    if let GroupResponse::Deleted(error) = result { error.code() } else { 0 };
                 DeletableGroupResult { group_id, error_code, error_message: None }
             });
             let results = results.collect();

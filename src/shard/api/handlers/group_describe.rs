@@ -19,70 +19,107 @@ const HIDDEN: &str =
 const NOT_STORED: i8 = 1;
 
 /// The description of one group.
-trait Described: Sized {
+trait GroupDescription: Sized {
     fn request(group_id: String) -> GroupRequest;
-    fn of(response: GroupResponse) -> Option<Self>;
+    fn from_response(response: GroupResponse) -> Option<Self>;
     /// Returns the topics that the client must be authorized to describe.
     fn topics(&self) -> impl Iterator<Item = &String>;
-    /// Returns the error code, the error message and the authorized operations.
-    fn outcome(&mut self) -> (i16, &mut Option<String>, &mut i32);
+    fn error_code(&self) -> i16;
+    fn set_error_message(&mut self, message: String);
+    fn set_authorized_operations(&mut self, operations: i32);
 }
 
-impl Described for consumer::DescribedGroup {
+impl GroupDescription for consumer::DescribedGroup {
     fn request(group_id: String) -> GroupRequest {
         GroupRequest::ConsumerDescribe { group_id }
     }
 
-    fn of(response: GroupResponse) -> Option<Self> {
-        if let GroupResponse::ConsumerDescribed(it) = response { Some(it) } else { None }
+    fn from_response(response: GroupResponse) -> Option<Self> {
+        if let GroupResponse::ConsumerDescribed(group) = response { Some(group) } else { None }
     }
 
     fn topics(&self) -> impl Iterator<Item = &String> {
-        let assigned = self.members.iter().flat_map(|it| [&it.assignment, &it.target_assignment]);
-        assigned.flat_map(|it| &it.topic_partitions).map(|it| &it.topic_name)
+        let assigned =
+            self.members.iter().flat_map(|member| [&member.assignment, &member.target_assignment]);
+        assigned.flat_map(|assignment| &assignment.topic_partitions).map(|topic| &topic.topic_name)
     }
 
-    fn outcome(&mut self) -> (i16, &mut Option<String>, &mut i32) {
-        (self.error_code, &mut self.error_message, &mut self.authorized_operations)
+    fn error_code(&self) -> i16 {
+        self.error_code
+    }
+
+    fn set_error_message(&mut self, message: String) {
+        self.error_message = Some(message);
+    }
+
+    fn set_authorized_operations(&mut self, operations: i32) {
+        self.authorized_operations = operations;
     }
 }
 
-impl Described for share::DescribedGroup {
+impl GroupDescription for share::DescribedGroup {
     fn request(group_id: String) -> GroupRequest {
         ShareRequest::Describe(group_id).into()
     }
 
-    fn of(response: GroupResponse) -> Option<Self> {
-        if let GroupResponse::ShareDescribed(it) = response { Some(it) } else { None }
+    fn from_response(response: GroupResponse) -> Option<Self> {
+        if let GroupResponse::ShareDescribed(group) = response { Some(group) } else { None }
     }
 
     fn topics(&self) -> impl Iterator<Item = &String> {
-        self.members.iter().flat_map(|it| &it.assignment.topic_partitions).map(|it| &it.topic_name)
+        self.members
+            .iter()
+            .flat_map(|member| &member.assignment.topic_partitions)
+            .map(|topic| &topic.topic_name)
     }
 
-    fn outcome(&mut self) -> (i16, &mut Option<String>, &mut i32) {
-        (self.error_code, &mut self.error_message, &mut self.authorized_operations)
+    fn error_code(&self) -> i16 {
+        self.error_code
+    }
+
+    fn set_error_message(&mut self, message: String) {
+        self.error_message = Some(message);
+    }
+
+    fn set_authorized_operations(&mut self, operations: i32) {
+        self.authorized_operations = operations;
     }
 }
 
-impl Described for streams::DescribedGroup {
+impl GroupDescription for streams::DescribedGroup {
     fn request(group_id: String) -> GroupRequest {
         StreamsRequest::Describe(group_id).into()
     }
 
-    fn of(response: GroupResponse) -> Option<Self> {
-        if let GroupResponse::StreamsDescribed(it) = response { Some(*it) } else { None }
+    fn from_response(response: GroupResponse) -> Option<Self> {
+        if let GroupResponse::StreamsDescribed(group) = response { Some(*group) } else { None }
     }
 
     fn topics(&self) -> impl Iterator<Item = &String> {
-        self.topology.iter().flat_map(|it| it.subtopologies.iter().flatten()).flat_map(|it| {
-            let internal = it.repartition_source_topics.iter().chain(&it.state_changelog_topics);
-            internal.map(|it| &it.name).chain(&it.source_topics).chain(&it.repartition_sink_topics)
+        let subtopologies =
+            self.topology.iter().flat_map(|topology| topology.subtopologies.iter().flatten());
+        subtopologies.flat_map(|subtopology| {
+            let internal = subtopology
+                .repartition_source_topics
+                .iter()
+                .chain(&subtopology.state_changelog_topics);
+            internal
+                .map(|topic| &topic.name)
+                .chain(&subtopology.source_topics)
+                .chain(&subtopology.repartition_sink_topics)
         })
     }
 
-    fn outcome(&mut self) -> (i16, &mut Option<String>, &mut i32) {
-        (self.error_code, &mut self.error_message, &mut self.authorized_operations)
+    fn error_code(&self) -> i16 {
+        self.error_code
+    }
+
+    fn set_error_message(&mut self, message: String) {
+        self.error_message = Some(message);
+    }
+
+    fn set_authorized_operations(&mut self, operations: i32) {
+        self.authorized_operations = operations;
     }
 }
 
@@ -143,7 +180,8 @@ impl Handler<'_> {
         );
     }
 
-    fn describe_each<G: Described + Send + 'static, R: Message>(
+    /// Describes groups of one type. A group is hidden if the client may not describe all its topics.
+    fn describe_each<G: GroupDescription + Send + 'static, R: Message>(
         &mut self,
         to: &ReplyTo,
         is_served: bool,
@@ -159,19 +197,24 @@ impl Handler<'_> {
             ids.into_iter().partition(|id| is_served && !id.is_empty());
         let error =
             if is_served { ErrorCode::InvalidGroupId } else { ErrorCode::UnsupportedVersion };
-        let refused = |id, error| G::of(G::request(id).refuse(error));
+        let refused = |id, error| G::from_response(G::request(id).refuse(error));
         let mut groups: Vec<G> = invalid.into_iter().filter_map(|id| refused(id, error)).collect();
+
         let requests = valid.clone().into_iter().map(G::request);
         self.request_from_groups(to, requests, move |handler, to, results| {
-            for (id, mut group) in valid.into_iter().zip(results.into_iter().filter_map(G::of)) {
-                if !group.topics().all(|topic| handler.network.sees_topic(to.client, topic)) {
+            for (id, mut group) in
+                valid.into_iter().zip(results.into_iter().filter_map(G::from_response))
+            {
+                if !group.topics().all(|topic| handler.network.can_see_topic(to.client, topic)) {
                     let Some(hidden) = refused(id, ErrorCode::TopicAuthorizationFailed) else {
                         continue;
                     };
                     group = hidden;
-                    *group.outcome().1 = Some(HIDDEN.to_owned());
-                } else if let (true, (0, _, operations)) = (with_operations, group.outcome()) {
-                    *operations = handler.network.operations(to.client, (ResourceKind::Group, &id));
+                    group.set_error_message(HIDDEN.to_owned());
+                } else if with_operations && group.error_code() == 0 {
+                    let operations =
+                        handler.network.operations(to.client, (ResourceKind::Group, &id));
+                    group.set_authorized_operations(operations);
                 }
                 groups.push(group);
             }

@@ -32,7 +32,7 @@ impl Handler<'_> {
 
         let query = GroupRequest::Join(Box::new(body), self.requester(to));
         self.request_from_group(to, query, |result| {
-            if let GroupResponse::Joined(it) = result { Some(it) } else { None }
+            if let GroupResponse::Joined(response) = result { Some(response) } else { None }
         });
     }
 
@@ -43,14 +43,15 @@ impl Handler<'_> {
             let error_code = ErrorCode::InconsistentGroupProtocol.code();
             return self.reply(to, &SyncGroupResponse { error_code, ..Default::default() });
         }
+
         self.request_from_group(to, GroupRequest::Sync(body), |result| {
-            if let GroupResponse::Synced(it) = result { Some(it) } else { None }
+            if let GroupResponse::Synced(response) = result { Some(response) } else { None }
         });
     }
 
     pub(crate) fn heartbeat(&mut self, to: &ReplyTo, body: HeartbeatRequest) {
         self.request_from_group(to, GroupRequest::Heartbeat(body), |result| {
-            if let GroupResponse::Heartbeat(it) = result { Some(it) } else { None }
+            if let GroupResponse::Heartbeat(response) = result { Some(response) } else { None }
         });
     }
 
@@ -60,10 +61,12 @@ impl Handler<'_> {
             let member_id = std::mem::take(&mut body.member_id);
             body.members = vec![MemberIdentity { member_id, ..Default::default() }];
         }
+
         self.request_from_group(to, GroupRequest::Leave(body), move |result| {
             let GroupResponse::Left(mut response) = result else { return None };
             if is_single && response.error_code == 0 {
-                response.error_code = response.members.first().map_or(0, |it| it.error_code);
+                response.error_code =
+                    response.members.first().map_or(0, |member| member.error_code);
             }
             Some(response)
         });
@@ -81,8 +84,12 @@ impl Handler<'_> {
             body.subscribed_topic_names.iter().flatten(),
         );
         let query = GroupRequest::ConsumerHeartbeat(Box::new(body), self.requester(to));
-        self.request_if(to, admitted, query, |result| {
-            if let GroupResponse::ConsumerHeartbeat(it) = result { Some(it) } else { None }
+        self.request_if_admitted(to, admitted, query, |result| {
+            if let GroupResponse::ConsumerHeartbeat(response) = result {
+                Some(response)
+            } else {
+                None
+            }
         });
     }
 
@@ -90,8 +97,8 @@ impl Handler<'_> {
         let topics = body.subscribed_topic_names.iter().flatten();
         let admitted = self.admit_member(to, self.serves_share_groups(), &body.group_id, topics);
         let query = ShareRequest::Heartbeat(body, self.requester(to));
-        self.request_if(to, admitted, query.into(), |result| {
-            if let GroupResponse::ShareHeartbeat(it) = result { Some(it) } else { None }
+        self.request_if_admitted(to, admitted, query.into(), |result| {
+            if let GroupResponse::ShareHeartbeat(response) = result { Some(response) } else { None }
         });
     }
 
@@ -110,8 +117,9 @@ impl Handler<'_> {
         if !self.network.may(to.client, Operation::Read, (ResourceKind::Group, group)) {
             return Err(ErrorCode::GroupAuthorizationFailed);
         }
-        let sees_all = topics.all(|it| self.network.may_topic(to.client, Operation::Describe, it));
-        if sees_all { Ok(()) } else { Err(ErrorCode::TopicAuthorizationFailed) }
+        let may_describe_all =
+            topics.all(|topic| self.network.may_topic(to.client, Operation::Describe, topic));
+        if may_describe_all { Ok(()) } else { Err(ErrorCode::TopicAuthorizationFailed) }
     }
 
     /// True if the cluster's features and this broker's configuration allow consumer groups.
@@ -129,6 +137,6 @@ impl Handler<'_> {
 
     fn has_protocol(&self, name: &str) -> bool {
         let protocols = self.cx.view().list("group.coordinator.rebalance.protocols");
-        protocols.iter().any(|it| it.eq_ignore_ascii_case(name))
+        protocols.iter().any(|protocol| protocol.eq_ignore_ascii_case(name))
     }
 }

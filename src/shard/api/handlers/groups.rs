@@ -24,14 +24,19 @@ impl Handler<'_> {
             let refused = |error| OwnerResponse::Group(Box::new(request.refuse(error)));
             if !self.network.may_access_group(to.client, &request) {
                 gather.add_result(refused(ErrorCode::GroupAuthorizationFailed));
-            } else if let Some(id) = request.group_id().and_then(|it| coordinator_of(self.cx, it)) {
+            } else if let Some(id) =
+                request.group_id().and_then(|group| coordinator_of(self.cx, group))
+            {
                 gather.add(id, OwnerRequest::Group(Box::new(request)));
             } else {
                 gather.add_result(refused(ErrorCode::CoordinatorNotAvailable));
             }
         }
+
         self.gather(to, gather, |handler, to, results| {
-            let of_group = |it| if let OwnerResponse::Group(it) = it { Some(*it) } else { None };
+            let of_group = |result| {
+                if let OwnerResponse::Group(response) = result { Some(*response) } else { None }
+            };
             then(handler, to, results.filter_map(of_group).collect());
         });
     }
@@ -52,11 +57,12 @@ impl Handler<'_> {
                 handler.reply(to, &results.pop().and_then(finish).unwrap_or_default());
             });
         };
+
         if creates { self.with_topic(to, OFFSETS_TOPIC, send) } else { send(self, to, ()) }
     }
 
     /// Like [`Self::request_from_group`], but responds with the error in `admitted` if it has one.
-    pub(super) fn request_if<R: millrace_net::Message + Default>(
+    pub(super) fn request_if_admitted<R: millrace_net::Message + Default>(
         &mut self,
         to: &ReplyTo,
         admitted: Result<(), ErrorCode>,
@@ -73,9 +79,9 @@ impl Handler<'_> {
     pub(super) fn requester(&self, to: &ReplyTo) -> Requester {
         let client = self.network.client(to.client);
         Requester {
-            client_id: client.and_then(|it| it.client_id()).unwrap_or_default().to_owned(),
+            client_id: client.and_then(|client| client.client_id()).unwrap_or_default().to_owned(),
             // This is how Java formats an address without a host name.
-            client_host: client.map(|it| format!("/{}", it.peer.ip())).unwrap_or_default(),
+            client_host: client.map(|client| format!("/{}", client.peer.ip())).unwrap_or_default(),
             version: to.version,
         }
     }

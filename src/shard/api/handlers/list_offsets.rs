@@ -21,7 +21,7 @@ use crate::shard::context::{FoundOffset, LOG_END, OwnerRequest, OwnerResponse};
 use crate::shard::network::ReplyTo;
 
 /// The special timestamps and the first version of each. Source: KIP-734, KIP-405, KIP-1005.
-const SPECIAL: [(i64, i16); 4] = [(-3, 7), (-4, 8), (-5, 9), (-6, 11)];
+const SPECIAL_TIMESTAMPS: [(i64, i16); 4] = [(-3, 7), (-4, 8), (-5, 9), (-6, 11)];
 /// The first version of ListOffsets that supports OFFSET_NOT_AVAILABLE.
 const NOT_AVAILABLE_FROM: i16 = 5;
 
@@ -30,12 +30,16 @@ impl Handler<'_> {
         if !(0..=1).contains(&body.isolation_level) {
             return self.reply(to, &failed(body));
         }
+
         let read_committed = body.isolation_level == 1;
         let repeated = repeated_partitions(&body.topics);
-        let (image, sender) = (Arc::clone(&self.cx.image), BrokerId(body.replica_id));
+        let image = Arc::clone(&self.cx.image);
+        let sender = BrokerId(body.replica_id);
         let is_follower = move |topic: &str, index: i32| {
             let partition = image.partition(topic, index);
-            partition.is_some_and(|it| it.leader != sender && it.replicas.contains(&sender))
+            partition.is_some_and(|partition| {
+                partition.leader != sender && partition.replicas.contains(&sender)
+            })
         };
 
         let plan = move |handler: &mut Handler<'_>,
@@ -45,18 +49,25 @@ impl Handler<'_> {
             let find = handler.partitions_for(to, Operation::Describe, &topic.name);
             // A duplicated partition gets a single error entry.
             let mut seen = BTreeSet::new();
-            let distinct = topic.partitions.iter().filter(|it| seen.insert(it.partition_index));
-            let partitions = distinct.map(|it| {
-                let ListOffsetsPartition { partition_index, timestamp, current_leader_epoch } = *it;
-                let is_too_new = SPECIAL.iter().any(|it| it.0 == timestamp && to.version < it.1);
-                let id =
-                    if repeated.get(&topic.name).is_some_and(|it| it.contains(&partition_index)) {
-                        Err(ErrorCode::InvalidRequest)
-                    } else if is_too_new || timestamp < -6 {
-                        Err(ErrorCode::UnsupportedVersion)
-                    } else {
-                        find(partition_index)
-                    };
+            let distinct =
+                topic.partitions.iter().filter(|partition| seen.insert(partition.partition_index));
+            let partitions = distinct.map(|partition| {
+                let ListOffsetsPartition { partition_index, timestamp, current_leader_epoch } =
+                    *partition;
+                let is_too_new = SPECIAL_TIMESTAMPS
+                    .iter()
+                    .any(|&(special, since)| special == timestamp && to.version < since);
+                let id = if repeated
+                    .get(&topic.name)
+                    .is_some_and(|indexes| indexes.contains(&partition_index))
+                {
+                    Err(ErrorCode::InvalidRequest)
+                } else if is_too_new || timestamp < -6 {
+                    Err(ErrorCode::UnsupportedVersion)
+                } else {
+                    find(partition_index)
+                };
+
                 // A follower truncates its log to this offset, so it must not get the high watermark.
                 let is_log_end = timestamp == -1 && is_follower(&topic.name, partition_index);
                 let timestamp = if is_log_end { LOG_END } else { timestamp };
@@ -72,18 +83,21 @@ impl Handler<'_> {
         let topics = body.topics.into_iter().filter(|topic| !topic.partitions.is_empty());
         self.gather_topics(to, topics, plan, |handler, to, topics, results| {
             let mut response = ListOffsetsResponse { topics, ..Default::default() };
-            let partitions = response.topics.iter_mut().flat_map(|it| &mut it.partitions);
-            for (it, result) in partitions.filter(|it| it.error_code == 0).zip(results) {
+            let partitions = response.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
+            for (partition, result) in
+                partitions.filter(|partition| partition.error_code == 0).zip(results)
+            {
                 let OwnerResponse::Offset(result) = result else { continue };
                 match result {
                     Ok(FoundOffset { offset, timestamp, leader_epoch }) => {
-                        (it.offset, it.timestamp) = (offset, timestamp);
-                        it.leader_epoch = leader_epoch;
+                        partition.offset = offset;
+                        partition.timestamp = timestamp;
+                        partition.leader_epoch = leader_epoch;
                     }
                     Err(ErrorCode::OffsetNotAvailable) if to.version < NOT_AVAILABLE_FROM => {
-                        it.error_code = ErrorCode::LeaderNotAvailable.code();
+                        partition.error_code = ErrorCode::LeaderNotAvailable.code();
                     }
-                    Err(error) => it.error_code = error.code(),
+                    Err(error) => partition.error_code = error.code(),
                 }
             }
             handler.reply(to, &response);
@@ -95,7 +109,7 @@ impl Handler<'_> {
         to: &ReplyTo,
         body: OffsetForLeaderEpochRequest,
     ) {
-        let is_broker = self.network.sees_cluster(to.client, Operation::ClusterAction);
+        let is_broker = self.network.may_cluster_quietly(to.client, Operation::ClusterAction);
 
         let plan = move |handler: &mut Handler<'_>,
                          to: &ReplyTo,
@@ -103,14 +117,15 @@ impl Handler<'_> {
                          topic: OffsetForLeaderTopic| {
             let is_granted = is_broker
                 || handler.network.may_topic(to.client, Operation::Describe, &topic.topic);
-            let granted = is_granted.then_some(()).ok_or(ErrorCode::TopicAuthorizationFailed);
-            let partitions = topic.partitions.iter().map(|it| {
-                let id = granted.and(handler.cx.partition_id(&topic.topic, it.partition));
-                let (current_leader_epoch, leader_epoch) =
-                    (it.current_leader_epoch, it.leader_epoch);
+            let granted =
+                if is_granted { Ok(()) } else { Err(ErrorCode::TopicAuthorizationFailed) };
+            let partitions = topic.partitions.iter().map(|requested| {
+                let id = granted.and(handler.cx.partition_id(&topic.topic, requested.partition));
+                let current_leader_epoch = requested.current_leader_epoch;
+                let leader_epoch = requested.leader_epoch;
                 let query = OwnerRequest::EpochEnd { current_leader_epoch, leader_epoch };
                 let error_code = gather.try_add(id, query);
-                EpochEndOffset { error_code, partition: it.partition, ..Default::default() }
+                EpochEndOffset { error_code, partition: requested.partition, ..Default::default() }
             });
             let partitions = partitions.collect();
             OffsetForLeaderTopicResult { topic: topic.topic, partitions }
@@ -118,8 +133,10 @@ impl Handler<'_> {
 
         self.gather_topics(to, body.topics.into_iter(), plan, |handler, to, topics, results| {
             let mut response = OffsetForLeaderEpochResponse { topics, ..Default::default() };
-            let partitions = response.topics.iter_mut().flat_map(|it| &mut it.partitions);
-            for (partition, result) in partitions.filter(|it| it.error_code == 0).zip(results) {
+            let partitions = response.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
+            for (partition, result) in
+                partitions.filter(|partition| partition.error_code == 0).zip(results)
+            {
                 let OwnerResponse::EpochEnd(result) = result else { continue };
                 match result {
                     Ok(end) => (partition.leader_epoch, partition.end_offset) = end,

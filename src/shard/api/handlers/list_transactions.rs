@@ -42,19 +42,23 @@ impl Handler<'_> {
             response.error_code = ErrorCode::InvalidRegularExpression.code();
             return self.reply(to, &response);
         }
-        let pattern = (!pattern.is_empty()).then(|| Pattern::new(pattern)).flatten();
+
+        let pattern = if pattern.is_empty() { None } else { Pattern::new(pattern) };
         let (states, unknown): (Vec<_>, Vec<_>) =
             body.state_filters.into_iter().partition(|state| STATES.contains(&state.as_str()));
+
         let mut gather = Gather::default();
         // A filter that contains only unknown states matches nothing.
         if unknown.is_empty() || !states.is_empty() {
-            let coordinators = offsets_topic::locations(&self.cx.image, TRANSACTION_TOPIC);
+            let coordinators = offsets_topic::partitions_of(&self.cx.image, TRANSACTION_TOPIC);
             for partition in led_here(self.cx, coordinators) {
-                let (states, producer_ids) = (states.clone(), body.producer_id_filters.clone());
+                let states = states.clone();
+                let producer_ids = body.producer_id_filters.clone();
                 let list = TxnRequest::List { states, producer_ids, open_ms: body.duration_filter };
                 gather.add(partition, OwnerRequest::Transaction(Box::new(list)));
             }
         }
+
         response.unknown_state_filters = unknown;
         self.gather(to, gather, move |handler, to, results| {
             let mut listed = Vec::new();
@@ -65,17 +69,27 @@ impl Handler<'_> {
                     response.error_code = error.code();
                 }
             }
+
             // The whole request fails, because a loading coordinator may have transactions.
-            listed.retain(|it| {
-                let id = (ResourceKind::TransactionalId, it.transactional_id.as_str());
-                response.error_code == 0
-                    && pattern.as_ref().is_none_or(|pattern| pattern.matches(id.1))
-                    && handler.network.sees(to.client, Operation::Describe, id)
+            if response.error_code != 0 {
+                listed.clear();
+            }
+
+            listed.retain(|transaction| {
+                let id = transaction.transactional_id.as_str();
+                pattern.as_ref().is_none_or(|pattern| pattern.matches(id))
+                    && handler.network.may_quietly(
+                        to.client,
+                        Operation::Describe,
+                        (ResourceKind::TransactionalId, id),
+                    )
             });
-            response.transaction_states.extend(listed.into_iter().map(|it| TransactionState {
-                transactional_id: it.transactional_id,
-                producer_id: it.producer.id,
-                transaction_state: it.status.name().to_owned(),
+            response.transaction_states.extend(listed.into_iter().map(|transaction| {
+                TransactionState {
+                    transactional_id: transaction.transactional_id,
+                    producer_id: transaction.producer.id,
+                    transaction_state: transaction.status.name().to_owned(),
+                }
             }));
             handler.reply(to, &response);
         });

@@ -56,14 +56,14 @@ impl Handler<'_> {
                         ..Default::default()
                     };
                     add_partition(&mut results[size.log_dir], &name, current);
-                    if let Some(it) = size.future {
+                    if let Some(copy) = size.future {
                         let future = DescribeLogDirsPartition {
                             partition_index,
-                            partition_size: signed(it.bytes),
-                            offset_lag: signed(it.lag),
+                            partition_size: signed(copy.bytes),
+                            offset_lag: signed(copy.lag),
                             is_future_key: true,
                         };
-                        add_partition(&mut results[it.log_dir], &name, future);
+                        add_partition(&mut results[copy.log_dir], &name, future);
                     }
                 }
                 handler.reply(to, &DescribeLogDirsResponse { results, ..Default::default() });
@@ -81,13 +81,13 @@ impl Handler<'_> {
     ) -> Vec<i32> {
         let Some(topic) = self.cx.image.topic(name) else { return Vec::new() };
         let id = |index| PartitionId { topic: topic.id, index };
-        let mut indexes =
-            indexes.unwrap_or_else(|| topic.partitions().map(|it| it.index).collect());
+        let mut indexes = indexes
+            .unwrap_or_else(|| topic.partitions().map(|partition| partition.index).collect());
         indexes.sort_unstable();
         indexes.dedup();
         indexes.retain(|&index| {
             topic.partition(index).is_some()
-                && self.network.is_wanted(self.cx, to.client, id(index))
+                && self.network.is_listed_for(self.cx, to.client, id(index))
         });
 
         for &index in &indexes {
@@ -97,8 +97,8 @@ impl Handler<'_> {
     }
 
     fn describe_log_dir(&self, dir: usize) -> DescribeLogDirsResult {
-        let is_online = self.cx.used_log_dirs().any(|it| it == dir);
-        let space = self.cx.disk_space.get(dir).copied().flatten().filter(|_| is_online);
+        let is_online = self.cx.used_log_dirs().any(|used| used == dir);
+        let space = if is_online { self.cx.disk_space.get(dir).copied().flatten() } else { None };
         DescribeLogDirsResult {
             error_code: if is_online { 0 } else { ErrorCode::KafkaStorageError.code() },
             log_dir: self.cx.setup.log_dirs[dir].name.clone(),
@@ -116,28 +116,24 @@ impl Handler<'_> {
         to: &ReplyTo,
         body: AlterReplicaLogDirsRequest,
     ) {
-        let (mut gather, mut requested) = (Gather::default(), Vec::new());
+        let mut gather = Gather::default();
+        let mut requested = Vec::new();
         let cordoned = self.cx.cordoned_log_dirs();
         let mut response = moves_response(body, |path, topic, index| {
-            let dir = match self
-                .cx
-                .setup
-                .log_dirs
-                .iter()
-                .position(|it| Path::new(&it.name) == Path::new(path))
-            {
-                None => return ErrorCode::LogDirNotFound.code(),
-                Some(dir) if self.cx.directory_ids[dir].is_none() => {
-                    return ErrorCode::KafkaStorageError.code();
-                }
-                Some(dir) if cordoned.contains(&dir) => {
-                    return ErrorCode::InvalidReplicaAssignment.code();
-                }
-                Some(_) if topic.len() > TOPIC_BYTES_MAX => {
-                    return ErrorCode::UnknownTopicOrPartition.code();
-                }
-                Some(dir) => dir,
+            let mut dirs = self.cx.setup.log_dirs.iter();
+            let Some(dir) = dirs.position(|dir| Path::new(&dir.name) == Path::new(path)) else {
+                return ErrorCode::LogDirNotFound.code();
             };
+            if self.cx.directory_ids[dir].is_none() {
+                return ErrorCode::KafkaStorageError.code();
+            }
+            if cordoned.contains(&dir) {
+                return ErrorCode::InvalidReplicaAssignment.code();
+            }
+            if topic.len() > TOPIC_BYTES_MAX {
+                return ErrorCode::UnknownTopicOrPartition.code();
+            }
+
             match self.cx.partition_id(topic, index) {
                 Ok(id) => gather.add(id, OwnerRequest::Move(dir)),
                 Err(error) => gather.add_result(OwnerResponse::Size(Err(error))),
@@ -145,18 +141,22 @@ impl Handler<'_> {
             requested.push((Arc::from(topic), index, dir));
             0
         });
+
         self.gather(to, gather, move |handler, to, results| {
-            let all = response.results.iter_mut().flat_map(|it| &mut it.partitions);
+            let partitions = response.results.iter_mut().flat_map(|topic| &mut topic.partitions);
             let mut absent = Vec::new();
             for ((partition, result), request) in
-                all.filter(|it| it.error_code == 0).zip(results).zip(requested)
+                partitions.filter(|partition| partition.error_code == 0).zip(results).zip(requested)
             {
                 let OwnerResponse::Size(Err(error)) = result else { continue };
                 let is_elsewhere = error == ErrorCode::NotLeaderOrFollower;
                 partition.error_code =
                     if is_elsewhere { ErrorCode::ReplicaNotAvailable } else { error }.code();
-                absent.extend((error != ErrorCode::KafkaStorageError).then_some(request));
+                if error != ErrorCode::KafkaStorageError {
+                    absent.push(request);
+                }
             }
+
             if !absent.is_empty() {
                 let absent: Arc<[_]> = absent.into();
                 handler.cx.send_all(|| ReplicaMessage::Preferences(Arc::clone(&absent)));
@@ -168,7 +168,7 @@ impl Handler<'_> {
 
 /// Lists a partition in an online log directory. Partitions must be added in topic order.
 fn add_partition(dir: &mut DescribeLogDirsResult, name: &str, partition: DescribeLogDirsPartition) {
-    if let Some(topic) = dir.topics.last_mut().filter(|it| it.name == name) {
+    if let Some(topic) = dir.topics.last_mut().filter(|topic| topic.name == name) {
         topic.partitions.push(partition);
     } else if dir.error_code == 0 {
         dir.topics
@@ -188,11 +188,14 @@ pub(super) fn moves_response(
     let mut results = Vec::new();
     for dir in body.dirs {
         results.extend(dir.topics.into_iter().map(|topic| {
-            let each = topic.partitions.into_iter().map(|partition_index| {
+            let partitions = topic.partitions.into_iter().map(|partition_index| {
                 let error_code = code_of(&dir.path, &topic.name, partition_index);
                 AlterReplicaLogDirPartitionResult { partition_index, error_code }
             });
-            AlterReplicaLogDirTopicResult { partitions: each.collect(), topic_name: topic.name }
+            AlterReplicaLogDirTopicResult {
+                partitions: partitions.collect(),
+                topic_name: topic.name,
+            }
         }));
     }
     AlterReplicaLogDirsResponse { results, ..Default::default() }

@@ -22,7 +22,7 @@ use millrace_wire::Uuid;
 
 use crate::shard::api::Handler;
 use crate::shard::api::table::Handled;
-use crate::shard::network::{ReplyTo, Request, Telling};
+use crate::shard::network::{ListenerView, ReplyTo, Request};
 
 /// The estimated work of authorizing one topic.
 const AUTHORIZATION_NS: usize = 200;
@@ -39,16 +39,19 @@ impl Handler<'_> {
     fn metadata(&mut self, request: &Request, body: MetadataRequest) {
         let to = &request.to;
         let topics = body.topics.as_deref().unwrap_or_default();
-        let uses_ids = topics.iter().any(|it| it.topic_id != Uuid::ZERO || it.name.is_none());
+        let uses_ids =
+            topics.iter().any(|topic| topic.topic_id != Uuid::ZERO || topic.name.is_none());
         if (10..12).contains(&to.version) && uses_ids {
             return self.refuse_metadata(to, topics);
         }
+
         let missing = self.topics_to_create(to, &body);
         self.report_uncreated(self.cx.now.mono, &body, to.version);
         if missing.is_empty() {
             let response = self.metadata_response(to, &body, &missing);
             return self.network.reply_and_share(self.cx, request, &response);
         }
+
         // The new topics have no partitions in this response, whether or not they were created. A
         // client that deletes a topic and then looks it up relies on that.
         self.create_implicitly(to, &Vec::from_iter(missing.clone()), move |handler, to, result| {
@@ -79,11 +82,18 @@ impl Handler<'_> {
     }
 
     fn topics_to_create(&self, to: &ReplyTo, body: &MetadataRequest) -> BTreeSet<String> {
-        let topics = body.topics.iter().filter(|_| self.creates_topics(body, to.version)).flatten();
-        topics
+        if !self.creates_topics(body, to.version) {
+            return BTreeSet::new();
+        }
+
+        body.topics
+            .iter()
+            .flatten()
             .filter_map(|topic| topic.name.as_ref())
             .filter(|name| self.cx.image.topic(name).is_none() && topic_name_check(name).is_ok())
-            .filter(|it| self.network.sees_topic(to.client, it) && self.may_create(to.client, it))
+            .filter(|name| {
+                self.network.can_see_topic(to.client, name) && self.may_create(to.client, name)
+            })
             .cloned()
             .collect()
     }
@@ -101,7 +111,7 @@ impl Handler<'_> {
         }
 
         let client = to.client;
-        let telling = self.network.telling(self.cx, client);
+        let listener_view = self.network.listener_view(self.cx, client);
         let operations = |topic: &str| {
             if body.include_topic_authorized_operations {
                 self.network.operations(client, (ResourceKind::Topic, topic))
@@ -109,11 +119,12 @@ impl Handler<'_> {
                 i32::MIN
             }
         };
-        let sees = |topic: &str| self.network.sees_topic(client, topic);
+        let is_visible = |topic: &str| self.network.can_see_topic(client, topic);
         let all = || {
-            let seen = self.cx.image.topics().filter(|topic| sees(&topic.name));
-            seen.map(|topic| describe(&telling, topic, operations(&topic.name))).collect()
+            let visible = self.cx.image.topics().filter(|topic| is_visible(&topic.name));
+            visible.map(|topic| describe(&listener_view, topic, operations(&topic.name))).collect()
         };
+
         let mut topics: Vec<MetadataResponseTopic> = match &body.topics {
             None => all(),
             // Version 0 has no null: an empty list means all.
@@ -127,18 +138,20 @@ impl Handler<'_> {
                 let describe = |topic| {
                     let denied = self.denied_topic(client, topic, creates);
                     denied.unwrap_or_else(|| {
-                        self.describe_requested(&telling, topic, &operations, missing)
+                        self.describe_requested(&listener_view, topic, &operations, missing)
                     })
                 };
                 requested.into_iter().map(describe).collect()
             }
         };
+
         let brokers = self.brokers_for(to.client);
         if to.version == 0 {
             for partition in topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
                 omit_unavailable_replicas(partition, &brokers);
             }
         }
+
         MetadataResponse {
             brokers,
             cluster_id: Some(self.cx.cluster_id.to_string()),
@@ -166,11 +179,12 @@ impl Handler<'_> {
 
     /// Returns the brokers with their addresses on the listener that the client connected to.
     pub(super) fn nodes_for(&self, client: Key, with_fenced: bool) -> Vec<Node> {
-        let came_through = self.network.client(client).map(|client| {
-            let listener = self.cx.setup.listeners.get(usize::from(client.listener));
-            (listener, client.local)
-        });
-        let Some((Some(listener), local)) = came_through else { return Vec::new() };
+        // A client that has disconnected gets no response.
+        let Some(client) = self.network.client(client) else { return Vec::new() };
+        let Some(listener) = self.cx.setup.listeners.get(usize::from(client.listener)) else {
+            return Vec::new();
+        };
+
         let brokers = self.cx.image.brokers();
         let reported = brokers.filter(|broker| with_fenced || !broker.fenced);
         let mut nodes = Vec::new();
@@ -179,7 +193,7 @@ impl Handler<'_> {
             let is_self = broker.id == BrokerId(self.cx.setup.node_id);
             let (host, port) = if is_self && listener.is_derived {
                 // No advertised address is configured, so use the one that the client connected to.
-                (local.ip().to_string(), local.port())
+                (client.local.ip().to_string(), client.local.port())
             } else {
                 (endpoint.host.clone(), endpoint.port)
             };
@@ -190,6 +204,8 @@ impl Handler<'_> {
                 rack: broker.rack.clone(),
                 is_fenced: broker.fenced,
             };
+
+            // If the shards have their own addresses, those replace the address of this node.
             let before = nodes.len();
             if is_self {
                 let shards = self.cx.setup.shard_ports(&listener.name);
@@ -208,15 +224,17 @@ impl Handler<'_> {
 
     fn describe_requested(
         &self,
-        telling: &Telling<'_>,
+        listener_view: &ListenerView<'_>,
         requested: &MetadataRequestTopic,
         operations: &dyn Fn(&str) -> i32,
         missing: &BTreeSet<String>,
     ) -> MetadataResponseTopic {
-        if let Some(name) = requested.name.as_deref().filter(|_| requested.topic_id == Uuid::ZERO) {
+        if requested.topic_id == Uuid::ZERO
+            && let Some(name) = requested.name.as_deref()
+        {
             return match self.cx.image.topic(name) {
                 Some(topic) if !missing.contains(name) => {
-                    describe(telling, topic, operations(name))
+                    describe(listener_view, topic, operations(name))
                 }
                 Some(_) => unknown(Some(name), Uuid::ZERO, ErrorCode::LeaderNotAvailable),
                 None if topic_name_check(name).is_err() => {
@@ -225,9 +243,10 @@ impl Handler<'_> {
                 None => unknown(Some(name), Uuid::ZERO, ErrorCode::UnknownTopicOrPartition),
             };
         }
+
         self.cx.image.topic_by_id(requested.topic_id).map_or_else(
             || unknown(None, requested.topic_id, ErrorCode::UnknownTopicId),
-            |topic| describe(telling, topic, operations(&topic.name)),
+            |topic| describe(listener_view, topic, operations(&topic.name)),
         )
     }
 
@@ -242,23 +261,27 @@ impl Handler<'_> {
         if !self.network.has_authorizer() {
             return None;
         }
+
         let by_id = self.cx.image.topic_by_id(requested.topic_id);
         let name: &str = match (&requested.name, by_id) {
             (Some(name), _) if requested.topic_id == Uuid::ZERO => name.as_str(),
-            (_, known) => &known?.name,
+            (_, topic) => &topic?.name,
         };
+
         let is_new = self.cx.image.topic(name).is_none() && creates;
         let is_granted = self.network.may_topic(client, Operation::Describe, name)
             && (!is_new || topic_name_check(name).is_err() || self.may_create(client, name));
-        (!is_granted).then(|| {
-            let name = requested.name.as_deref().filter(|_| by_id.is_none());
-            unknown(name, requested.topic_id, ErrorCode::TopicAuthorizationFailed)
-        })
+        if is_granted {
+            return None;
+        }
+
+        let name = if by_id.is_none() { requested.name.as_deref() } else { None };
+        Some(unknown(name, requested.topic_id, ErrorCode::TopicAuthorizationFailed))
     }
 
     /// Returns true if the client has the Create permission on the cluster or on this topic.
     pub(super) fn may_create(&self, client: Key, topic: &str) -> bool {
-        self.network.sees_cluster(client, Operation::Create)
+        self.network.may_cluster_quietly(client, Operation::Create)
             || self.network.may_topic(client, Operation::Create, topic)
     }
 }
@@ -273,32 +296,39 @@ fn unknown(name: Option<&str>, topic_id: Uuid, error: ErrorCode) -> MetadataResp
     }
 }
 
-fn describe(telling: &Telling<'_>, topic: &Topic, operations: i32) -> MetadataResponseTopic {
+fn describe(
+    listener_view: &ListenerView<'_>,
+    topic: &Topic,
+    operations: i32,
+) -> MetadataResponseTopic {
     MetadataResponseTopic {
         error_code: 0,
         name: Some(topic.name.to_string()),
         topic_id: topic.id,
         is_internal: is_internal_topic(&topic.name),
-        partitions: topic.partitions().map(|it| describe_partition(telling, topic, it)).collect(),
+        partitions: topic
+            .partitions()
+            .map(|partition| describe_partition(listener_view, topic, partition))
+            .collect(),
         topic_authorized_operations: operations,
     }
 }
 
 fn describe_partition(
-    telling: &Telling<'_>,
+    listener_view: &ListenerView<'_>,
     topic: &Topic,
     partition: &Partition,
 ) -> MetadataResponsePartition {
-    let holders = telling.holders(topic, partition);
-    let has_leader = holders.leader != BrokerId::NONE.0;
+    let advertised = listener_view.advertised(topic, partition);
+    let has_leader = advertised.leader != BrokerId::NONE.0;
     MetadataResponsePartition {
         error_code: if has_leader { 0 } else { ErrorCode::LeaderNotAvailable.code() },
         partition_index: partition.index,
-        leader_id: holders.leader,
+        leader_id: advertised.leader,
         leader_epoch: partition.leader_epoch,
-        replica_nodes: holders.ids(&partition.replicas),
-        isr_nodes: holders.ids(&partition.isr),
-        offline_replicas: holders.offline,
+        replica_nodes: advertised.ids(&partition.replicas),
+        isr_nodes: advertised.ids(&partition.isr),
+        offline_replicas: advertised.offline,
     }
 }
 

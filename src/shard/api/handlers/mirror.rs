@@ -14,18 +14,23 @@ impl Handler<'_> {
         let to = &request.to;
         let query = match self.admit_mirror_request(to, body) {
             Ok(query) => query,
-            Err((error, why)) => return self.reply(to, &Response::failed(error, why).encode()),
+            Err((error, reason)) => {
+                return self.reply(to, &Response::failed(error, reason).encode());
+            }
         };
-        if !query.action.is_from_broker() && self.is_to_forward(request) {
+
+        if !query.action.is_from_broker() && self.must_forward(request) {
             return self.forward(request);
         }
+
         let elsewhere = Response::failed(ErrorCode::NotController, "the controller has changed");
         if self.cx.control == Control::Elsewhere {
             return self.reply(to, &elsewhere.encode());
         }
+
         self.change_metadata(to, AdminRequest::Mirror(Box::new(query)), |handler, to, result| {
-            let response = if let AdminResponse::Mirror(it) = result {
-                *it
+            let response = if let AdminResponse::Mirror(response) = result {
+                *response
             } else {
                 Response::failed(ErrorCode::KafkaStorageError, "the metadata log cannot be written")
             };
@@ -39,9 +44,13 @@ impl Handler<'_> {
         body: &AlterConfigsRequest,
     ) -> Result<protocol::Request, (ErrorCode, String)> {
         // A parser's message could quote a password.
-        let query = protocol::Request::decode(body).filter(|_| !body.validate_only);
-        let query =
-            query.ok_or((ErrorCode::InvalidRequest, "the request is malformed".to_owned()))?;
+        let query = match protocol::Request::decode(body) {
+            Some(query) if !body.validate_only => query,
+            Some(_) | None => {
+                return Err((ErrorCode::InvalidRequest, "the request is malformed".to_owned()));
+            }
+        };
+
         #[expect(clippy::wildcard_enum_match_arm, reason = "all others change the mirror")]
         let operation = match query.action {
             Action::Describe => Operation::Describe,
@@ -52,12 +61,13 @@ impl Handler<'_> {
             && (operation != Operation::ClusterAction
                 || self.network.admit_node_request(self.cx, self.cx.now.mono, to.client, to.api));
         if !is_granted {
-            let why = format!("this request needs {} on the cluster", operation.name());
-            return Err((ErrorCode::ClusterAuthorizationFailed, why));
+            let reason = format!("this request needs {} on the cluster", operation.name());
+            return Err((ErrorCode::ClusterAuthorizationFailed, reason));
         }
+
         if matches!(query.action, Action::DeleteWithTopics) && !self.cx.setup.delete_topics {
-            let why = "delete.topic.enable is false".to_owned();
-            return Err((ErrorCode::TopicDeletionDisabled, why));
+            let reason = "delete.topic.enable is false".to_owned();
+            return Err((ErrorCode::TopicDeletionDisabled, reason));
         }
         Ok(query)
     }

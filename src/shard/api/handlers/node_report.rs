@@ -30,18 +30,21 @@ impl Handler<'_> {
     pub(super) fn report_node(&mut self, to: &ReplyTo) {
         let setup = &self.cx.setup;
         let listener = self.network.listener_of(self.cx, to.client);
-        let is_allowed = listener
-            .is_some_and(|it| it.name == setup.inter_broker || it.name == setup.quorum_listener())
-            && self.network.has_logged_in(to.client)
+        let is_allowed = listener.is_some_and(|listener| {
+            listener.name == setup.inter_broker || listener.name == setup.quorum_listener()
+        }) && self.network.has_logged_in(to.client)
             && self.network.may_cluster(to.client, Operation::ClusterAction);
+
         let reports = &mut self.api.reports;
         if !is_allowed {
             return self.refuse_report(to, ErrorCode::ClusterAuthorizationFailed);
         } else if reports.waiting.len() >= REPORTS_MAX {
             return self.refuse_report(to, ErrorCode::ThrottlingQuotaExceeded);
         }
+
         reports.seq = reports.seq.wrapping_add(1);
         reports.waiting.insert(reports.seq, *to);
+
         let work = Work::new((Arc::clone(setup), to.version), |(setup, version)| {
             let mut body = Writer::new();
             ApiVersionsResponse { report: node_report(&setup), ..Default::default() }
@@ -55,8 +58,12 @@ impl Handler<'_> {
     }
 
     pub(crate) fn on_report_built(&mut self, token: Token, completion: Completion<MessageBatch>) {
-        let Completion::Computed { result, .. } = completion else { return };
+        let Completion::Computed { result, .. } = completion else {
+            debug_assert!(false, "a report only computes");
+            return;
+        };
         let Some(to) = self.api.reports.waiting.remove(&token.seq) else { return };
+
         // An open admin page must not fill the list of slow requests with its own.
         let to = to.parked_until(self.cx.now.mono);
         match result.ok().and_then(Computed::take::<Vec<u8>>) {

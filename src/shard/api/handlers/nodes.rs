@@ -47,7 +47,7 @@ fn report(state: &ReplicaState) -> Option<ReplicaReport> {
         log: LogSummary {
             end: state.log_end_offset,
             high_watermark: state.high_watermark,
-            epochs: epochs.iter().map(|it| (it.epoch, it.start_offset)).collect(),
+            epochs: epochs.iter().map(|entry| (entry.epoch, entry.start_offset)).collect(),
         },
     })
 }
@@ -70,6 +70,7 @@ impl Handler<'_> {
             );
             return self.reply(to, &response(ErrorCode::InvalidRegistration.code(), -1));
         }
+
         let endpoints = body.listeners.into_iter().map(|listener| Endpoint {
             name: listener.name,
             host: listener.host,
@@ -93,6 +94,7 @@ impl Handler<'_> {
             cordoned_log_dirs: None,
             previous_epoch: body.previous_broker_epoch,
         };
+
         let query = BrokerRequest::Register(Box::new(registration));
         self.request_for_broker(to, query, move |handler, to, result| {
             // Duplicate registrations are not logged: nodes that join at the same time try the
@@ -102,19 +104,20 @@ impl Handler<'_> {
             {
                 warn!(target: target::CONTROLLER, "rejected a broker's registration: {message}");
             }
+
             let epoch = if let AdminResponse::Registered(epoch) = result { epoch } else { -1 };
-            handler.reply(to, &response(result.outcome().0, epoch));
+            let (error_code, _) = result.outcome();
+            handler.reply(to, &response(error_code, epoch));
         });
     }
 
     /// Passes the heartbeat to the controller, which is also notified when the connection closes.
     pub(crate) fn broker_heartbeat(&mut self, to: &ReplyTo, body: BrokerHeartbeatRequest) {
         let broker = BrokerId(body.broker_id);
-        if self.cx.control != Control::Elsewhere
-            && let Some(client) = self.network.client_mut(to.client)
-        {
-            client.speaks_for = Some(broker);
+        if self.cx.control != Control::Elsewhere {
+            self.network.attach_broker(to.client, broker);
         }
+
         let heartbeat = HeartbeatRequest {
             broker,
             broker_epoch: body.broker_epoch,
@@ -127,9 +130,10 @@ impl Handler<'_> {
         let reports = body.replica_states.iter().filter_map(report).collect();
         let unreachable = body.unreachable_brokers.into_iter().map(BrokerId).collect();
         let health = HealthReport { is_sick: body.is_sick, unreachable };
+
         let query = BrokerRequest::Heartbeat(heartbeat, reports, health, (self.cx.id, to.client));
         self.request_for_broker(to, query, |handler, to, result| {
-            let error_code = result.outcome().0;
+            let (error_code, _) = result.outcome();
             let mut response = BrokerHeartbeatResponse { error_code, ..Default::default() };
             if let AdminResponse::Heartbeat(outcome) = result {
                 response.is_caught_up = outcome.is_caught_up;
@@ -144,20 +148,22 @@ impl Handler<'_> {
     /// Sends the request to the controller. Rejects it locally if it names this running broker, or
     /// if this is a single node, where no other broker is registered.
     pub(crate) fn unregister_broker(&mut self, to: &ReplyTo, body: UnregisterBrokerRequest) {
-        fn response((error_code, error_message): Outcome) -> UnregisterBrokerResponse {
+        fn response(outcome: Outcome) -> UnregisterBrokerResponse {
+            let (error_code, error_message) = outcome;
             UnregisterBrokerResponse { error_code, error_message, ..Default::default() }
         }
+
         let id = BrokerId(body.broker_id);
         if self.cx.has_peers && id.0 != self.cx.setup.node_id {
             self.request_for_broker(to, BrokerRequest::Unregister(id), |handler, to, result| {
                 handler.reply(to, &response(result.outcome()));
             });
         } else if self.cx.image.broker(id).is_some() {
-            let why = "the broker is still running";
-            self.reply(to, &response(failure(ErrorCode::InvalidRequest, why)));
+            let reason = "the broker is still running";
+            self.reply(to, &response(failure(ErrorCode::InvalidRequest, reason)));
         } else {
-            let why = format!("Broker ID {id} is not currently registered");
-            self.reply(to, &response(failure(ErrorCode::BrokerIdNotRegistered, why)));
+            let reason = format!("Broker ID {id} is not currently registered");
+            self.reply(to, &response(failure(ErrorCode::BrokerIdNotRegistered, reason)));
         }
     }
 
@@ -177,6 +183,7 @@ impl Handler<'_> {
             min_supported_version: feature.min_supported_version,
             max_supported_version: feature.max_supported_version,
         });
+
         let query = BrokerRequest::RegisterController(Box::new(RegisterControllerRecord {
             controller_id: BrokerId(body.controller_id),
             incarnation_id: body.incarnation_id,
@@ -203,6 +210,7 @@ impl Handler<'_> {
             (response.error_code, response.error_message) = result.outcome();
             handler.reply(to, &response);
         }
+
         let id = BrokerId(body.controller_id);
         match unregister_controller(&self.cx.image, self.cx.setup.node_id, id) {
             Err(refusal) if !self.cx.has_peers => reply(self, to, AdminResponse::Refused(refusal)),
@@ -211,10 +219,11 @@ impl Handler<'_> {
     }
 
     pub(crate) fn allocate_producer_ids(&mut self, to: &ReplyTo, body: AllocateProducerIdsRequest) {
-        let (broker, epoch) = (BrokerId(body.broker_id), body.broker_epoch);
+        let broker = BrokerId(body.broker_id);
+        let epoch = body.broker_epoch;
         let query = BrokerRequest::ProducerIds { broker, epoch };
         self.request_for_broker(to, query, |handler, to, result| {
-            let error_code = result.outcome().0;
+            let (error_code, _) = result.outcome();
             let mut response = AllocateProducerIdsResponse { error_code, ..Default::default() };
             if let AdminResponse::ProducerIds(block) = result {
                 response.producer_id_start = block.first;

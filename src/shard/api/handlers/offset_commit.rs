@@ -22,12 +22,14 @@ impl Handler<'_> {
         if !self.network.may(to.client, Operation::Read, (ResourceKind::Group, &body.group_id)) {
             return self.reply(to, &commit_response(&body, ErrorCode::GroupAuthorizationFailed));
         }
+
         let mut response = self.check_commit(to, &mut body, by_id);
         // As in Kafka, a topic without partitions is omitted from the response.
         response.topics.retain(|topic| !topic.partitions.is_empty());
         if body.topics.is_empty() {
             return self.reply(to, &response);
         }
+
         let query = GroupRequest::Commit(body, self.requester(to));
         self.request_from_group(to, query, move |result| {
             let GroupResponse::Committed(committed) = result else { return None };
@@ -47,24 +49,31 @@ impl Handler<'_> {
         let mut response = commit_response(body, ErrorCode::None);
         let image = &self.cx.image;
         for (topic, reply) in body.topics.iter_mut().zip(&mut response.topics) {
-            let known =
+            let existing =
                 if by_id { image.topic_by_id(topic.topic_id) } else { image.topic(&topic.name) };
-            if let Some(known) = known {
-                (topic.name, topic.topic_id) = (known.name.to_string(), known.id);
+            if let Some(existing) = existing {
+                topic.name = existing.name.to_string();
+                topic.topic_id = existing.id;
             }
-            let (known, error) = if known.is_none() && by_id {
+
+            let (existing, error) = if existing.is_none() && by_id {
                 (None, ErrorCode::UnknownTopicId)
             } else if self.network.may_topic(to.client, Operation::Read, &topic.name) {
-                (known, ErrorCode::UnknownTopicOrPartition)
+                (existing, ErrorCode::UnknownTopicOrPartition)
             } else {
                 (None, ErrorCode::TopicAuthorizationFailed)
             };
-            let exists = |index: i32| known.is_some_and(|known| known.partition(index).is_some());
-            for partition in reply.partitions.iter_mut().filter(|it| !exists(it.partition_index)) {
+
+            let exists =
+                |index: i32| existing.is_some_and(|existing| existing.partition(index).is_some());
+            for partition in
+                reply.partitions.iter_mut().filter(|partition| !exists(partition.partition_index))
+            {
                 partition.error_code = error.code();
             }
             topic.partitions.retain(|partition| exists(partition.partition_index));
         }
+
         body.topics.retain(|topic| !topic.partitions.is_empty());
         response
     }
@@ -73,23 +82,30 @@ impl Handler<'_> {
     pub(crate) fn offset_delete(&mut self, to: &ReplyTo, mut body: OffsetDeleteRequest) {
         let group = (ResourceKind::Group, body.group_id.as_str());
         // A client that is not authorized for the group must not learn anything about the topics.
-        let may_delete = self.network.sees(to.client, Operation::Delete, group);
+        let may_delete = self.network.may_quietly(to.client, Operation::Delete, group);
+
         let mut response = OffsetDeleteResponse::default();
-        for topic in body.topics.iter_mut().filter(|_| may_delete) {
+        let checked_topics = if may_delete { &mut body.topics[..] } else { &mut [] };
+        for topic in checked_topics {
             let find = self.partitions_for(to, Operation::Read, &topic.name);
-            let partitions = topic.partitions.iter().map(|it| OffsetDeleteResponsePartition {
-                partition_index: it.partition_index,
-                error_code: find(it.partition_index).err().map_or(0, ErrorCode::code),
-            });
-            let (name, partitions) = (topic.name.clone(), partitions.collect());
+            let partitions =
+                topic.partitions.iter().map(|partition| OffsetDeleteResponsePartition {
+                    partition_index: partition.partition_index,
+                    error_code: find(partition.partition_index).err().map_or(0, ErrorCode::code),
+                });
+            let name = topic.name.clone();
+            let partitions = partitions.collect();
             response.topics.push(OffsetDeleteResponseTopic { name, partitions });
-            topic.partitions.retain(|it| find(it.partition_index).is_ok());
+            topic.partitions.retain(|partition| find(partition.partition_index).is_ok());
         }
+
         self.request_from_group(to, GroupRequest::DeleteOffsets(body), move |result| {
             let GroupResponse::DeletedOffsets(deleted) = result else { return None };
             let results = deleted.topics.iter().flat_map(|topic| &topic.partitions);
             let partitions = response.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
-            for (partition, result) in partitions.filter(|it| it.error_code == 0).zip(results) {
+            for (partition, result) in
+                partitions.filter(|partition| partition.error_code == 0).zip(results)
+            {
                 partition.error_code = result.error_code;
             }
             // A group-level error replaces the per-partition results.
@@ -99,13 +115,17 @@ impl Handler<'_> {
 }
 
 pub(super) fn codes_of(response: OffsetCommitResponse) -> impl Iterator<Item = i16> {
-    response.topics.into_iter().flat_map(|it| it.partitions).map(|it| it.error_code)
+    response
+        .topics
+        .into_iter()
+        .flat_map(|topic| topic.partitions)
+        .map(|partition| partition.error_code)
 }
 
 /// Assigns the coordinator's error codes, in order, to the partitions that have no error yet.
 pub(super) fn put_codes(response: &mut OffsetCommitResponse, codes: impl Iterator<Item = i16>) {
     let partitions = response.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
-    for (partition, code) in partitions.filter(|it| it.error_code == 0).zip(codes) {
+    for (partition, code) in partitions.filter(|partition| partition.error_code == 0).zip(codes) {
         partition.error_code = code;
     }
 }

@@ -31,29 +31,36 @@ impl Handler<'_> {
             return self.refuse_excessive(to);
         }
 
-        let refused: Vec<_> = groups.iter_mut().map(|it| self.check_topics(to, it)).collect();
+        let refused: Vec<_> = groups.iter_mut().map(|group| self.check_topics(to, group)).collect();
         // Version 1 reports an error of the group on each of the requested partitions.
         let requested = if to.version < GROUP_ERROR_FROM { groups[0].topics.clone() } else { None };
         self.request_from_groups(to, groups.into_iter().map(query), |handler, to, results| {
             let mut response = OffsetFetchResponse::default();
             for (result, refused) in results.into_iter().zip(refused) {
                 let GroupResponse::Fetched(mut group) = result else { continue };
-                group.topics.retain(|topic| handler.network.sees_topic(to.client, &topic.name));
+                group.topics.retain(|topic| handler.network.can_see_topic(to.client, &topic.name));
                 if to.version >= TOPIC_IDS_FROM {
                     // A deleted topic has no id and is omitted.
-                    let id_of = |name: &str| handler.cx.image.topic(name).map(|topic| topic.id);
-                    group
-                        .topics
-                        .retain_mut(|it| id_of(&it.name).map(|id| it.topic_id = id).is_some());
+                    group.topics.retain_mut(|topic| {
+                        let Some(existing) = handler.cx.image.topic(&topic.name) else {
+                            return false;
+                        };
+                        topic.topic_id = existing.id;
+                        true
+                    });
                 }
+
                 if group.error_code == 0 {
                     group.topics.extend(refused);
                 }
                 response.groups.push(group);
             }
+
             if to.version < BATCH_FROM {
                 let mut group = response.groups.pop().unwrap_or_default();
-                if let Some(topics) = requested.filter(|_| group.error_code != 0) {
+                if group.error_code != 0
+                    && let Some(topics) = requested
+                {
                     let failed = |topic| without_offsets(topic, group.error_code);
                     group.topics = topics.into_iter().map(failed).collect();
                 }
@@ -72,14 +79,15 @@ impl Handler<'_> {
         group: &mut OffsetFetchRequestGroup,
     ) -> Vec<OffsetFetchResponseTopics> {
         let Some(topics) = &mut group.topics else { return Vec::new() };
-        let (mut denied, mut unknown) = (Vec::new(), Vec::new());
+        let mut denied = Vec::new();
+        let mut unknown = Vec::new();
         for mut topic in std::mem::take(topics) {
             if to.version >= TOPIC_IDS_FROM {
-                let Some(known) = self.cx.image.topic_by_id(topic.topic_id) else {
+                let Some(existing) = self.cx.image.topic_by_id(topic.topic_id) else {
                     unknown.push(without_offsets(topic, ErrorCode::UnknownTopicId.code()));
                     continue;
                 };
-                topic.name = known.name.to_string();
+                topic.name = existing.name.to_string();
             }
             if self.network.may_topic(to.client, Operation::Describe, &topic.name) {
                 topics.push(topic);
@@ -87,6 +95,7 @@ impl Handler<'_> {
                 denied.push(without_offsets(topic, ErrorCode::TopicAuthorizationFailed.code()));
             }
         }
+
         [denied, unknown].concat()
     }
 }
@@ -102,6 +111,7 @@ fn has_too_many_repeats(groups: &[OffsetFetchRequestGroup]) -> bool {
     is_repetitive(whole_groups.map(|group| &group.group_id)) || is_repetitive(partitions)
 }
 
+/// Converts a request from before version 8 to one group of a batch.
 fn single(body: OffsetFetchRequest) -> OffsetFetchRequestGroup {
     let topics = body.topics.map(|topics| {
         let topics = topics.into_iter().map(|topic| OffsetFetchRequestTopics {
@@ -131,12 +141,12 @@ fn without_offsets(topic: OffsetFetchRequestTopics, error_code: i16) -> OffsetFe
 
 /// Converts a topic entry to the format used before version 8.
 fn old_topic(topic: OffsetFetchResponseTopics) -> OffsetFetchResponseTopic {
-    let partitions = topic.partitions.into_iter().map(|it| OffsetFetchResponsePartition {
-        partition_index: it.partition_index,
-        committed_offset: it.committed_offset,
-        committed_leader_epoch: it.committed_leader_epoch,
-        metadata: it.metadata,
-        error_code: it.error_code,
+    let partitions = topic.partitions.into_iter().map(|partition| OffsetFetchResponsePartition {
+        partition_index: partition.partition_index,
+        committed_offset: partition.committed_offset,
+        committed_leader_epoch: partition.committed_leader_epoch,
+        metadata: partition.metadata,
+        error_code: partition.error_code,
     });
     OffsetFetchResponseTopic { name: topic.name, partitions: partitions.collect() }
 }

@@ -37,6 +37,11 @@ use crate::shard::context::{
 };
 use crate::shard::network::{ReplyTo, Request, TURN_NS};
 
+/// The first version that returns the current leader to a client that used the wrong broker.
+const HINT_FROM: i16 = 10;
+/// The first version that identifies topics by id instead of by name.
+const TOPIC_IDS_FROM: i16 = 13;
+
 /// A Produce request that is waiting for its appends.
 #[derive(Debug)]
 pub(crate) struct Waiting {
@@ -47,14 +52,14 @@ pub(crate) struct Waiting {
     /// Whether the request has a topic without partitions, which the response must omit.
     has_empty_topic: bool,
     /// The number of partitions that have not responded.
-    left: usize,
+    outstanding: usize,
     /// The state of the request's transactional batches, if it has any.
     transaction: Option<Box<InTransaction>>,
     /// When the wait for replication times out.
     deadline: Option<Mono>,
     acks: i16,
     timeout_ms: i32,
-    /// The batches that wait for a later turn, in order. They count in `left`.
+    /// The batches that wait for a later turn, in order. They count in `outstanding`.
     unvalidated: VecDeque<Unvalidated>,
     /// The other shard that validates them, if any.
     delegate: Option<Delegate>,
@@ -67,7 +72,7 @@ impl Waiting {
             response: ProduceResponseWriter::default(),
             failures: Vec::new(),
             has_empty_topic: false,
-            left: 0,
+            outstanding: 0,
             transaction: None,
             deadline: None,
             acks: 0,
@@ -125,11 +130,13 @@ impl Handler<'_> {
         if view.partition_count >= ITEMS_MAX as usize {
             return Err(WireError::Invalid("the request has too many partitions"));
         }
+
         let to = &request.to;
         let is_granted = view
             .transactional_id
             .is_none_or(|id| self.network.may_transaction(to.client, Operation::Write, id));
         let throttle_ms = self.network.charge_produce(self.cx, request);
+
         // The responses of partitions are queued, so none arrives before the request is parked.
         let key = self.api.requests.next_key();
         let mut waiting = self.api.produce_spares.take(to);
@@ -149,6 +156,7 @@ impl Handler<'_> {
             waiting.response.begin_topic(&topic);
             for partition in topic.partitions() {
                 let item = waiting.response.partition(partition.index);
+                // The number fits, because it is below `ITEMS_MAX`.
                 let ticket = self.cx.ticket(key, u32::try_from(item).unwrap_or(u32::MAX));
                 let sent = match &info {
                     Ok(info) => {
@@ -165,10 +173,11 @@ impl Handler<'_> {
         waiting.response.end(throttle_ms);
         self.cx.work_ns += effort.spent_ns;
 
-        if waiting.left == 0 {
+        if waiting.outstanding == 0 {
             self.finish_produce(waiting);
             return Ok(());
         }
+
         if waiting.unvalidated.is_empty() {
             self.start_produce_timeout(key, &mut waiting);
         } else {
@@ -182,9 +191,11 @@ impl Handler<'_> {
     /// Limits the wait for replication, once all batches have been sent to their partitions.
     #[inline]
     fn start_produce_timeout(&mut self, key: Key, waiting: &mut Waiting) {
-        waiting.deadline = (self.cx.has_peers && waiting.acks == -1)
-            .then(|| self.cx.now.mono.plus_ms(u64::try_from(waiting.timeout_ms).unwrap_or(0)));
-        if let Some(deadline) = waiting.deadline {
+        waiting.deadline = None;
+        if self.cx.has_peers && waiting.acks == -1 {
+            // A negative timeout counts as 0.
+            let deadline = self.cx.now.mono.plus_ms(u64::try_from(waiting.timeout_ms).unwrap_or(0));
+            waiting.deadline = Some(deadline);
             self.set_deadline(deadline, key);
         }
     }
@@ -197,21 +208,26 @@ impl Handler<'_> {
         topic: &ProduceTopicView<'_>,
         acks: i16,
     ) -> Result<Arc<TopicInfo>, ErrorCode> {
-        let (topics, setup, image) = (&mut self.cx.topics, &self.cx.setup, &self.cx.image);
-        let info = if to.version >= 13 {
+        let topics = &mut self.cx.topics;
+        let setup = &self.cx.setup;
+        let image = &self.cx.image;
+        let info = if to.version >= TOPIC_IDS_FROM {
             topics.by_id(setup, image, topic.topic_id).ok_or(ErrorCode::UnknownTopicId)
         } else {
             topics.by_name(setup, image, topic.name).ok_or(ErrorCode::UnknownTopicOrPartition)
         };
+
         if self.network.has_authorizer() {
             let name = match &info {
                 Ok(info) => Some(&*info.topic.name),
-                Err(_) => str::from_utf8(topic.name).ok().filter(|_| to.version < 13),
+                Err(_) if to.version >= TOPIC_IDS_FROM => None,
+                Err(_) => str::from_utf8(topic.name).ok(),
             };
             if name.is_some_and(|name| !self.network.may_topic(to.client, Operation::Write, name)) {
                 return Err(ErrorCode::TopicAuthorizationFailed);
             }
         }
+
         if (-1..=1).contains(&acks) { info } else { Err(ErrorCode::InvalidRequiredAcks) }
     }
 
@@ -238,7 +254,7 @@ impl Handler<'_> {
         let index = partition.index;
         let records = request.frame.slice(partition.records.unwrap_or_default());
         let origin = Origin::Client { produce_version: request.to.version };
-        if self.cx.setup.shards > 1 && waiting.left == 0 {
+        if self.cx.setup.shards > 1 && waiting.outstanding == 0 {
             waiting.delegate = self.choose_delegate(request, info, &records);
         }
         if effort.spent_ns < TURN_NS && waiting.unvalidated.is_empty() && waiting.delegate.is_none()
@@ -252,7 +268,7 @@ impl Handler<'_> {
 
         let topic = Arc::clone(info);
         waiting.unvalidated.push_back(Unvalidated { ticket, topic, index, records, origin });
-        waiting.left += 1;
+        waiting.outstanding += 1;
         Ok(())
     }
 
@@ -273,20 +289,23 @@ impl Handler<'_> {
             Ok(batch) => batch,
             Err(error) => {
                 if version >= 5 && is_found_by_the_log(&error, version) {
-                    waiting.left += 1;
-                    self.request(id, ticket, START);
+                    waiting.outstanding += 1;
+                    self.request(id, ticket, LOG_START_LOOKUP);
                 }
                 return Err(error_map::produce_error(&error, (&info.topic.name, id.index)));
             }
         };
+
         let header = &batch.header;
         // A transactional batch requires a transactional id in the request.
         if header.is_transactional() && waiting.transaction.is_none() {
             return Err(failure(ErrorCode::TransactionalIdAuthorizationFailed));
         }
+
         self.cx.counters.bytes_in.add(batch.bytes.len() as u64);
         self.cx.counters.records_in.add(u64::from(header.record_count.unsigned_abs()));
-        waiting.left += 1;
+        waiting.outstanding += 1;
+
         if header.is_transactional()
             && header.producer_id.is_some()
             && let Some(transaction) = &mut waiting.transaction
@@ -303,7 +322,11 @@ impl Handler<'_> {
     /// Stores one partition's result and responds if it was the last.
     #[inline]
     pub(crate) fn on_produce_response(&mut self, key: Key, item: u32, response: OwnerResponse) {
-        let Some(Pending::Produce(waiting)) = self.api.requests.get_mut(key) else { return };
+        let Some(Pending::Produce(waiting)) = self.api.requests.get_mut(key) else {
+            debug_assert!(false, "the caller has found the request");
+            return;
+        };
+
         match response {
             OwnerResponse::Appended(Ok(appended)) => {
                 let Appended { base_offset, log_append_time_ms, log_start_offset } = appended;
@@ -327,13 +350,14 @@ impl Handler<'_> {
             | OwnerResponse::Share(_)
             | OwnerResponse::ShareState(_)
             | OwnerResponse::Group(_) => return,
-            OwnerResponse::Unverified(guard) => return self.verify_batch((key, item), guard),
+            OwnerResponse::Unverified(guard) => return self.verify_batch(key, item, guard),
             OwnerResponse::Transaction(response) => {
-                return self.on_batch_verified((key, item), *response);
+                return self.on_batch_verified(key, item, *response);
             }
         }
-        waiting.left -= 1;
-        if waiting.left == 0 {
+
+        waiting.outstanding -= 1;
+        if waiting.outstanding == 0 {
             self.complete_produce(key);
         }
     }
@@ -363,6 +387,7 @@ impl Handler<'_> {
         if !waiting.failures.is_empty() || waiting.has_empty_topic {
             return self.finish_with_errors(*waiting);
         }
+
         if waiting.to.slot.is_some() {
             let body = waiting.response.as_slice();
             self.network.reply_with(self.cx, &waiting.to, |writer, _| writer.raw(body));
@@ -377,19 +402,23 @@ impl Handler<'_> {
     fn finish_with_errors(&mut self, waiting: Waiting) {
         let mut response = waiting.response.decode();
         response.responses.retain(|topic| !topic.partition_responses.is_empty());
+
         let mut failures = BTreeMap::from_iter(waiting.failures);
         let mut has_failed = false;
-        let results = response.responses.iter_mut().flat_map(|it| &mut it.partition_responses);
+        let results =
+            response.responses.iter_mut().flat_map(|topic| &mut topic.partition_responses);
         for (result, item) in results.zip(0..).filter(|(result, _)| result.base_offset < 0) {
             refuse(result, failures.remove(&item).unwrap_or(failure(ErrorCode::RequestTimedOut)));
             has_failed = true;
         }
         self.cx.counters.produce_failed.add(has_failed.into());
+
         let to = &waiting.to;
         if to.slot.is_some() {
             self.hint_leaders(to, &mut response);
             return self.network.reply(self.cx, to, &response);
         }
+
         if has_failed {
             // With acks=0 there is no response. Closing the connection signals the failure and
             // makes the client refresh its metadata.
@@ -400,20 +429,23 @@ impl Handler<'_> {
 
     /// Adds the current leader for a client that used the wrong broker. Source: KIP-951.
     fn hint_leaders(&self, to: &ReplyTo, response: &mut ProduceResponse) {
-        if to.version < 10 {
+        if to.version < HINT_FROM {
             return;
         }
+
         for topic in &mut response.responses {
             let by_id = self.cx.image.topic_by_id(topic.topic_id);
-            let Some(image) = by_id.or_else(|| self.cx.image.topic(&topic.name)) else { continue };
-            let telling = self.network.telling(self.cx, to.client);
+            let Some(metadata) = by_id.or_else(|| self.cx.image.topic(&topic.name)) else {
+                continue;
+            };
+            let listener_view = self.network.listener_view(self.cx, to.client);
             for response in &mut topic.partition_responses {
-                let wrong = response.error_code == ErrorCode::NotLeaderOrFollower.code();
-                if let Some(partition) = image.partition(response.index)
-                    && wrong
+                let is_misdirected = response.error_code == ErrorCode::NotLeaderOrFollower.code();
+                if let Some(partition) = metadata.partition(response.index)
+                    && is_misdirected
                 {
                     response.current_leader = LeaderIdAndEpoch {
-                        leader_id: telling.holders(image, partition).leader,
+                        leader_id: listener_view.advertised(metadata, partition).leader,
                         leader_epoch: partition.leader_epoch,
                     };
                 }
@@ -433,7 +465,7 @@ fn is_found_by_the_log(error: &ProduceError, version: i16) -> bool {
 }
 
 /// The request that looks up a partition's log start offset.
-const START: OwnerRequest =
+const LOG_START_LOOKUP: OwnerRequest =
     OwnerRequest::Offset { timestamp: -2, read_committed: false, current_leader_epoch: -1 };
 
 const fn failure(error: ErrorCode) -> AppendFailure {

@@ -26,11 +26,13 @@ impl Handler<'_> {
             ApiKey::UpdateRaftVoter => Message::UpdateRaftVoter(request.decode()?),
             _ => return Err(WireError::Invalid("not a quorum request")),
         };
+
         let query = match requests::read(&self.cx.cluster_id, message) {
             Ok(query) => MetadataLogRequest::Quorum(Box::new(query)),
             // The request is meant for another cluster or another log.
             Err(error) => return self.reply_error(&request.to, error.code()),
         };
+
         self.request_metadata(&request.to, query, |handler, to, _| {
             handler.network.finish_silently(handler.cx, to);
         });

@@ -30,35 +30,40 @@ impl Handler<'_> {
         to: &ReplyTo,
         body: AlterPartitionReassignmentsRequest,
     ) {
-        let wanted = body.topics.iter().flat_map(|topic| {
-            topic.partitions.iter().map(|wanted| Reassignment {
+        let requested = body.topics.iter().flat_map(|topic| {
+            topic.partitions.iter().map(|requested| Reassignment {
                 topic: topic.name.clone(),
-                partition: wanted.partition_index,
-                replicas: wanted.replicas.as_ref().map(|ids| self.meant_brokers(ids)),
+                partition: requested.partition_index,
+                replicas: requested.replicas.as_ref().map(|ids| self.resolve_broker_ids(ids)),
             })
         });
-        let wanted: Vec<_> = wanted.collect();
+        let requested: Vec<_> = requested.collect();
+
         if !self.cx.has_peers {
-            let mut outcomes = wanted.iter().map(|it| self.check_reassignment(it));
+            let mut outcomes =
+                requested.iter().map(|reassignment| self.check_reassignment(reassignment));
             let response = response(body, 0, || outcomes.next().unwrap_or_default());
             return self.reply(to, &response);
         }
+
         let may_change = to.version == 0 || body.allow_replication_factor_change;
         let factor = if may_change { FactorChange::Allowed } else { FactorChange::Refused };
-        let query = BrokerRequest::Reassign(wanted, factor);
+        let query = BrokerRequest::Reassign(requested, factor);
         self.request_for_broker(to, query, |handler, to, result| {
-            handler.reply(to, &response(body, result.outcome().0, result.outcomes()));
+            let (error_code, _) = result.outcome();
+            handler.reply(to, &response(body, error_code, result.outcomes()));
         });
     }
 
-    fn check_reassignment(&self, wanted: &Reassignment) -> Outcome {
-        let Some(partition) = self.cx.image.partition(&wanted.topic, wanted.partition) else {
+    fn check_reassignment(&self, requested: &Reassignment) -> Outcome {
+        let Some(partition) = self.cx.image.partition(&requested.topic, requested.partition) else {
             return failure(ErrorCode::UnknownTopicOrPartition, "there is no such partition");
         };
-        let Some(replicas) = &wanted.replicas else {
+        let Some(replicas) = &requested.replicas else {
             return (ErrorCode::NoReassignmentInProgress.code(), None);
         };
-        let why = if replicas.is_empty() {
+
+        let reason = if replicas.is_empty() {
             "The manual partition assignment includes an empty replica list."
         } else if BTreeSet::from_iter(replicas).len() < replicas.len() {
             "the replica list contains a duplicate broker"
@@ -69,11 +74,11 @@ impl Handler<'_> {
         } else {
             return (0, None);
         };
-        failure(ErrorCode::InvalidReplicaAssignment, why)
+        failure(ErrorCode::InvalidReplicaAssignment, reason)
     }
 
     /// Converts the node ids that a client knows, which may be those of shards, to broker ids.
-    pub(super) fn meant_brokers(&self, ids: &[i32]) -> Vec<BrokerId> {
+    pub(super) fn resolve_broker_ids(&self, ids: &[i32]) -> Vec<BrokerId> {
         ids.iter().map(|id| BrokerId(self.cx.setup.meant_id(*id))).collect()
     }
 
@@ -96,6 +101,7 @@ impl Handler<'_> {
                 })
                 .collect(),
         };
+
         let response = ListPartitionReassignmentsResponse {
             error_message: None,
             topics,
@@ -110,19 +116,21 @@ fn response(
     error_code: i16,
     mut outcome: impl FnMut() -> Outcome,
 ) -> AlterPartitionReassignmentsResponse {
-    let topics = body.topics.iter().filter(|_| error_code == 0).map(|topic| {
-        let partitions = topic.partitions.iter().map(|it| {
-            let (partition_index, (error_code, error_message)) = (it.partition_index, outcome());
+    let topics = body.topics.iter().map(|topic| {
+        let partitions = topic.partitions.iter().map(|partition| {
+            let partition_index = partition.partition_index;
+            let (error_code, error_message) = outcome();
             ReassignablePartitionResponse { partition_index, error_code, error_message }
         });
         ReassignableTopicResponse { partitions: partitions.collect(), name: topic.name.clone() }
     });
+
     AlterPartitionReassignmentsResponse {
         allow_replication_factor_change: body.allow_replication_factor_change,
         error_code,
         // For an empty request, Kafka returns an empty error message instead of null.
         error_message: body.topics.is_empty().then(String::new),
-        responses: topics.collect(),
+        responses: if error_code == 0 { topics.collect() } else { Vec::new() },
         ..Default::default()
     }
 }
@@ -134,7 +142,9 @@ fn ongoing<'a>(
 ) -> Option<OngoingTopicReassignment> {
     let ids = |brokers: &[BrokerId]| brokers.iter().map(|broker| broker.0).collect();
     let partitions: Vec<OngoingPartitionReassignment> = partitions
-        .filter(|it| !it.adding_replicas.is_empty() || !it.removing_replicas.is_empty())
+        .filter(|partition| {
+            !partition.adding_replicas.is_empty() || !partition.removing_replicas.is_empty()
+        })
         .map(|partition| OngoingPartitionReassignment {
             partition_index: partition.index,
             replicas: ids(&partition.replicas),

@@ -19,25 +19,28 @@ impl Handler<'_> {
         let body: SaslHandshakeRequest = request.decode()?;
         let key = request.to.client;
         let listener = self.network.client(key).map_or(0, |client| client.listener);
-        let served = self.network.sasl(listener).map(|config| config.mechanisms.clone());
-        let served = served.unwrap_or_default();
-        let wanted = Mechanism::from_name(&body.mechanism).filter(|it| served.contains(it));
-        let login = self.network.client_mut(key).and_then(|client| client.login.as_mut());
-        let handshake = login.map_or(Handshake::OutOfPlace, |login| {
-            login.on_handshake(request.to.version, wanted, self.cx.now.mono)
-        });
-        let (error_code, is_reported) = match handshake {
-            Handshake::Begun => (0, true),
-            Handshake::OutOfPlace => (ErrorCode::IllegalSaslState.code(), false),
-            Handshake::Unserved => (ErrorCode::UnsupportedSaslMechanism.code(), true),
+        let enabled = self.network.sasl(listener).map(|config| config.mechanisms.clone());
+        let enabled = enabled.unwrap_or_default();
+        let wanted =
+            Mechanism::from_name(&body.mechanism).filter(|mechanism| enabled.contains(mechanism));
+        let handshake = self.network.begin_sasl_exchange(self.cx.now.mono, &request.to, wanted);
+
+        let enabled_names =
+            || enabled.iter().map(|mechanism| mechanism.name().to_owned()).collect();
+        let (error, mechanisms) = match handshake {
+            Handshake::Begun => (ErrorCode::None, enabled_names()),
+            Handshake::Unexpected => (ErrorCode::IllegalSaslState, Vec::new()),
+            Handshake::UnsupportedMechanism => {
+                (ErrorCode::UnsupportedSaslMechanism, enabled_names())
+            }
             Handshake::OtherMechanism => {
                 return Err(WireError::Invalid("re-authentication must keep the mechanism"));
             }
         };
-        let mechanisms = served.iter().filter(|_| is_reported).map(|it| it.name().to_owned());
-        let response = SaslHandshakeResponse { error_code, mechanisms: mechanisms.collect() };
+        let response = SaslHandshakeResponse { error_code: error.code(), mechanisms };
+
         self.reply(&request.to, &response);
-        if handshake == Handshake::Unserved {
+        if handshake == Handshake::UnsupportedMechanism {
             self.network.close_client_after_replies(key);
         }
         Ok(())
@@ -45,11 +48,10 @@ impl Handler<'_> {
 
     /// Passes the token to the SASL exchange, or returns ILLEGAL_SASL_STATE if none is in progress.
     pub(crate) fn sasl_authenticate(&mut self, to: &ReplyTo, body: SaslAuthenticateRequest) {
-        let client = self.network.client_mut(to.client);
-        let login = client.and_then(|client| client.login.as_mut());
-        if login.is_some_and(|login| login.exchange().is_some()) {
-            return self.network.take_token(self.cx, to, &body.auth_bytes);
+        if self.network.is_in_sasl_exchange(to.client) {
+            return self.network.on_sasl_token(self.cx, to, &body.auth_bytes);
         }
+
         let response = SaslAuthenticateResponse {
             error_code: ErrorCode::IllegalSaslState.code(),
             error_message: Some(

@@ -26,20 +26,29 @@ use crate::shard::network::{ReplyTo, scram_id};
 
 /// Builds the metadata record for a credential. If the mechanism is unknown or the iteration count
 /// is negative, the keys stay empty and the controller rejects the record.
-fn record(set: ScramCredentialUpsertion) -> UserScramCredentialRecord {
-    let hash = [Hash::Sha256, Hash::Sha512].into_iter().find(|it| scram_id(*it) == set.mechanism);
-    let credential = hash.zip(u32::try_from(set.iterations).ok()).map(|(hash, iterations)| {
-        Credential::of_salted(hash, &set.salted_password, set.salt.to_vec(), iterations)
-    });
+fn record(upsertion: ScramCredentialUpsertion) -> UserScramCredentialRecord {
+    let hash = [Hash::Sha256, Hash::Sha512]
+        .into_iter()
+        .find(|hash| scram_id(*hash) == upsertion.mechanism);
+    let credential =
+        hash.zip(u32::try_from(upsertion.iterations).ok()).map(|(hash, iterations)| {
+            Credential::of_salted(
+                hash,
+                &upsertion.salted_password,
+                upsertion.salt.to_vec(),
+                iterations,
+            )
+        });
     let (stored_key, server_key) =
-        credential.map_or_else(Default::default, |it| (it.stored_key, it.server_key));
+        credential.map_or_else(Default::default, |keys| (keys.stored_key, keys.server_key));
+
     UserScramCredentialRecord {
-        name: set.name,
-        mechanism: set.mechanism,
-        salt: set.salt,
+        name: upsertion.name,
+        mechanism: upsertion.mechanism,
+        salt: upsertion.salt,
         stored_key: Bytes::from(stored_key),
         server_key: Bytes::from(server_key),
-        iterations: set.iterations,
+        iterations: upsertion.iterations,
     }
 }
 
@@ -50,18 +59,25 @@ impl Handler<'_> {
         body: AlterUserScramCredentialsRequest,
     ) {
         let failed = users_refused(&body, ErrorCode::KafkaStorageError.code());
-        let gone = body.deletions.into_iter().map(|it| (it.name, it.mechanism)).collect();
-        let set = body.upsertions.into_iter().map(record).collect();
-        let query = AdminRequest::AlterScramCredentials(gone, set);
+        let deletions = body
+            .deletions
+            .into_iter()
+            .map(|deletion| (deletion.name, deletion.mechanism))
+            .collect();
+        let upsertions = body.upsertions.into_iter().map(record).collect();
+        let query = AdminRequest::AlterScramCredentials(deletions, upsertions);
+
         self.change_metadata(to, query, move |handler, to, result| {
             let AdminResponse::AlteredScramCredentials(results) = result else {
                 return handler.reply(to, &failed);
             };
+
             for (user, _) in results.iter().filter(|(_, result)| result.is_ok()) {
-                let did = format!("changed the SCRAM credentials of {user:?}");
-                handler.network.audit_change(handler.cx.now.mono, to.client, &did);
+                let action = format!("changed the SCRAM credentials of {user:?}");
+                handler.network.audit_change(handler.cx.now.mono, to.client, &action);
             }
-            handler.reply(to, &altered(results.into_iter().map(|it| (it.0, outcome_of(it.1)))));
+            let outcomes = results.into_iter().map(|(user, result)| (user, outcome_of(result)));
+            handler.reply(to, &altered(outcomes));
         });
     }
 
@@ -72,24 +88,33 @@ impl Handler<'_> {
     ) {
         let mut users = counts(body.users.into_iter().flatten().map(|user| user.name));
         if users.is_empty() {
-            users = self.cx.image.scram_credentials().map(|it| (it.name.clone(), 1)).collect();
+            users =
+                self.cx.image.scram_credentials().map(|record| (record.name.clone(), 1)).collect();
         }
-        let results = users.into_iter().map(|it| self.describe_user(it.0, it.1)).collect();
+
+        let results =
+            users.into_iter().map(|(user, count)| self.describe_user(user, count)).collect();
         self.reply(to, &DescribeUserScramCredentialsResponse { results, ..Default::default() });
     }
 
+    /// Describes a user whom the request names `count` times.
     fn describe_user(&self, user: String, count: u32) -> DescribeUserScramCredentialsResult {
-        let own = self.cx.image.scram_credentials().filter(|it| it.name == user && count == 1);
-        let infos =
-            own.map(|it| CredentialInfo { mechanism: it.mechanism, iterations: it.iterations });
-        let credential_infos: Vec<_> = infos.collect();
+        let mut credential_infos = Vec::new();
+        if count == 1 {
+            let records = self.cx.image.scram_credentials().filter(|record| record.name == user);
+            credential_infos.extend(records.map(|record| CredentialInfo {
+                mechanism: record.mechanism,
+                iterations: record.iterations,
+            }));
+        }
+
         let (error_code, error_message) = if count > 1 {
-            let why =
+            let reason =
                 "Cannot describe SCRAM credentials for the same user twice in a single request";
-            failure(ErrorCode::DuplicateResource, format!("{why}: {user}"))
+            failure(ErrorCode::DuplicateResource, format!("{reason}: {user}"))
         } else if credential_infos.is_empty() {
-            let why = "Attempt to describe a user credential that does not exist";
-            failure(ErrorCode::ResourceNotFound, format!("{why}: {user}"))
+            let reason = "Attempt to describe a user credential that does not exist";
+            failure(ErrorCode::ResourceNotFound, format!("{reason}: {user}"))
         } else {
             (0, None)
         };
@@ -108,7 +133,8 @@ pub(super) fn users_refused(
     body: &AlterUserScramCredentialsRequest,
     error_code: i16,
 ) -> AlterUserScramCredentialsResponse {
-    let gone = body.deletions.iter().map(|it| &it.name);
-    let users: BTreeSet<_> = gone.chain(body.upsertions.iter().map(|it| &it.name)).collect();
+    let deleted = body.deletions.iter().map(|deletion| &deletion.name);
+    let users: BTreeSet<_> =
+        deleted.chain(body.upsertions.iter().map(|upsertion| &upsertion.name)).collect();
     altered(users.into_iter().map(|user| (user.clone(), (error_code, None))))
 }

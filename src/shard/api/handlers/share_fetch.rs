@@ -29,6 +29,9 @@ use crate::shard::network::{ReplyTo, Request};
 
 /// The limit on a response's records, which keeps the frame's length within 31 bits.
 const RESPONSE_BYTES_MAX: u32 = 1 << 30;
+/// Debug builds check a request with up to this many partitions after each input. For a larger one,
+/// that would take quadratic time.
+const CHECKED_PARTS_MAX: usize = 256;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
@@ -50,7 +53,7 @@ struct Part {
     /// The request's acknowledgements, if it has any. The list is empty once they are sent.
     acknowledgements: Option<Vec<AcknowledgementBatch>>,
     /// The session requires the response to list the partition. `None` if it is not fetched.
-    is_owed: Option<bool>,
+    must_list: Option<bool>,
     /// The share partition is loading or its window is full. As in Kafka, it is then not listed.
     is_blocked: bool,
     data: PartitionData,
@@ -59,7 +62,8 @@ struct Part {
 
 impl Part {
     fn end(&mut self, error: Option<ShareError>) {
-        (self.stage, self.waiter) = (Stage::Done, None);
+        self.stage = Stage::Done;
+        self.waiter = None;
         if let Some(error) = error {
             self.is_blocked = false;
             (self.data.error_code, self.data.error_message) = error.into_fields();
@@ -102,13 +106,17 @@ pub(crate) struct ShareFetch {
 }
 
 impl ShareFetch {
+    /// Queues the acknowledgements and, if there are several partitions, asks which have records.
     fn begin(&mut self) {
-        let fetched = self.parts.iter().filter(|it| it.stage == Stage::Ready).count();
+        let fetched = self.parts.iter().filter(|part| part.stage == Stage::Ready).count();
         // If all partitions together have the minimum, one of them has at least its share.
         let min_bytes = self.limits.min_bytes.div_ceil(fetched.max(1) as u64);
         self.limits.min_bytes = min_bytes;
+
         for (index, part) in (0..).zip(&mut self.parts) {
-            if let Some(batches) = part.acknowledgements.as_mut().filter(|it| !it.is_empty()) {
+            if let Some(batches) =
+                part.acknowledgements.as_mut().filter(|batches| !batches.is_empty())
+            {
                 self.unconfirmed += 1;
                 self.outgoing.push((index, ShareAction::Acknowledge(std::mem::take(batches))));
             }
@@ -123,48 +131,64 @@ impl ShareFetch {
     }
 
     fn on_response(&mut self, index: u32, response: ShareResponse) {
-        let Some(part) = self.parts.get_mut(index as usize) else { return };
+        let Some(part) = self.parts.get_mut(index as usize) else {
+            debug_assert!(false, "the ticket names the unknown part {index}");
+            return;
+        };
+
         match (&response, part.stage) {
             (ShareResponse::Acknowledged(_), _) => self.unconfirmed -= 1,
             (ShareResponse::Woken | ShareResponse::Unloaded(_), Stage::Waiting) => {
                 self.waiting -= 1;
             }
+            // The wake-up was already on its way when the part stopped waiting.
             (ShareResponse::Woken | ShareResponse::Unloaded(_), _) => return,
-            _ => self.requested -= 1,
+            (_, stage) => {
+                debug_assert_eq!(stage, Stage::Requested, "part {index} got {response:?}");
+                self.requested -= 1;
+            }
         }
+
         match response {
             ShareResponse::Acknowledged(Ok(())) => {}
             ShareResponse::Acknowledged(Err(error)) => part.fail_acknowledgements(error),
             ShareResponse::Acquired(acquired, records) => {
                 let limits = &mut self.limits;
-                limits.demand.records -=
-                    acquired.iter().map(|it| it.last_offset - it.first_offset + 1).sum::<i64>();
+                limits.demand.records -= acquired
+                    .iter()
+                    .map(|range| range.last_offset - range.first_offset + 1)
+                    .sum::<i64>();
                 limits.max_bytes = limits
                     .max_bytes
                     .saturating_sub(u32::try_from(records.len()).unwrap_or(u32::MAX));
-                (limits.is_first, self.deadline) = (false, None);
-                (part.data.acquired_records, part.records) = (acquired, Some(records));
+                limits.is_first = false;
+                self.deadline = None;
+                part.data.acquired_records = acquired;
+                part.records = Some(records);
                 part.end(None);
             }
             ShareResponse::Ready | ShareResponse::Woken => self.make_ready(index),
             ShareResponse::Waiting { waiter, is_at_end } => {
-                (part.stage, part.waiter) = (Stage::Waiting, Some(waiter));
+                part.stage = Stage::Waiting;
+                part.waiter = Some(waiter);
                 self.waiting += 1;
                 part.is_blocked = !is_at_end;
-                self.deadline.take_if(|_| is_at_end && self.accepts_nothing);
+                if is_at_end && self.accepts_nothing {
+                    self.deadline = None;
+                }
             }
-            ShareResponse::Unloaded(error) => {
-                part.end(Some(error).filter(|_| !self.member.is_closed()));
-            }
+            ShareResponse::Unloaded(_) if self.member.is_closed() => part.end(None),
+            ShareResponse::Unloaded(error) => part.end(Some(error)),
             ShareResponse::Ended(error) => part.end(error),
         }
     }
 
     fn make_ready(&mut self, index: u32) {
         let part = &mut self.parts[index as usize];
-        (part.stage, part.is_blocked) = (Stage::Ready, false);
+        part.stage = Stage::Ready;
+        part.is_blocked = false;
         let rank = |index: u32| index.wrapping_sub(self.first);
-        self.ready.insert(self.ready.partition_point(|it| rank(*it) < rank(index)), index);
+        self.ready.insert(self.ready.partition_point(|other| rank(*other) < rank(index)), index);
     }
 
     /// Decides the next requests. Returns true if the response is complete.
@@ -172,37 +196,61 @@ impl ShareFetch {
         if self.requested > 0 {
             return false;
         }
+
         if self.deadline.is_none() && self.limits.min_bytes > 1 {
             // The wait is over, so the fetch takes the records that were too few.
-            (self.limits.min_bytes, self.waiting) = (1, 0);
-            let waiting = (0..).zip(&self.parts).filter(|(_, it)| it.stage == Stage::Waiting);
+            self.limits.min_bytes = 1;
+            self.waiting = 0;
+            let waiting = (0..).zip(&self.parts).filter(|(_, part)| part.stage == Stage::Waiting);
             for index in waiting.map(|(index, _)| index).collect::<Vec<_>>() {
                 self.make_ready(index);
             }
         }
+
         if self.limits.demand.records > 0
             && let Some(index) = self.ready.pop_front()
         {
             let part = &mut self.parts[index as usize];
-            (part.stage, self.requested) = (Stage::Requested, 1);
+            part.stage = Stage::Requested;
+            self.requested = 1;
             let max_bytes =
                 self.limits.max_bytes / u32::try_from(self.ready.len() + 1).unwrap_or(u32::MAX);
             let limits = AcquireLimits { max_bytes, waiter: part.waiter.take(), ..self.limits };
             self.outgoing.push((index, ShareAction::Acquire(limits)));
             return false;
         }
+
         if self.deadline.is_some() && self.waiting > 0 && self.ready.is_empty() {
             return false;
         }
+
+        // Nothing more is acquired, so the remaining parts end.
         if self.waiting > 0 || !self.ready.is_empty() {
             for (index, part) in (0..).zip(&mut self.parts) {
-                self.outgoing.extend(part.waiter.map(|it| (index, ShareAction::Unwatch(it))));
+                if let Some(waiter) = part.waiter {
+                    self.outgoing.push((index, ShareAction::Unwatch(waiter)));
+                }
                 part.end(None);
             }
         }
         self.ready.clear();
-        (self.waiting, self.deadline) = (0, None);
+        self.waiting = 0;
+        self.deadline = None;
         self.unconfirmed == 0
+    }
+
+    /// Asserts that the counters and the queue agree with the stages of the parts.
+    fn check_invariants(&self) {
+        let count = |stage| self.parts.iter().filter(|part| part.stage == stage).count();
+        debug_assert_eq!(self.requested, count(Stage::Requested));
+        debug_assert_eq!(self.waiting, count(Stage::Waiting));
+        debug_assert_eq!(self.ready.len(), count(Stage::Ready));
+        debug_assert!(
+            self.ready.iter().all(|index| self.parts[*index as usize].stage == Stage::Ready)
+        );
+
+        let acknowledging = self.parts.iter().filter(|part| part.acknowledgements.is_some());
+        debug_assert!(self.unconfirmed <= acknowledging.count());
     }
 }
 
@@ -214,6 +262,7 @@ impl Handler<'_> {
         } else {
             request.decode::<ShareAcknowledgeRequest>()?.into()
         };
+
         let deadline = self.cx.now.mono.plus_ms(u64::try_from(body.max_wait_ms).unwrap_or(0));
         let (member, parts) = match self.enter_share_session(to, &mut body) {
             Ok(entered) => entered,
@@ -228,6 +277,8 @@ impl Handler<'_> {
                 return Ok(());
             }
         };
+
+        // Negative limits count as 0.
         let bytes_max = self.network.fetch_bytes_max(self.cx, request).min(RESPONSE_BYTES_MAX);
         let max_bytes = u32::try_from(body.max_bytes).unwrap_or(0).min(bytes_max);
         let demand = Demand {
@@ -236,6 +287,7 @@ impl Handler<'_> {
             is_strict: body.share_acquire_mode == 1,
         };
         let min_bytes = u32::try_from(body.min_bytes).unwrap_or(0).min(max_bytes).max(1).into();
+
         let fetch = ShareFetch {
             to: *to,
             member,
@@ -254,6 +306,7 @@ impl Handler<'_> {
             parked: None,
             outgoing: Vec::new(),
         };
+
         let key = self.park(to, Pending::ShareFetch(Box::new(fetch)));
         self.with_share_fetch(key, ShareFetch::begin);
         Ok(())
@@ -283,18 +336,28 @@ impl Handler<'_> {
     /// Passes an input to a request, and sends its next requests or its response.
     fn with_share_fetch(&mut self, key: Key, step: impl FnOnce(&mut ShareFetch)) {
         let Self { api, coordinators: state, cx, network, replicas, .. } = self;
+        // Timeouts and disconnections also pass the keys of other requests.
         let Some(Pending::ShareFetch(fetch)) = api.requests.get_mut(key) else { return };
-        fetch.to.park_ns += fetch.parked.take().map_or(0, |since| cx.now.mono.since(since));
+
+        if let Some(since) = fetch.parked.take() {
+            fetch.to.park_ns += cx.now.mono.since(since);
+        }
         step(fetch);
+
         fetch.deadline.take_if(|at| *at <= cx.now.mono);
         if network.client(fetch.to.client).is_none() {
             fetch.limits.demand.records = 0;
         }
+
         let is_complete = fetch.advance();
+        if fetch.parts.len() <= CHECKED_PARTS_MAX {
+            fetch.check_invariants();
+        }
         if fetch.requested == 0 {
-            fetch.parked = fetch.deadline.map(|_| cx.now.mono);
+            fetch.parked = if fetch.deadline.is_some() { Some(cx.now.mono) } else { None };
             api.deadlines.reset(&mut fetch.timer, fetch.deadline, key);
         }
+
         let mut coordinators = CoordinatorsMut { state, cx, network, replicas };
         for (index, action) in fetch.outgoing.drain(..) {
             let request = Box::new(ShareRequest { member: Arc::clone(&fetch.member), action });
@@ -305,6 +368,7 @@ impl Handler<'_> {
                 OwnerRequest::Share(request),
             );
         }
+
         if is_complete && let Some(Pending::ShareFetch(fetch)) = self.api.requests.remove(key) {
             self.leave_share_session(&fetch);
             self.respond_to_share_fetch(*fetch);

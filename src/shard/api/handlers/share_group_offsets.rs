@@ -43,24 +43,29 @@ impl Handler<'_> {
         mut body: AlterShareGroupOffsetsRequest,
     ) {
         let admitted = self.admit_share_admin(to, Operation::Read, &body.group_id);
-        let denied =
-            body.topics.extract_if(.., |it| !self.may_read(to, &it.topic_name)).map(|topic| {
-                let partitions =
-                    topic.partitions.iter().map(|it| AlterShareGroupOffsetsResponsePartition {
-                        partition_index: it.partition_index,
+        let denied = body.topics.extract_if(.., |topic| !self.may_read(to, &topic.topic_name)).map(
+            |topic| {
+                let partitions = topic.partitions.iter().map(|partition| {
+                    AlterShareGroupOffsetsResponsePartition {
+                        partition_index: partition.partition_index,
                         error_code: DENIED.code(),
                         error_message: Some(DENIED_MESSAGE.to_owned()),
-                    });
+                    }
+                });
                 AlterShareGroupOffsetsResponseTopic {
                     partitions: partitions.collect(),
                     topic_name: topic.topic_name,
                     topic_id: Uuid::ZERO,
                 }
-            });
+            },
+        );
         let denied: Vec<_> = denied.collect();
-        self.request_if(to, admitted, ShareRequest::AlterOffsets(body).into(), |result| {
+
+        self.request_if_admitted(to, admitted, ShareRequest::AlterOffsets(body).into(), |result| {
             let GroupResponse::ShareOffsetsAltered(mut response) = result else { return None };
-            response.responses.extend(denied.into_iter().filter(|_| response.error_code == 0));
+            if response.error_code == 0 {
+                response.responses.extend(denied);
+            }
             Some(response)
         });
     }
@@ -71,19 +76,27 @@ impl Handler<'_> {
         mut body: DeleteShareGroupOffsetsRequest,
     ) {
         let admitted = self.admit_share_admin(to, Operation::Delete, &body.group_id);
-        let denied = body.topics.extract_if(.., |it| !self.may_read(to, &it.topic_name));
-        let denied = denied.map(|it| DeleteShareGroupOffsetsResponseTopic {
-            topic_name: it.topic_name,
+        let denied = body.topics.extract_if(.., |topic| !self.may_read(to, &topic.topic_name));
+        let denied = denied.map(|topic| DeleteShareGroupOffsetsResponseTopic {
+            topic_name: topic.topic_name,
             topic_id: Uuid::ZERO,
             error_code: DENIED.code(),
             error_message: Some(DENIED_MESSAGE.to_owned()),
         });
         let denied: Vec<_> = denied.collect();
-        self.request_if(to, admitted, ShareRequest::DeleteOffsets(body).into(), |result| {
-            let GroupResponse::ShareOffsetsDeleted(mut response) = result else { return None };
-            response.responses.extend(denied.into_iter().filter(|_| response.error_code == 0));
-            Some(response)
-        });
+
+        self.request_if_admitted(
+            to,
+            admitted,
+            ShareRequest::DeleteOffsets(body).into(),
+            |result| {
+                let GroupResponse::ShareOffsetsDeleted(mut response) = result else { return None };
+                if response.error_code == 0 {
+                    response.responses.extend(denied);
+                }
+                Some(response)
+            },
+        );
     }
 
     pub(crate) fn describe_share_group_offsets(
@@ -95,7 +108,9 @@ impl Handler<'_> {
             return self.refuse_excessive(to);
         }
 
-        let (mut groups, mut unlisted, mut requests) = (Vec::new(), Vec::new(), Vec::new());
+        let mut groups = Vec::new();
+        let mut unlisted = Vec::new();
+        let mut requests = Vec::new();
         for Requested { group_id, topics } in body.groups {
             let mut group = Group { group_id, ..Default::default() };
             match (self.admit_share_admin(to, Operation::Describe, &group.group_id), topics) {
@@ -103,7 +118,9 @@ impl Handler<'_> {
                     (group.error_code, group.error_message) = failure(error, error.name());
                 }
                 (Ok(()), Some(topics)) => group.topics.extend(
-                    topics.into_iter().map(|it| self.undescribed(to, it.topic_name, it.partitions)),
+                    topics
+                        .into_iter()
+                        .map(|topic| self.blank_topic(to, topic.topic_name, topic.partitions)),
                 ),
                 (Ok(()), None) => {
                     unlisted.push(groups.len());
@@ -112,15 +129,16 @@ impl Handler<'_> {
             }
             groups.push(group);
         }
+
         self.request_from_groups(to, requests, |handler, to, results| {
-            for (at, result) in unlisted.into_iter().zip(results) {
+            for (position, result) in unlisted.into_iter().zip(results) {
                 let GroupResponse::SharePartitions(result) = result else { continue };
-                groups[at].error_code = result.as_ref().err().map_or(0, |it| it.code());
+                groups[position].error_code = result.as_ref().err().map_or(0, |error| error.code());
                 for (id, indexes) in result.unwrap_or_default() {
                     if let Some(topic) = handler.cx.image.topic_by_id(id)
-                        && handler.network.sees_topic(to.client, &topic.name)
+                        && handler.network.can_see_topic(to.client, &topic.name)
                     {
-                        groups[at].topics.push(handler.undescribed(
+                        groups[position].topics.push(handler.blank_topic(
                             to,
                             topic.name.to_string(),
                             indexes,
@@ -133,54 +151,65 @@ impl Handler<'_> {
     }
 
     /// Returns a topic's entry without offsets. It has a topic id only if they are to be looked up.
-    fn undescribed(
+    fn blank_topic(
         &self,
         to: &ReplyTo,
         topic_name: String,
         indexes: impl IntoIterator<Item = i32>,
     ) -> Topic {
         let mut blank = Partition { start_offset: -1, ..Default::default() };
-        let mut topic_id = self.cx.image.topic(&topic_name).map_or(Uuid::ZERO, |it| it.id);
+        let mut topic_id = self.cx.image.topic(&topic_name).map_or(Uuid::ZERO, |topic| topic.id);
         if !self.network.may_topic(to.client, Operation::Describe, &topic_name) {
             (blank.error_code, blank.error_message) = failure(DENIED, DENIED_MESSAGE);
             topic_id = Uuid::ZERO;
         }
+
         let partitions =
-            indexes.into_iter().map(|it| Partition { partition_index: it, ..blank.clone() });
+            indexes.into_iter().map(|index| Partition { partition_index: index, ..blank.clone() });
         Topic { topic_name, topic_id, partitions: partitions.collect() }
     }
 
+    /// Fills in the start offsets, then the lag, and responds.
     fn read_share_summaries(&mut self, to: &ReplyTo, mut groups: Vec<Group>) {
         let mut gather = Gather::default();
-        for (key, _) in looked_up(&mut groups) {
+        for (key, _) in partitions_to_look_up(&mut groups) {
             gather.add_share_state(StateRequest { key, operation: StateOperation::ReadSummary });
         }
+
         self.gather(to, gather, |handler, to, results| {
             let mut gather = Gather::default();
             gather.follows_leaders = true;
             let mut finished = Vec::new();
-            for ((key, partition), result) in looked_up(&mut groups).zip(results) {
+            for ((key, partition), result) in partitions_to_look_up(&mut groups).zip(results) {
                 // As in Kafka, a failed summary shows as a partition without a start offset.
-                let state = if let OwnerResponse::ShareState(it) = result { it.ok() } else { None };
+                let state = if let OwnerResponse::ShareState(summary) = result {
+                    summary.ok()
+                } else {
+                    None
+                };
                 if let Some(state) = &state {
-                    (partition.start_offset, partition.leader_epoch) =
-                        (state.start_offset, state.leader_epoch);
+                    partition.start_offset = state.start_offset;
+                    partition.leader_epoch = state.leader_epoch;
                 }
-                let offset = state.and_then(|it| it.lag_offset());
+
+                let offset = state.and_then(|state| state.lag_offset());
                 if offset.is_some() {
                     gather.add(PartitionId { topic: key.topic, index: key.partition }, LATEST);
                 }
                 finished.push(offset);
             }
+
             handler.gather(to, gather, |handler, to, ends| {
-                let partitions = looked_up(&mut groups).zip(finished);
-                let partitions = partitions.filter_map(|((_, it), finished)| Some((it, finished?)));
-                for ((it, finished), end) in partitions.zip(ends) {
+                let partitions = partitions_to_look_up(&mut groups).zip(finished);
+                let partitions = partitions
+                    .filter_map(|((_, partition), finished)| Some((partition, finished?)));
+                for ((partition, finished), end) in partitions.zip(ends) {
                     let OwnerResponse::Offset(end) = end else { continue };
                     match end {
-                        Ok(end) => it.lag = end.offset.saturating_sub(finished).max(0),
+                        Ok(end) => partition.lag = end.offset.saturating_sub(finished).max(0),
                         Err(error) => {
-                            (it.error_code, it.error_message) = failure(error, error.name());
+                            (partition.error_code, partition.error_message) =
+                                failure(error, error.name());
                         }
                     }
                 }
@@ -211,14 +240,15 @@ impl Handler<'_> {
 }
 
 /// Returns the partitions whose offsets are looked up.
-fn looked_up(groups: &mut [Group]) -> impl Iterator<Item = (ShareKey, &mut Partition)> {
-    groups.iter_mut().flat_map(|it| {
-        let group: Arc<str> = Arc::from(it.group_id.as_str());
-        it.topics.iter_mut().filter(|it| !it.topic_id.is_zero()).flat_map(move |it| {
-            let key = ShareKey { group: Arc::clone(&group), topic: it.topic_id, partition: 0 };
-            it.partitions
-                .iter_mut()
-                .map(move |it| (ShareKey { partition: it.partition_index, ..key.clone() }, it))
+fn partitions_to_look_up(groups: &mut [Group]) -> impl Iterator<Item = (ShareKey, &mut Partition)> {
+    groups.iter_mut().flat_map(|group| {
+        let group_id: Arc<str> = Arc::from(group.group_id.as_str());
+        group.topics.iter_mut().filter(|topic| !topic.topic_id.is_zero()).flat_map(move |topic| {
+            let key =
+                ShareKey { group: Arc::clone(&group_id), topic: topic.topic_id, partition: 0 };
+            topic.partitions.iter_mut().map(move |partition| {
+                (ShareKey { partition: partition.partition_index, ..key.clone() }, partition)
+            })
         })
     })
 }

@@ -43,21 +43,27 @@ impl Handler<'_> {
         request: &Request,
         refusal: Option<ErrorCode>,
     ) -> Handled {
-        let (mut gather, mut partitions) = (Gather::default(), Vec::new());
+        let mut gather = Gather::default();
+        let mut partitions = Vec::new();
         for request in request.decode::<R>()?.into_requests() {
             partitions.push((request.key.topic, request.key.partition));
-            let find =
-                || share_coordinator_of(self.cx, &request.key).ok_or(ErrorCode::NotCoordinator);
-            match refusal.map_or_else(find, Err) {
+            let coordinator = match refusal {
+                Some(error) => Err(error),
+                None => {
+                    share_coordinator_of(self.cx, &request.key).ok_or(ErrorCode::NotCoordinator)
+                }
+            };
+            match coordinator {
                 Ok(id) => gather.add(id, OwnerRequest::ShareState(Box::new(request))),
                 Err(error) => {
                     gather.add_result(OwnerResponse::ShareState(Box::new(Err(error.into()))));
                 }
             }
         }
+
         self.gather(&request.to, gather, |handler, to, results| {
-            let results = results.filter_map(|it| {
-                if let OwnerResponse::ShareState(it) = it { Some(*it) } else { None }
+            let results = results.filter_map(|response| {
+                if let OwnerResponse::ShareState(result) = response { Some(*result) } else { None }
             });
             handler.reply(to, &R::response(partitions.into_iter().zip(results)));
         });

@@ -25,6 +25,7 @@ impl Handler<'_> {
         if let Err((error_code, error_message)) = self.admit_streams_member(to, &body) {
             return self.reply(to, &Response { error_code, error_message, ..Default::default() });
         }
+
         let request = StreamsRequest::Heartbeat(Box::new(body), self.requester(to));
         self.with_topic(to, OFFSETS_TOPIC, |handler, to, ()| {
             handler.request_from_groups(to, [request.into()], |handler, to, mut results| {
@@ -37,24 +38,33 @@ impl Handler<'_> {
 
     fn admit_streams_member(&self, to: &ReplyTo, body: &Request) -> Result<(), Outcome> {
         let mut topics = BTreeSet::new();
-        for it in body.topology.iter().flat_map(|it| &it.subtopologies) {
-            topics.extend(it.source_topics.iter().chain(&it.repartition_sink_topics));
-            let internal = it.repartition_source_topics.iter().chain(&it.state_changelog_topics);
-            topics.extend(internal.map(|it| &it.name));
+        for subtopology in body.topology.iter().flat_map(|topology| &topology.subtopologies) {
+            topics.extend(
+                subtopology.source_topics.iter().chain(&subtopology.repartition_sink_topics),
+            );
+            let internal = subtopology
+                .repartition_source_topics
+                .iter()
+                .chain(&subtopology.state_changelog_topics);
+            topics.extend(internal.map(|topic| &topic.name));
         }
+
         self.admit_member(to, self.serves_streams_groups(), &body.group_id, topics.iter().copied())
             .map_err(|error| (error.code(), None))?;
-        let those = |is_wrong: fn(&&str) -> bool| {
-            let wrong: Vec<&str> = topics.iter().map(|it| it.as_str()).filter(is_wrong).collect();
-            (!wrong.is_empty()).then(|| wrong.join(","))
+
+        let names_where = |is_wrong: fn(&&str) -> bool| {
+            let wrong: Vec<&str> =
+                topics.iter().map(|name| name.as_str()).filter(is_wrong).collect();
+            if wrong.is_empty() { None } else { Some(wrong.join(",")) }
         };
-        let internal =
-            those(|it| [OFFSETS_TOPIC, TRANSACTION_TOPIC, SHARE_STATE_TOPIC].contains(it));
+        let internal = names_where(|name| {
+            [OFFSETS_TOPIC, TRANSACTION_TOPIC, SHARE_STATE_TOPIC].contains(name)
+        });
         let message = if let Some(names) = internal {
             format!(
                 "Use of Kafka internal topics {names} in a Kafka Streams topology is prohibited."
             )
-        } else if let Some(names) = those(|it| topic_name_check(it).is_err()) {
+        } else if let Some(names) = names_where(|name| topic_name_check(name).is_err()) {
             format!("Topic names {names} are not valid topic names.")
         } else {
             return Ok(());
@@ -67,20 +77,26 @@ impl Handler<'_> {
         if missing.is_empty() {
             return self.reply(to, &response);
         }
-        let names: Vec<String> = missing.iter().map(|it| it.name.clone()).collect();
+
+        let names: Vec<String> = missing.iter().map(|topic| topic.name.clone()).collect();
         let denied: Vec<_> =
-            names.iter().filter(|it| !self.may_create(to.client, it)).cloned().collect();
+            names.iter().filter(|name| !self.may_create(to.client, name)).cloned().collect();
         if !denied.is_empty() {
             return self
                 .reply(to, &explained(response, "Unauthorized to CREATE on topics", &denied));
         }
+
         let request = AdminRequest::CreateTopics(missing, Mode::Apply);
         let key = self.change_metadata(to, request, move |handler, to, result| {
-            let results =
-                if let AdminResponse::CreatedTopics(it) = result { it } else { Vec::new() };
+            let results = if let AdminResponse::CreatedTopics(results) = result {
+                results
+            } else {
+                Vec::new()
+            };
             let failures = names.iter().zip(results).filter_map(|(name, result)| {
-                let refusal =
-                    result.err().filter(|it| it.kind != RefusalKind::TopicAlreadyExists)?;
+                let refusal = result
+                    .err()
+                    .filter(|refusal| refusal.kind != RefusalKind::TopicAlreadyExists)?;
                 Some(format!("{name} ({})", refusal.message))
             });
             handler

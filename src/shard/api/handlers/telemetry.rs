@@ -19,7 +19,7 @@ use crate::telemetry::subscriptions::Identity;
 
 /// zstd, LZ4, gzip and Snappy, in order of preference.
 const CODECS: [i8; 4] = [4, 3, 1, 2];
-/// A client's id, software and user name are cut to this many bytes.
+/// A client's id, software and user name are truncated to this many bytes.
 const FIELD_BYTES_MAX: usize = 256;
 /// The most pushes that a shard has decoded at a time, because TLS handshakes share those threads.
 const PUSHES_MAX: usize = 64;
@@ -48,12 +48,9 @@ impl Handler<'_> {
     ) {
         let given = body.client_instance_id;
         let id = if given == Uuid::ZERO { self.cx.random.uuid() } else { given };
-        let response = match self
-            .cx
-            .setup
-            .telemetry
-            .subscribe(self.cx.now.mono, self.client_identity(to, id))
-        {
+        let identity = self.client_identity(to, id);
+
+        let response = match self.cx.setup.telemetry.subscribe(self.cx.now.mono, identity) {
             Ok(subscription) => GetTelemetrySubscriptionsResponse {
                 client_instance_id: id,
                 subscription_id: subscription.id,
@@ -74,6 +71,7 @@ impl Handler<'_> {
     pub(crate) fn push_telemetry(&mut self, to: &ReplyTo, body: PushTelemetryRequest) {
         let identity = self.client_identity(to, body.client_instance_id);
         let bytes_max = self.cx.view().int("telemetry.max.bytes") as usize;
+
         let pushes = &mut self.api.pushes;
         let error = match self.cx.setup.telemetry.admit(self.cx.now.mono, identity, &body) {
             Err(error) => error,
@@ -84,10 +82,8 @@ impl Handler<'_> {
                 pushes.waiting.insert(pushes.seq, (*to, body.client_instance_id));
                 let token = Token { owner: TELEMETRY_OWNER, seq: pushes.seq };
                 let push = Push { codec, payload: body.metrics, bytes_max, previous };
-                return self
-                    .cx
-                    .ops
-                    .push(Op::ComputeAside { token, work: Work::new(push, Push::decode) });
+                let work = Work::new(push, Push::decode);
+                return self.cx.ops.push(Op::ComputeAside { token, work });
             }
             Ok(_) => ErrorCode::None,
         };
@@ -95,17 +91,24 @@ impl Handler<'_> {
     }
 
     pub(crate) fn on_push_decoded(&mut self, token: Token, completion: Completion<MessageBatch>) {
-        let Completion::Computed { result, .. } = completion else { return };
+        let Completion::Computed { result, .. } = completion else {
+            debug_assert!(false, "a push only computes");
+            return;
+        };
         let Some((to, id)) = self.api.pushes.waiting.remove(&token.seq) else { return };
-        let decoded = result.ok().and_then(Computed::take::<Decoded>);
-        // Without a result, the decoder has panicked, which is not the fault of the client.
-        let stored =
-            decoded.unwrap_or(Err(ErrorCode::UnknownServerError)).map(|(series, dropped)| {
+
+        let error = match result.ok().and_then(Computed::take::<Decoded>) {
+            Some(Ok((series, dropped))) => {
                 let series_max = self.cx.view().int("millrace.telemetry.series.max") as usize;
                 let dropped = dropped + self.cx.setup.telemetry.store(id, series, series_max);
                 self.cx.counters.telemetry_points_dropped.add(dropped as u64);
-            });
-        self.reply_to_push(&to, stored.err().unwrap_or(ErrorCode::None));
+                ErrorCode::None
+            }
+            Some(Err(error)) => error,
+            // The decoder has panicked, which is not the fault of the client.
+            None => ErrorCode::UnknownServerError,
+        };
+        self.reply_to_push(&to, error);
     }
 
     fn reply_to_push(&mut self, to: &ReplyTo, error: ErrorCode) {
@@ -123,17 +126,30 @@ impl Handler<'_> {
         let Some(client) = self.network.client(to.client) else {
             return Identity { instance, ..Identity::default() };
         };
-        let cut = |text: &str| text[..text.floor_char_boundary(FIELD_BYTES_MAX)].to_owned();
+
+        let truncate = |text: &str| text[..text.floor_char_boundary(FIELD_BYTES_MAX)].to_owned();
         let software = client.software.as_ref().filter(|(name, _)| !name.is_empty());
-        let (name, version) = software.map_or(("unknown", "unknown"), |it| (&*it.0, &*it.1));
+        let (name, version) = software
+            .map_or(("unknown", "unknown"), |(name, version)| (name.as_str(), version.as_str()));
+
         // Patterns are written for Java, which does not abbreviate IPv6 addresses.
         let address = match client.peer.ip().to_canonical() {
             IpAddr::V4(address) => address.to_string(),
-            IpAddr::V6(address) => address.segments().map(|it| format!("{it:x}")).join(":"),
+            IpAddr::V6(address) => {
+                address.segments().map(|segment| format!("{segment:x}")).join(":")
+            }
         };
-        let (client_id, port) = (cut(client.client_id().unwrap_or_default()), client.peer.port());
-        let fields =
-            [client_id, instance.to_string(), cut(name), cut(version), address, port.to_string()];
-        Identity { instance, fields, user: cut(client.principal.name()) }
+
+        let client_id = truncate(client.client_id().unwrap_or_default());
+        let port = client.peer.port();
+        let fields = [
+            client_id,
+            instance.to_string(),
+            truncate(name),
+            truncate(version),
+            address,
+            port.to_string(),
+        ];
+        Identity { instance, fields, user: truncate(client.principal.name()) }
     }
 }

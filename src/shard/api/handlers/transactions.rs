@@ -16,7 +16,7 @@ use crate::shard::coordinators::{coordinator_of, transaction_coordinator_of};
 use crate::shard::network::ReplyTo;
 
 /// The first version of EndTxn that bumps the producer epoch at the end of every transaction.
-const RAISES_FROM: i16 = 5;
+const BUMPS_EPOCH_FROM: i16 = 5;
 
 impl Handler<'_> {
     /// Sends each request to its transaction coordinator, and passes the results to `then` in
@@ -40,6 +40,7 @@ impl Handler<'_> {
                 gather.add_result(refused(ErrorCode::NotCoordinator));
             }
         }
+
         self.gather(to, gather, |handler, to, results| {
             then(handler, to, results.filter_map(txn_response).collect());
         });
@@ -51,13 +52,14 @@ impl Handler<'_> {
         let producer = Producer { id: body.producer_id, epoch: body.producer_epoch };
         // The producer id and epoch must be both present or both absent.
         let is_partial = (producer.id < 0) != (producer.epoch < 0);
+
         if is_partial || body.transactional_id.as_deref() == Some("") {
             self.reply_producer(to, Err(ErrorCode::InvalidRequest));
         } else if let Some(transactional_id) = body.transactional_id {
             let timeout_ms = body.transaction_timeout_ms;
             let producer = (producer.id >= 0).then_some(producer);
             self.request_producer(to, TxnRequest::Init { transactional_id, timeout_ms, producer });
-        } else if !self.network.may_write_somewhere(to.client) {
+        } else if !self.network.may_write_any_topic(to.client) {
             self.reply_producer(to, Err(ErrorCode::ClusterAuthorizationFailed));
         } else if self.api.producer_ids.is_empty() {
             self.change_metadata(to, AdminRequest::ProducerIds, |handler, to, result| {
@@ -67,14 +69,14 @@ impl Handler<'_> {
                 {
                     handler.api.producer_ids = block.first..block.first + block.len;
                 }
-                handler.give_producer_id(to);
+                handler.assign_producer_id(to);
             });
         } else {
-            self.give_producer_id(to);
+            self.assign_producer_id(to);
         }
     }
 
-    fn give_producer_id(&mut self, to: &ReplyTo) {
+    fn assign_producer_id(&mut self, to: &ReplyTo) {
         let producer = self.api.producer_ids.next().map(|id| Producer { id, epoch: 0 });
         self.reply_producer(to, producer.ok_or(ErrorCode::CoordinatorLoadInProgress));
     }
@@ -84,7 +86,7 @@ impl Handler<'_> {
             transactional_id: body.transactional_id,
             producer: Producer { id: body.producer_id, epoch: body.producer_epoch },
             decision: if body.committed { Decision::Commit } else { Decision::Abort },
-            protocol: protocol_of(to.version, RAISES_FROM),
+            protocol: protocol_of(to.version, BUMPS_EPOCH_FROM),
         };
         self.request_producer(to, request);
     }
@@ -99,11 +101,14 @@ impl Handler<'_> {
     /// Responds to InitProducerId or EndTxn with the id and the epoch that the producer uses next.
     fn reply_producer(&mut self, to: &ReplyTo, result: Result<Producer, ErrorCode>) {
         let error_code = result.err().map_or(0, |error| code_of(error, to));
-        let (producer_id, producer_epoch) = result.map_or((-1, -1), |it| (it.id, it.epoch));
+        let (producer_id, producer_epoch) =
+            result.map_or((-1, -1), |producer| (producer.id, producer.epoch));
         let throttle_time_ms = 0;
+
         if to.api == ApiKey::EndTxn {
-            let it = EndTxnResponse { throttle_time_ms, error_code, producer_id, producer_epoch };
-            return self.reply(to, &it);
+            let response =
+                EndTxnResponse { throttle_time_ms, error_code, producer_id, producer_epoch };
+            return self.reply(to, &response);
         }
         let response = InitProducerIdResponse { error_code, ..Default::default() };
         self.reply(to, &InitProducerIdResponse { producer_id, producer_epoch, ..response });
@@ -115,14 +120,18 @@ impl Handler<'_> {
             let error_code = code_of(error, to);
             handler.reply(to, &AddOffsetsToTxnResponse { error_code, ..Default::default() });
         }
-        let (id, group) = (&body.transactional_id, &body.group_id);
-        if let Some(error) = self.network.denied_in_transaction(to.client, id, group) {
+
+        if let Some(error) =
+            self.network.denied_in_transaction(to.client, &body.transactional_id, &body.group_id)
+        {
             return reply(self, to, error);
         }
+
         self.with_topic(to, OFFSETS_TOPIC, move |handler, to, ()| {
             let Some(partition) = coordinator_of(handler.cx, &body.group_id) else {
                 return reply(handler, to, ErrorCode::CoordinatorNotAvailable);
             };
+
             let add = TxnRequest::Add {
                 transactional_id: body.transactional_id,
                 producer: Producer { id: body.producer_id, epoch: body.producer_epoch },
@@ -142,12 +151,12 @@ impl Handler<'_> {
 }
 
 pub(super) fn txn_response(response: OwnerResponse) -> Option<TxnResponse> {
-    if let OwnerResponse::Transaction(it) = response { Some(*it) } else { None }
+    if let OwnerResponse::Transaction(result) = response { Some(*result) } else { None }
 }
 
 /// Returns the transaction protocol version that a request's API version implies.
-pub(super) const fn protocol_of(version: i16, raises_from: i16) -> Protocol {
-    if version >= raises_from { Protocol::V2 } else { Protocol::V1 }
+pub(super) const fn protocol_of(version: i16, v2_from: i16) -> Protocol {
+    if version >= v2_from { Protocol::V2 } else { Protocol::V1 }
 }
 
 /// Returns the error that `version` uses for a partition outside the transaction. Source: KIP-890.

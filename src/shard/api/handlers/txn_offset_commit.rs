@@ -64,10 +64,13 @@ impl Handler<'_> {
             retention_time_ms: -1,
             topics: body.topics.into_iter().map(plain_topic).collect(),
         };
-        let (id, group) = (&body.transactional_id, &commit.group_id);
-        if let Some(error) = self.network.denied_in_transaction(to.client, id, group) {
+
+        if let Some(error) =
+            self.network.denied_in_transaction(to.client, &body.transactional_id, &commit.group_id)
+        {
             return self.reply(to, &txn_response(commit_response(&commit, error)));
         }
+
         let mut response = self.check_commit(to, &mut commit, to.version >= TOPIC_IDS_FROM);
         let coordinator = match commit.group_id.as_str() {
             _ if commit.topics.is_empty() => Err(ErrorCode::None),
@@ -81,6 +84,7 @@ impl Handler<'_> {
                 return self.reply(to, &txn_response(response));
             }
         };
+
         let waiting = Waiting {
             to: *to,
             transactional_id: body.transactional_id,
@@ -99,22 +103,31 @@ impl Handler<'_> {
     }
 
     fn commit_in_transaction(&mut self, key: Key, verified: Option<Verified>) {
-        let Some(Pending::TxnCommit(waiting)) = self.api.requests.get(key) else { return };
+        let Some(Pending::TxnCommit(waiting)) = self.api.requests.get(key) else {
+            debug_assert!(false, "the caller holds the key of a parked commit");
+            return;
+        };
+
         let partition = waiting.partition;
         let request = OwnerRequest::GroupInTransaction {
             request: Box::new(waiting.request.clone()),
             producer: waiting.producer,
             verified,
         };
+
         let ticket = self.cx.ticket(key, 0);
         self.request(partition, ticket, request);
     }
 
     /// Handles a response from the group coordinator or the transaction coordinator.
     pub(crate) fn on_txn_commit_response(&mut self, key: Key, response: OwnerResponse) {
-        let Some(Pending::TxnCommit(waiting)) = self.api.requests.get_mut(key) else { return };
+        let Some(Pending::TxnCommit(waiting)) = self.api.requests.get_mut(key) else {
+            debug_assert!(false, "the caller holds the key of a parked commit");
+            return;
+        };
         let version = waiting.to.version;
         let missing = not_in_transaction(version, ABORTABLE_FROM);
+
         let error = match response {
             OwnerResponse::Group(response) => {
                 let GroupResponse::Committed(committed) = *response else { return };
@@ -159,18 +172,24 @@ impl Handler<'_> {
 
     /// Has the transaction coordinator verify or add the group's offsets partition.
     fn verify_commit(&mut self, key: Key) {
-        let Some(Pending::TxnCommit(waiting)) = self.api.requests.get(key) else { return };
+        let Some(Pending::TxnCommit(waiting)) = self.api.requests.get(key) else {
+            debug_assert!(false, "the caller holds the key of a parked commit");
+            return;
+        };
+
         let protocol = protocol_of(waiting.to.version, ADDS_FROM);
         let transactional_id = waiting.transactional_id.clone();
         let producer = waiting.producer;
         let partitions = vec![(OFFSETS_TOPIC.to_owned(), waiting.partition.index)];
         let coordinator = transaction_coordinator_of(self.cx, &transactional_id);
+
         let view = self.cx.view();
         let is_checked = view.flag("transaction.partition.verification.enable");
         let request = match protocol {
             Protocol::V2 => TxnRequest::Add { transactional_id, producer, partitions, protocol },
             Protocol::V1 => TxnRequest::Verify { transactional_id, producer, partitions },
         };
+
         let ticket = self.cx.ticket(key, 0);
         match coordinator {
             _ if protocol == Protocol::V1 && !is_checked => {
@@ -188,15 +207,21 @@ impl Handler<'_> {
     }
 
     fn finish_txn_commit(&mut self, key: Key, codes: impl Iterator<Item = i16>) {
-        let Some(Pending::TxnCommit(waiting)) = self.api.requests.remove(key) else { return };
+        let Some(Pending::TxnCommit(waiting)) = self.api.requests.remove(key) else {
+            debug_assert!(false, "the caller holds the key of a parked commit");
+            return;
+        };
         let Waiting { to, mut response, .. } = *waiting;
+
         let loading = ErrorCode::CoordinatorLoadInProgress.code();
-        let codes = codes.map(|code| match code {
-            code if code == loading && to.version < LOADING_FROM => {
+        let codes = codes.map(|code| {
+            if code == loading && to.version < LOADING_FROM {
                 ErrorCode::CoordinatorNotAvailable.code()
+            } else {
+                code
             }
-            code => code,
         });
+
         put_codes(&mut response, codes);
         self.reply(&to, &txn_response(response));
     }
@@ -213,23 +238,25 @@ fn for_client(error: ErrorCode) -> ErrorCode {
 
 fn plain_topic(topic: TxnOffsetCommitRequestTopic) -> OffsetCommitRequestTopic {
     let TxnOffsetCommitRequestTopic { name, topic_id, partitions } = topic;
-    let partitions = partitions.into_iter().map(|it| OffsetCommitRequestPartition {
-        partition_index: it.partition_index,
-        committed_offset: it.committed_offset,
-        committed_leader_epoch: it.committed_leader_epoch,
-        committed_metadata: it.committed_metadata,
+    let partitions = partitions.into_iter().map(|partition| OffsetCommitRequestPartition {
+        partition_index: partition.partition_index,
+        committed_offset: partition.committed_offset,
+        committed_leader_epoch: partition.committed_leader_epoch,
+        committed_metadata: partition.committed_metadata,
     });
     OffsetCommitRequestTopic { name, topic_id, partitions: partitions.collect() }
 }
 
 fn txn_response(response: OffsetCommitResponse) -> TxnOffsetCommitResponse {
-    let topics = response.topics.into_iter().filter(|it| !it.partitions.is_empty()).map(|topic| {
-        let partitions = topic.partitions.iter().map(|it| TxnOffsetCommitResponsePartition {
-            partition_index: it.partition_index,
-            error_code: it.error_code,
+    let topics =
+        response.topics.into_iter().filter(|topic| !topic.partitions.is_empty()).map(|topic| {
+            let partitions =
+                topic.partitions.iter().map(|partition| TxnOffsetCommitResponsePartition {
+                    partition_index: partition.partition_index,
+                    error_code: partition.error_code,
+                });
+            let partitions = partitions.collect();
+            TxnOffsetCommitResponseTopic { name: topic.name, topic_id: topic.topic_id, partitions }
         });
-        let partitions = partitions.collect();
-        TxnOffsetCommitResponseTopic { name: topic.name, topic_id: topic.topic_id, partitions }
-    });
     TxnOffsetCommitResponse { topics: topics.collect(), ..Default::default() }
 }

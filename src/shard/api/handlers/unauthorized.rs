@@ -21,7 +21,9 @@ impl Handler<'_> {
     /// Rejects an unauthorized request. For most inter-broker APIs this closes the connection. A
     /// node that joins with the wrong credentials must learn why its registration is refused.
     pub(crate) fn refuse_unauthorized(&mut self, request: &Request) -> Handled {
-        let (to, denied) = (&request.to, || (DENIED, None));
+        let to = &request.to;
+        let denied = || (DENIED, None);
+
         #[expect(clippy::wildcard_enum_match_arm, reason = "the others have one error code")]
         match to.api {
             ApiKey::CreateAcls => self.reply(to, &creations_refused(&request.decode()?, denied())),
@@ -72,6 +74,7 @@ impl Handler<'_> {
                 }
             };
         }
+
         reply_with_one_of!(
             add_raft_voter::AddRaftVoterResponse,
             alter_partition_reassignments::AlterPartitionReassignmentsResponse,

@@ -19,15 +19,19 @@ impl Handler<'_> {
             upgrade_type: UpgradeType::of(update.upgrade_type),
         });
         let query = AdminRequest::UpdateFeatures(updates.collect(), mode(body.validate_only));
+
         self.change_metadata(to, query, |handler, to, result| {
             let mut response = UpdateFeaturesResponse::default();
             (response.error_code, response.error_message) = result.outcome();
-            let applied = body.feature_updates.into_iter().filter(|_| response.error_code == 0);
-            response.results.extend(applied.map(|it| UpdatableFeatureResult {
-                feature: it.feature,
-                error_code: 0,
-                error_message: Some("NONE".to_owned()),
-            }));
+            if response.error_code == 0 {
+                let results =
+                    body.feature_updates.into_iter().map(|update| UpdatableFeatureResult {
+                        feature: update.feature,
+                        error_code: 0,
+                        error_message: Some("NONE".to_owned()),
+                    });
+                response.results.extend(results);
+            }
             handler.reply(to, &response);
         });
     }

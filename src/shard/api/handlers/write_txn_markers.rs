@@ -16,19 +16,26 @@ use crate::shard::network::ReplyTo;
 impl Handler<'_> {
     pub(crate) fn write_txn_markers(&mut self, to: &ReplyTo, body: WriteTxnMarkersRequest) {
         let mut gather = Gather::default();
-        let mut response = markers_response(&body, |it, topic, index| {
+        let mut response = markers_response(&body, |marker, topic, index| {
             let end = EndTransaction {
-                producer: Producer { id: it.producer_id, epoch: it.producer_epoch },
-                decision: if it.transaction_result { Decision::Commit } else { Decision::Abort },
-                protocol: if it.transaction_version >= 2 { Protocol::V2 } else { Protocol::V1 },
-                coordinator_epoch: it.coordinator_epoch,
+                producer: Producer { id: marker.producer_id, epoch: marker.producer_epoch },
+                decision: if marker.transaction_result {
+                    Decision::Commit
+                } else {
+                    Decision::Abort
+                },
+                protocol: if marker.transaction_version >= 2 { Protocol::V2 } else { Protocol::V1 },
+                coordinator_epoch: marker.coordinator_epoch,
             };
             gather.try_add(self.cx.partition_id(topic, index), OwnerRequest::EndTransaction(end))
         });
+
         self.gather(to, gather, move |handler, to, results| {
-            let topics = response.markers.iter_mut().flat_map(|it| &mut it.topics);
-            let partitions = topics.flat_map(|it| &mut it.partitions);
-            for (partition, result) in partitions.filter(|it| it.error_code == 0).zip(results) {
+            let topics = response.markers.iter_mut().flat_map(|marker| &mut marker.topics);
+            let partitions = topics.flat_map(|topic| &mut topic.partitions);
+            for (partition, result) in
+                partitions.filter(|partition| partition.error_code == 0).zip(results)
+            {
                 if let OwnerResponse::Appended(Err(failure)) = result {
                     partition.error_code = failure.error.code();
                 }
@@ -45,11 +52,14 @@ pub(super) fn markers_response(
 ) -> WriteTxnMarkersResponse {
     let markers = body.markers.iter().map(|marker| {
         let topics = marker.topics.iter().map(|topic| {
-            let each = topic.partition_indexes.iter().map(|&partition_index| {
+            let partitions = topic.partition_indexes.iter().map(|&partition_index| {
                 let error_code = code_of(marker, &topic.name, partition_index);
                 WritableTxnMarkerPartitionResult { partition_index, error_code }
             });
-            WritableTxnMarkerTopicResult { name: topic.name.clone(), partitions: each.collect() }
+            WritableTxnMarkerTopicResult {
+                name: topic.name.clone(),
+                partitions: partitions.collect(),
+            }
         });
         WritableTxnMarkerResult { producer_id: marker.producer_id, topics: topics.collect() }
     });

@@ -37,8 +37,9 @@ use crate::shard::network::{Channel, Network, PeerEvent, Sent};
 const RETRY_MS: u64 = 15_000;
 /// The timeout of one request to another broker, ms.
 const TIMEOUT_MS: u16 = 10_000;
-/// The backoff starts at the first value and doubles up to the second, ms.
-const BACKOFF_MS: (u64, u64) = (10, 250);
+/// The backoff of a call doubles from the minimum to the maximum.
+const BACKOFF_MS_MIN: u64 = 10;
+const BACKOFF_MS_MAX: u64 = 250;
 /// The minimum interval between requests to create a topic, ms.
 const CREATION_MS: u64 = 500;
 /// The most calls that are in flight to one broker.
@@ -73,7 +74,9 @@ impl Payload {
         match (self, error) {
             (Self::State(_), ErrorCode::FencedLeaderEpoch) => false,
             // The coordinator's image may be older than this shard's.
-            (Self::State(it), ErrorCode::UnknownTopicOrPartition) => partition_exists(cx, &it.key),
+            (Self::State(request), ErrorCode::UnknownTopicOrPartition) => {
+                partition_exists(cx, &request.key)
+            }
             _ => error.is_retriable(),
         }
     }
@@ -90,6 +93,13 @@ struct Call {
 type Results = BTreeMap<TopicPartition, StateResult>;
 type Decode = fn(Sent, &Bytes) -> Option<Results>;
 type Transmit = fn(&mut Context, &mut Network, Channel, u64, &[&StateRequest]) -> Option<Decode>;
+
+/// The calls of one group and operation that go into one request.
+struct CallBatch<'a> {
+    transmit: Transmit,
+    keys: BTreeMap<TopicPartition, Key>,
+    requests: Vec<&'a StateRequest>,
+}
 
 /// The calls for one other broker.
 #[derive(Debug, Default)]
@@ -134,14 +144,17 @@ impl CoordinatorsMut<'_> {
         if calls.is_full() {
             return self.cx.respond(ticket, OwnerResponse::ShareState(Box::new(unavailable())));
         }
+
         let until = self.cx.now.mono.plus_ms(RETRY_MS);
-        let key = calls.insert(Call { ticket, payload, until, backoff_ms: BACKOFF_MS.0 });
+        let key = calls.insert(Call { ticket, payload, until, backoff_ms: BACKOFF_MS_MIN });
         self.attempt_call(key);
     }
 
+    /// Sends a call to the leader of its partition. Without a reachable leader, the attempt fails.
     pub(super) fn attempt_call(&mut self, key: Key) {
         let client = &mut self.state.shares.client;
         let Some(Call { payload, .. }) = client.calls.get(key) else { return };
+
         let ticket = self.cx.ticket(key, Recipient::ShareState.item());
         match payload.route(self.cx) {
             Some((id, leader)) if leader.0 == self.cx.setup.node_id => {
@@ -170,6 +183,7 @@ impl CoordinatorsMut<'_> {
             }
             _ => {}
         }
+
         self.end_attempt(key, unavailable());
     }
 
@@ -182,6 +196,7 @@ impl CoordinatorsMut<'_> {
         }
     }
 
+    /// Schedules another attempt after a retriable error, or else completes the call.
     fn end_attempt(&mut self, key: Key, mut result: StateResult) {
         let calls = &mut self.state.shares.client.calls;
         let Some(call) = calls.get_mut(key) else { return };
@@ -190,24 +205,29 @@ impl CoordinatorsMut<'_> {
         {
             let at = self.cx.now.mono.plus_ms(call.backoff_ms);
             if at < call.until && !self.cx.is_stopping() {
-                call.backoff_ms = (call.backoff_ms * 2).min(BACKOFF_MS.1);
+                call.backoff_ms = (call.backoff_ms * 2).min(BACKOFF_MS_MAX);
                 return self.state.deadlines.add(at, Timer::Share(ShareTimer::Retry(key)));
             }
             error.code = ErrorCode::CoordinatorNotAvailable;
         }
+
         self.cx.respond(call.ticket, OwnerResponse::ShareState(Box::new(result)));
         calls.remove(key);
     }
 
     /// Sends a broker's queued calls, unless requests are in flight.
     fn send_calls(&mut self, broker: BrokerId) {
-        let (channel, Client { calls, peers, .. }) =
-            (Channel::Shares(broker), &mut self.state.shares.client);
-        let is_ready = self.network.peers().is_ready(channel);
-        let Some(peer) = peers.get_mut(&broker).filter(|it| is_ready && it.sent.is_empty()) else {
+        let channel = Channel::Shares(broker);
+        let Client { calls, peers, .. } = &mut self.state.shares.client;
+        let Some(peer) = peers.get_mut(&broker) else { return };
+        if !self.network.peers().is_ready(channel) || !peer.sent.is_empty() {
             return;
-        };
-        let (mut batches, mut attempts) = (BTreeMap::new(), Vec::new());
+        }
+
+        // Dead letters are sent at once, and state requests are batched first. The number of a
+        // request is its index in `attempts`.
+        let mut batches = BTreeMap::new();
+        let mut attempts = Vec::new();
         for key in peer.queued.drain(..peer.queued.len().min(SENT_MAX)).collect::<Vec<_>>() {
             let Some(Call { payload, .. }) = calls.get(key) else { continue };
             let Payload::State(request) = payload else {
@@ -216,10 +236,14 @@ impl CoordinatorsMut<'_> {
                 attempts.push((decode, BTreeMap::from([(TopicPartition::default(), key)])));
                 continue;
             };
+
             let (api, transmit) = api_of(&request.operation);
-            let (_, keys, requests) = batches
-                .entry((&request.key.group, api))
-                .or_insert_with(|| (transmit, BTreeMap::new(), Vec::new()));
+            let CallBatch { keys, requests, .. } =
+                batches.entry((&request.key.group, api)).or_insert_with(|| CallBatch {
+                    transmit,
+                    keys: BTreeMap::new(),
+                    requests: Vec::new(),
+                });
             // A response has one result for each partition, so a second call has to wait.
             if *keys.entry((request.key.topic, request.key.partition)).or_insert(key) == key {
                 requests.push(request);
@@ -227,19 +251,23 @@ impl CoordinatorsMut<'_> {
                 peer.queued.push(key);
             }
         }
-        for (transmit, keys, requests) in batches.into_values() {
-            attempts.push((
-                transmit(self.cx, self.network, channel, attempts.len() as u64, &requests),
-                keys,
-            ));
+
+        for CallBatch { transmit, keys, requests } in batches.into_values() {
+            let decode = transmit(self.cx, self.network, channel, attempts.len() as u64, &requests);
+            attempts.push((decode, keys));
         }
+
         let mut unsent = Vec::new();
         for (number, (decode, keys)) in (0..).zip(attempts) {
             match decode {
-                Some(decode) => drop(peer.sent.insert(number, (decode, keys))),
+                Some(decode) => {
+                    peer.sent.insert(number, (decode, keys));
+                }
                 None => unsent.extend(keys.into_values()),
             }
         }
+
+        // Without a request in flight, no response would ever send the remaining calls.
         if peer.sent.is_empty() {
             unsent.append(&mut peer.queued);
         }
@@ -257,7 +285,8 @@ impl CoordinatorsMut<'_> {
             PeerEvent::Ready => self.send_calls(broker),
             PeerEvent::Response(sent, frame) => {
                 let peer = self.state.shares.client.peers.get_mut(&broker);
-                let Some((decode, calls)) = peer.and_then(|it| it.sent.remove(&sent.number)) else {
+                let Some((decode, calls)) = peer.and_then(|peer| peer.sent.remove(&sent.number))
+                else {
                     return;
                 };
                 let mut results = decode(sent, &frame).unwrap_or_default();
@@ -280,7 +309,7 @@ impl CoordinatorsMut<'_> {
     /// Stops waiting for the brokers that a new image has fenced, and retries their calls.
     pub(super) fn reroute_calls(&mut self) {
         let brokers = self.state.shares.client.peers.keys().copied();
-        for broker in brokers.filter(|it| !is_reachable(self.cx, *it)).collect::<Vec<_>>() {
+        for broker in brokers.filter(|broker| !is_reachable(self.cx, *broker)).collect::<Vec<_>>() {
             self.on_share_peer_event(broker, PeerEvent::Lost);
         }
     }
@@ -289,7 +318,7 @@ impl CoordinatorsMut<'_> {
 fn is_reachable(cx: &Context, broker: BrokerId) -> bool {
     cx.image
         .broker(broker)
-        .is_some_and(|it| !it.fenced && it.endpoint(&cx.setup.inter_broker).is_some())
+        .is_some_and(|broker| !broker.fenced && broker.endpoint(&cx.setup.inter_broker).is_some())
 }
 
 fn api_of(operation: &StateOperation) -> (ApiKey, Transmit) {
@@ -301,6 +330,7 @@ fn api_of(operation: &StateOperation) -> (ApiKey, Transmit) {
                 .then_some(decode)
         })
     }
+
     match operation {
         StateOperation::Initialize { .. } => api::<InitializeShareGroupStateRequest>(),
         StateOperation::Read { .. } => api::<ReadShareGroupStateRequest>(),
@@ -320,6 +350,7 @@ fn produce(
 ) -> Option<Decode> {
     let Payload::DeadLetters { topic, batch, .. } = payload else { return None };
     let (id, _) = payload.route(cx)?;
+
     let partition_data =
         vec![PartitionProduceData { index: id.index, records: Some(batch.bytes.clone()) }];
     let request = ProduceRequest {
@@ -332,11 +363,12 @@ fn produce(
             partition_data,
         }],
     };
+
     let decode: Decode = |sent, frame| {
-        let it =
+        let partition =
             sent.response::<ProduceRequest>(frame)?.responses.pop()?.partition_responses.pop()?;
-        let result =
-            ShareError::check(it.error_code, it.error_message).map(|()| ShareState::default());
+        let result = ShareError::check(partition.error_code, partition.error_message)
+            .map(|()| ShareState::default());
         Some(Results::from([(TopicPartition::default(), result)]))
     };
     network.call(cx, channel, &request, (number, TIMEOUT_MS.into())).then_some(decode)

@@ -20,7 +20,9 @@ use crate::config::View;
 use crate::shard::context::{
     Context, OwnerRequest, OwnerResponse, PartitionId, Recipient, SHARE_LOG_OWNER,
 };
-use crate::shard::coordinators::offsets_topic::{Entry, coordinator_partition_of, internal_topic};
+use crate::shard::coordinators::offsets_topic::{
+    Entry, SizeSettings, coordinator_partition_of, internal_topic,
+};
 use crate::shard::coordinators::runtime::{Event, StateMachine};
 use crate::shard::coordinators::{CoordinatorsMut, Pending, transactions_topic};
 
@@ -45,12 +47,13 @@ impl StateMachine for ShareCoordinator {
 
 /// Returns the specification with which the topic is created. Only pruning deletes its records.
 pub(crate) fn new_topic(view: &View<'_>, image: &Image) -> NewTopic {
-    let size = [
-        "share.coordinator.state.topic.num.partitions",
-        "share.coordinator.state.topic.replication.factor",
-        "share.coordinator.state.topic.segment.bytes",
-    ];
+    let size = SizeSettings {
+        partitions: "share.coordinator.state.topic.num.partitions",
+        replication_factor: "share.coordinator.state.topic.replication.factor",
+        segment_bytes: "share.coordinator.state.topic.segment.bytes",
+    };
     let mut topic = internal_topic(view, image, SHARE_STATE_TOPIC, size);
+
     let min_isr =
         view.int("share.coordinator.state.topic.min.isr").min(topic.replication_factor.into());
     let configs = [
@@ -71,7 +74,7 @@ pub(crate) fn share_coordinator_of(cx: &Context, key: &ShareKey) -> Option<Parti
 }
 
 pub(super) fn partition_exists(cx: &Context, key: &ShareKey) -> bool {
-    cx.image.topic_by_id(key.topic).is_some_and(|it| it.partition(key.partition).is_some())
+    cx.image.topic_by_id(key.topic).is_some_and(|topic| topic.partition(key.partition).is_some())
 }
 
 impl CoordinatorsMut<'_> {
@@ -93,7 +96,7 @@ impl CoordinatorsMut<'_> {
     }
 
     pub(in crate::shard::coordinators) fn drop_share_coordinator(&mut self, id: PartitionId) {
-        self.with_share_coordinator(id, |it, _| it.resign());
+        self.with_share_coordinator(id, |coordinator, _| coordinator.resign());
         self.state.shares.coordinators.remove(id);
     }
 
@@ -108,8 +111,13 @@ impl CoordinatorsMut<'_> {
             let result = Err(ErrorCode::NotCoordinator.into());
             return self.cx.respond(ticket, OwnerResponse::ShareState(Box::new(result)));
         }
+
         let key = &request.key;
-        let topic = self.cx.image.topic_by_id(key.topic).filter(|_| partition_exists(self.cx, key));
+        let topic = self
+            .cx
+            .image
+            .topic_by_id(key.topic)
+            .filter(|topic| topic.partition(key.partition).is_some());
         let losses = topic.map(|topic| Losses::of(&self.cx.image, &topic.name, key.partition));
         let is_after_loss = loss::is_share_state_suspected(&self.cx.image, id.index);
 
@@ -125,26 +133,32 @@ impl CoordinatorsMut<'_> {
     pub(crate) fn on_share_log_response(&mut self, key: Key, response: OwnerResponse) {
         let runtime = &mut self.state.shares.coordinators;
         let Some((id, event)) = runtime.on_response(self.cx, key, response) else { return };
-        let end_offset = runtime.hosted.get(&id).map_or(0, |it| it.next_offset);
+
+        let end_offset = runtime.hosted.get(&id).map_or(0, |hosted| hosted.next_offset);
         self.with_share_coordinator(id, |coordinator, now| match event {
             Event::Loaded(_) => coordinator.on_loaded(now, end_offset),
-            Event::Appended(of, result) => coordinator.on_appended(now, &of, result),
+            Event::Appended(share_key, result) => coordinator.on_appended(now, &share_key, result),
         });
     }
 
     pub(in crate::shard::coordinators) fn on_share_coordinator_due(&mut self, id: PartitionId) {
         // The image of a starting broker may lack topics that exist.
-        let (image, is_current) = (Arc::clone(&self.cx.image), self.cx.is_serving());
-        self.with_share_coordinator(id, |it, now| {
-            it.on_timer(now, |topic| is_current && image.topic_by_id(topic).is_none());
+        let image = Arc::clone(&self.cx.image);
+        let is_current = self.cx.is_serving();
+        self.with_share_coordinator(id, |coordinator, now| {
+            coordinator.on_timer(now, |topic| is_current && image.topic_by_id(topic).is_none());
         });
     }
 
     pub(super) fn delete_share_topics(&mut self, delta: &ImageDelta) {
-        let deleted: BTreeSet<_> = delta.deleted_topics.iter().map(|it| it.id).collect();
-        for id in self.state.shares.coordinators.ids().into_iter().filter(|_| !deleted.is_empty()) {
-            self.with_share_coordinator(id, |it, now| {
-                it.delete_topics(now, |topic| deleted.contains(&topic));
+        let deleted: BTreeSet<_> = delta.deleted_topics.iter().map(|topic| topic.id).collect();
+        if deleted.is_empty() {
+            return;
+        }
+
+        for id in self.state.shares.coordinators.ids() {
+            self.with_share_coordinator(id, |coordinator, now| {
+                coordinator.delete_topics(now, |topic| deleted.contains(&topic));
             });
         }
     }
@@ -160,38 +174,34 @@ impl CoordinatorsMut<'_> {
         let Some(hosted) = runtime.hosted.get_mut(&id) else { return };
         step(&mut hosted.coordinator, cx.now);
         runtime.schedule(id);
+
         while let Some(effect) =
-            runtime.hosted.get_mut(&id).and_then(|it| it.coordinator.next_effect())
+            runtime.hosted.get_mut(&id).and_then(|hosted| hosted.coordinator.next_effect())
         {
             match effect {
-                Effect::Append { of, key, value, needs_sync } => {
+                Effect::Append { of: share_key, key, value, needs_sync } => {
                     // An acknowledgement is as durable as the record that it acknowledges.
-                    let topic = cx.topics.by_id(&cx.setup, &cx.image, of.topic);
-                    let is_synced =
-                        topic.is_some_and(|it| it.log_config.contract() != Durability::PageCache);
+                    let topic = cx.topics.by_id(&cx.setup, &cx.image, share_key.topic);
+                    let is_synced = topic
+                        .is_some_and(|topic| topic.log_config.contract() != Durability::PageCache);
                     if (needs_sync || is_synced)
                         && let Some(log) = replicas.log_mut(id)
                     {
                         log.demand_sync();
                     }
+
                     cx.counters.share_state_writes.add(1);
                     let batch = transactions_topic::encode(cx.now, &key, value.as_deref());
-                    runtime.append(cx, replicas, id, of, batch);
+                    runtime.append(cx, replicas, id, share_key, batch);
                 }
                 Effect::Reply(ticket, result) => {
                     cx.respond(ticket, OwnerResponse::ShareState(Box::new(result)));
                 }
                 Effect::Prune(offset) => {
-                    let ticket = cx.ticket(
-                        state.requests.insert(Pending::Prune),
-                        Recipient::Coordinators.item(),
-                    );
-                    replicas.request_locally(
-                        cx,
-                        id,
-                        ticket,
-                        OwnerRequest::DeleteRecords { offset, wait_ms: 0 },
-                    );
+                    let pending = state.requests.insert(Pending::Prune);
+                    let ticket = cx.ticket(pending, Recipient::Coordinators.item());
+                    let request = OwnerRequest::DeleteRecords { offset, wait_ms: 0 };
+                    replicas.request_locally(cx, id, ticket, request);
                 }
             }
         }

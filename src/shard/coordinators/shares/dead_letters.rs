@@ -6,8 +6,8 @@
 use std::collections::VecDeque;
 
 use millrace_engine::{
-    BatchBuilder, BatchIter, BatchSpec, Header, OpenBatch, Origin, ProducerRules, ValidatedBatch,
-    validate,
+    BatchBuilder, BatchIter, BatchSpec, Header, OpenBatch, Origin, ProduceError, ProducerRules,
+    ValidatedBatch, validate,
 };
 use millrace_io::Mono;
 use millrace_net::ErrorCode;
@@ -47,6 +47,19 @@ pub(super) struct DeadLetters {
     is_failing: bool,
 }
 
+/// Why dead letters cannot be written to their topic.
+#[derive(Debug, thiserror::Error)]
+enum TopicError {
+    #[error("the topic name '{name}' must start with '{prefix}', and not with '__'")]
+    InvalidName { name: String, prefix: String },
+    #[error("topic {0} needs {setting}=true", setting = ENABLE)]
+    NotEnabled(String),
+    #[error("topic {0} does not exist")]
+    Missing(String),
+    #[error("topic {topic} rejects the batch: {error}")]
+    Rejected { topic: String, error: ProduceError },
+}
+
 /// Returns the specification with which a dead-letter topic is created.
 pub(super) fn new_topic(name: &str) -> NewTopic {
     let configs = [(ENABLE, "true"), ("message.timestamp.type", "CreateTime")];
@@ -61,17 +74,19 @@ pub(super) fn new_topic(name: &str) -> NewTopic {
 }
 
 /// Checks that a topic may take dead letters, which no client's ACLs cover.
-fn check_topic(cx: &Context, name: &str) -> Result<(), String> {
+fn check_topic(cx: &Context, name: &str) -> Result<(), TopicError> {
     let view = cx.view();
     let prefix = view.text("errors.deadletterqueue.topic.name.prefix").unwrap_or_default();
-    let is_enabled = cx.image.topic_config(name).and_then(|it| parse_bool(it.get(ENABLE)?));
+    if name.is_empty() || name.starts_with("__") || !name.starts_with(&prefix) {
+        return Err(TopicError::InvalidName { name: name.to_owned(), prefix });
+    }
+
+    let is_enabled = cx.image.topic_config(name).and_then(|config| parse_bool(config.get(ENABLE)?));
+
     match cx.image.topic(name) {
-        _ if name.is_empty() || name.starts_with("__") || !name.starts_with(&prefix) => {
-            Err(format!("the topic name '{name}' must start with '{prefix}', and not with '__'"))
-        }
-        Some(_) if is_enabled != Some(true) => Err(format!("topic {name} needs {ENABLE}=true")),
+        Some(_) if is_enabled != Some(true) => Err(TopicError::NotEnabled(name.to_owned())),
         None if !view.flag("errors.deadletterqueue.auto.create.topics.enable") => {
-            Err(format!("topic {name} does not exist"))
+            Err(TopicError::Missing(name.to_owned()))
         }
         _ => Ok(()),
     }
@@ -88,11 +103,15 @@ impl DeadLetters {
     }
 
     /// Starts on the next dead letter, unless one is in progress.
-    pub(super) fn advance(&mut self, env: &mut Env<'_>, of: &ShareKey, settings: &Settings) {
+    pub(super) fn advance(&mut self, env: &mut Env<'_>, share_key: &ShareKey, settings: &Settings) {
         if self.retry_at.take_if(|at| *at <= env.cx.now.mono).is_some() {
             self.is_busy = false;
         }
-        let Some(dead_letter) = self.queue.front().filter(|_| !self.is_busy) else { return };
+        if self.is_busy {
+            return;
+        }
+        let Some(dead_letter) = self.queue.front() else { return };
+
         self.is_busy = true;
         if settings.copies_records {
             env.request(
@@ -100,20 +119,27 @@ impl DeadLetters {
                 OwnerRequest::Read(PartitionRead::at(dead_letter.offsets.start, 1, false)),
             );
         } else {
-            self.write(env, of, settings, &[]);
+            self.write(env, share_key, settings, &[]);
         }
     }
 
     /// Handles a read that has returned no records. The remote tier may still be downloading them.
-    pub(super) fn on_empty_read(&mut self, env: &mut Env<'_>, of: &ShareKey, settings: &Settings) {
-        let log = env.replicas.partitions().get(env.id).map(|it| &it.log);
-        let remote = log.map_or(0..0, |it| it.log_start_offset().0..it.local_start_offset().0);
-        let is_remote = self.queue.front().is_some_and(|it| remote.contains(&it.offsets.start));
+    pub(super) fn on_empty_read(
+        &mut self,
+        env: &mut Env<'_>,
+        share_key: &ShareKey,
+        settings: &Settings,
+    ) {
+        let log = env.replicas.partitions().get(env.id).map(|partition| &partition.log);
+        let remote = log.map_or(0..0, |log| log.log_start_offset().0..log.local_start_offset().0);
+        let is_remote =
+            self.queue.front().is_some_and(|first| remote.contains(&first.offsets.start));
+
         if is_remote && self.retries < RETRIES_MAX {
             self.retries += 1;
             self.retry_at = Some(env.cx.now.mono.plus_ms(RETRY_MS));
         } else {
-            self.write(env, of, settings, &[]);
+            self.write(env, share_key, settings, &[]);
         }
     }
 
@@ -121,33 +147,42 @@ impl DeadLetters {
     pub(super) fn write(
         &self,
         env: &mut Env<'_>,
-        of: &ShareKey,
+        share_key: &ShareKey,
         settings: &Settings,
         source: &[u8],
     ) {
         let Some(dead_letter) = self.queue.front() else { return };
-        let (cx, topic) = (&mut *env.cx, settings.dead_letter_topic.clone());
+
+        let cx = &mut *env.cx;
+        let topic = settings.dead_letter_topic.clone();
         let info = cx.topics.by_name(&cx.setup, &cx.image, &topic);
-        let bytes_max = info.as_ref().map_or(usize::MAX, |it| it.rules.message_bytes_max);
-        let build = |it: BatchBuilder| it.build().expect("an uncompressed batch always builds");
-        let builder = encode(cx, of, dead_letter, source, bytes_max.min(BATCH_BYTES_MAX));
+        let bytes_max = info.as_ref().map_or(usize::MAX, |info| info.rules.message_bytes_max);
+
+        let build =
+            |builder: BatchBuilder| builder.build().expect("an uncompressed batch always builds");
+        let builder = encode(cx, share_key, dead_letter, source, bytes_max.min(BATCH_BYTES_MAX));
         let task = Task::DeadLetters(dead_letter.offsets.start + i64::from(builder.record_count()));
         let mut bytes = build(builder);
         if bytes.len() > bytes_max {
             // The batch has one record, which is too large to copy. Its headers still locate it.
-            bytes = build(encode(cx, of, dead_letter, &[], 0));
+            bytes = build(encode(cx, share_key, dead_letter, &[], 0));
         }
+
         let batch = check_topic(cx, &topic).and_then(|()| match info {
             Some(info) => validate(&bytes, Origin::Coordinator, &info.rules, cx.now.wall)
-                .map_err(|error| format!("topic {topic} rejects the batch: {error}")),
+                .map_err(|error| TopicError::Rejected { topic: topic.clone(), error }),
             None => Ok(ValidatedBatch::own(bytes, ProducerRules::Numbered)),
         });
+
         match batch {
             Ok(batch) => {
-                env.call(task, Payload::DeadLetters { topic, source: of.partition, batch });
+                env.call(task, Payload::DeadLetters { topic, source: share_key.partition, batch });
             }
-            Err(message) => {
-                let error = ShareError { code: ErrorCode::InvalidConfig, message: message.into() };
+            Err(error) => {
+                let error = ShareError {
+                    code: ErrorCode::InvalidConfig,
+                    message: error.to_string().into(),
+                };
                 let ticket = env.ticket(task);
                 env.cx.respond(ticket, OwnerResponse::ShareState(Box::new(Err(error))));
             }
@@ -158,17 +193,21 @@ impl DeadLetters {
     pub(super) fn on_written(
         &mut self,
         env: &Env<'_>,
-        of: &ShareKey,
+        share_key: &ShareKey,
         window: &mut Window,
         end: i64,
         result: Result<(), ShareError>,
     ) {
         // Shutdown cuts the retries short, so the next leader has to write these records.
-        let is_interrupted = result.is_err() && env.cx.is_stopping();
-        let Some(dead_letter) = self.queue.front_mut().filter(|_| !is_interrupted) else { return };
+        if result.is_err() && env.cx.is_stopping() {
+            return;
+        }
+        let Some(dead_letter) = self.queue.front_mut() else { return };
+
         let first = std::mem::replace(&mut dead_letter.offsets.start, end);
-        self.queue.pop_front_if(|it| it.offsets.is_empty());
+        self.queue.pop_front_if(|first| first.offsets.is_empty());
         window.archive(first..end);
+
         let counters = &env.cx.counters;
         let counter = if result.is_ok() {
             &counters.share_dead_letters
@@ -181,53 +220,61 @@ impl DeadLetters {
         {
             warn!(
                 target: target::COORDINATOR,
-                share_partition = %of,
+                share_partition = %share_key,
                 offset = first,
                 "records are archived without a dead letter: {}", error.message
             );
         }
-        (self.is_busy, self.retries, self.is_failing) = (false, 0, result.is_err());
+
+        self.is_busy = false;
+        self.retries = 0;
+        self.is_failing = result.is_err();
     }
 }
 
 /// Encodes a record for the first offset of `dead_letter`, and for as many more as fit.
 fn encode(
     cx: &Context,
-    of: &ShareKey,
+    share_key: &ShareKey,
     dead_letter: &DeadLetter,
     source: &[u8],
     bytes_max: usize,
 ) -> BatchBuilder {
     let source = BatchIter::new(source).next();
     let end = source
-        .map_or(i64::MAX, |it| it.header.next_offset().0)
+        .map_or(i64::MAX, |batch| batch.header.next_offset().0)
         .clamp(dead_letter.offsets.start + 1, dead_letter.offsets.end);
     let open = source
-        .filter(|it| !it.header.is_control())
-        .and_then(|it| OpenBatch::open(&it, SOURCE_BYTES_MAX).ok());
-    let records = open.iter().flat_map(|it| it.records().map_while(Result::ok));
-    let mut records = records.skip_while(|it| it.offset.0 < dead_letter.offsets.start).peekable();
-    let topic = cx.image.topic_by_id(of.topic).map_or("", |it| &it.name);
+        .filter(|batch| !batch.header.is_control())
+        .and_then(|batch| OpenBatch::open(&batch, SOURCE_BYTES_MAX).ok());
+    let records = open.iter().flat_map(|batch| batch.records().map_while(Result::ok));
+    let mut records =
+        records.skip_while(|record| record.offset.0 < dead_letter.offsets.start).peekable();
+
+    let topic = cx.image.topic_by_id(share_key.topic).map_or("", |topic| &topic.name);
     // Applications match these texts, which are Kafka's.
     let cause = if dead_letter.is_rejected {
         "Offset rejected by client."
     } else {
         "Offset delivery count exceeded the threshold."
     };
+
     let mut builder = BatchBuilder::new(BatchSpec::default());
     for offset in dead_letter.offsets.start..end {
-        let record = records.next_if(|it| it.offset.0 == offset);
-        let (key, value) = record.map_or((None, None), |it| (it.record.key, it.record.value));
-        let copied: usize = [key, value].iter().flatten().map(|it| it.len()).sum();
-        let size = copied + topic.len() + of.group.len() + OVERHEAD_BYTES;
+        let record = records.next_if(|entry| entry.offset.0 == offset);
+        let (key, value) =
+            record.map_or((None, None), |entry| (entry.record.key, entry.record.value));
+        let copied: usize = [key, value].iter().flatten().map(|bytes| bytes.len()).sum();
+        let size = copied + topic.len() + share_key.group.len() + OVERHEAD_BYTES;
         if builder.record_count() > 0 && builder.bytes_plain() + size > bytes_max {
             break;
         }
+
         let headers = [
             ("__dlq.errors.topic", topic),
-            ("__dlq.errors.partition", &of.partition.to_string()),
+            ("__dlq.errors.partition", &share_key.partition.to_string()),
             ("__dlq.errors.offset", &offset.to_string()),
-            ("__dlq.errors.group", &of.group),
+            ("__dlq.errors.group", &share_key.group),
             ("__dlq.errors.delivery.count", &dead_letter.delivery_count.to_string()),
             ("__dlq.errors.message", cause),
         ];

@@ -17,6 +17,13 @@ const SCAN_BYTES: u64 = 64 << 10;
 /// After a batch of this size, only the next header is read, which costs less than copying records.
 const LARGE_BATCH_BYTES: u64 = 12 << 10;
 
+/// A range of a file from which batch headers are read.
+pub(super) struct HeaderRead {
+    pub file: FileRef,
+    pub position: u64,
+    pub length: u32,
+}
+
 #[derive(Debug)]
 pub(super) struct Extent {
     plan: ReadPlan,
@@ -31,7 +38,7 @@ pub(super) struct Extent {
 impl Extent {
     /// Takes the result of a read at `offset`.
     pub(super) fn new(mut plan: ReadPlan, offset: i64) -> Self {
-        plan.aborted.sort_unstable_by_key(|it| (it.producer_id, it.last_offset));
+        plan.aborted.sort_unstable_by_key(|txn| (txn.producer_id, txn.last_offset));
         let unscanned = plan.position..plan.position + u64::from(plan.length);
         Self { plan, offsets: offset..offset, batches: Vec::new(), unscanned, last_batch_bytes: 0 }
     }
@@ -47,11 +54,11 @@ impl Extent {
 
     /// The known batches from that of `offset` on.
     pub(super) fn batches_from(&self, offset: i64) -> &[LogBatch] {
-        &self.batches[self.batches.partition_point(|it| it.offsets.end <= offset)..]
+        &self.batches[self.batches.partition_point(|batch| batch.offsets.end <= offset)..]
     }
 
     fn position_of(&self, offset: i64) -> u64 {
-        self.batches_from(offset).first().map_or(self.unscanned.start, |it| it.bytes.start)
+        self.batches_from(offset).first().map_or(self.unscanned.start, |batch| batch.bytes.start)
     }
 
     /// The bytes that the log had from the batch of `offset` on, when it was read.
@@ -67,14 +74,17 @@ impl Extent {
 
     /// Adds the batches of `wanted` that the log knows, and forgets earlier ones. If it knows none,
     /// this returns the file range to pass to [`Self::scan`].
-    pub(super) fn extend(&mut self, log: &Log, wanted: &Range<i64>) -> Option<(FileRef, u64, u32)> {
+    pub(super) fn extend(&mut self, log: &Log, wanted: &Range<i64>) -> Option<HeaderRead> {
         self.batches.drain(..self.batches.len() - self.batches_from(wanted.start).len());
         self.offsets.start = wanted.start;
+
         let before = self.unscanned.clone();
         // Only the headers tell which batches belong to an aborted transaction.
-        let recent = log
-            .recent_boundaries(&self.plan.file, before.start)
-            .filter(|_| self.plan.aborted.is_empty());
+        let recent = if self.plan.aborted.is_empty() {
+            log.recent_boundaries(&self.plan.file, before.start)
+        } else {
+            None
+        };
         for (offsets, bytes) in recent.into_iter().flatten() {
             // More offsets than bytes suggest a gap, which must not count as part of the batch.
             let is_sparse = offsets.end.0.abs_diff(offsets.start.0) > bytes;
@@ -83,13 +93,18 @@ impl Extent {
             }
             self.push(offsets.start.0..offsets.end.0, bytes, false);
         }
+
+        if self.unscanned != before {
+            return None;
+        }
+
         let length = if self.last_batch_bytes < LARGE_BATCH_BYTES {
             SCAN_BYTES
         } else {
             HEADER_BYTES as u64
         };
         let length = u32::try_from(length.min(before.end - before.start)).unwrap_or(u32::MAX);
-        (self.unscanned == before).then(|| (self.plan.file.clone(), before.start, length))
+        Some(HeaderRead { file: self.plan.file.clone(), position: before.start, length })
     }
 
     /// Adds the batches whose headers are in `bytes`. The extent ends before an invalid header.
@@ -101,16 +116,22 @@ impl Extent {
             && header.last_offset_delta >= 0
             && header.next_offset().0 > self.offsets.end
         {
-            let (aborted, key) = (&self.plan.aborted, (header.producer_id, header.base_offset));
-            let next =
-                aborted.get(aborted.partition_point(|it| (it.producer_id, it.last_offset) <= key));
+            // Only the producer's first aborted transaction that ends after the batch can contain it.
+            let aborted = &self.plan.aborted;
+            let key = (header.producer_id, header.base_offset);
+            let next = aborted
+                .get(aborted.partition_point(|txn| (txn.producer_id, txn.last_offset) <= key));
             let is_aborted = header.is_transactional()
-                && next.is_some_and(|it| it.producer_id == key.0 && it.first_offset <= key.1);
+                && next.is_some_and(|txn| {
+                    txn.producer_id == header.producer_id && txn.first_offset <= header.base_offset
+                });
+
             // A compressed message of an old format states only its last offset.
             let first = if is_message(bytes) { self.offsets.end } else { header.base_offset.0 };
             self.push(first..header.next_offset().0, header.bytes_total() as u64, is_aborted);
             bytes = bytes.get(header.bytes_total()..).unwrap_or_default();
         }
+
         if self.unscanned.start == before {
             self.unscanned.end = before;
         }
@@ -123,16 +144,18 @@ impl Extent {
             self.unscanned.end = bytes.start;
             return;
         }
-        (self.unscanned.start, self.offsets.end, self.last_batch_bytes) =
-            (bytes.end, offsets.end, size);
+
+        self.unscanned.start = bytes.end;
+        self.offsets.end = offsets.end;
+        self.last_batch_bytes = size;
         self.batches.push(LogBatch { offsets, bytes, is_aborted });
     }
 
     /// Returns the batches that contain the offsets from `first` to `last`.
     pub(super) fn chunk(&self, first: i64, last: i64) -> Chunk {
         let position = self.position_of(first);
-        let count = self.batches.partition_point(|it| it.offsets.start <= last);
-        let end = self.batches[..count].last().map_or(position, |it| it.bytes.end);
+        let count = self.batches.partition_point(|batch| batch.offsets.start <= last);
+        let end = self.batches[..count].last().map_or(position, |batch| batch.bytes.end);
         let length = u32::try_from(end.saturating_sub(position)).unwrap_or(self.plan.length);
         Chunk::File { file: self.plan.file.clone(), position, length }
     }

@@ -28,12 +28,13 @@ impl CoordinatorsMut<'_> {
         request: ShareRequest,
     ) {
         let shares = &mut self.state.shares;
-        let of = ShareKey {
+        let share_key = ShareKey {
             group: Arc::clone(&request.member.group),
             topic: id.topic,
             partition: id.index,
         };
-        let key = match (shares.by_key.get(&of), &request.action) {
+
+        let key = match (shares.by_key.get(&share_key), &request.action) {
             (Some(key), _) => *key,
             (None, ShareAction::Unwatch(_)) => return,
             (None, action @ ShareAction::Acknowledge(_)) => {
@@ -52,16 +53,18 @@ impl CoordinatorsMut<'_> {
                 return self.cx.respond(ticket, action.refuse(error).into());
             }
             (None, _) => {
-                let settings = Arc::clone(shares.settings.get(self.cx, &of.group));
-                let key =
-                    shares.partitions.insert(Box::new(SharePartition::new(of.clone(), settings)));
-                shares.by_key.insert(of, key);
+                let settings = Arc::clone(shares.settings.get(self.cx, &share_key.group));
+                let key = shares
+                    .partitions
+                    .insert(Box::new(SharePartition::new(share_key.clone(), settings)));
+                shares.by_key.insert(share_key, key);
                 shares.by_partition.entry(id).or_default().push(key);
                 self.cx.counters.share_partitions.set(shares.partitions.len() as u64);
                 key
             }
         };
-        self.with_share_partition(key, |it, env| it.on_request(env, ticket, request));
+
+        self.with_share_partition(key, |partition, env| partition.on_request(env, ticket, request));
     }
 
     /// Passes an input to a share partition, and starts the work that follows from it.
@@ -71,8 +74,10 @@ impl CoordinatorsMut<'_> {
         step: impl FnOnce(&mut SharePartition, &mut Env<'_>),
     ) {
         let shares = &mut self.state.shares;
+        // The result of a task may arrive after its share partition was unloaded.
         let Some(partition) = shares.partitions.get_mut(key) else { return };
         let id = PartitionId { topic: partition.key.topic, index: partition.key.partition };
+
         let mut env = Env {
             cx: self.cx,
             replicas: self.replicas,
@@ -82,15 +87,18 @@ impl CoordinatorsMut<'_> {
             waiters: &mut shares.waiters,
             calls: Vec::new(),
         };
+
         step(partition, &mut env);
         let is_loaded = partition.advance(&mut env);
         let calls = env.calls;
-        let deadline = partition.deadline().filter(|_| is_loaded);
+
+        let deadline = if is_loaded { partition.deadline() } else { None };
         self.state.deadlines.reset(
             &mut partition.timer,
             deadline,
             Timer::Share(ShareTimer::Partition(key)),
         );
+
         if !is_loaded {
             shares.by_key.remove(&partition.key);
             shares.partitions.remove(key);
@@ -101,6 +109,7 @@ impl CoordinatorsMut<'_> {
             }
             self.cx.counters.share_partitions.set(shares.partitions.len() as u64);
         }
+
         for (ticket, payload) in calls {
             self.begin_call(ticket, payload);
         }
@@ -121,15 +130,16 @@ impl CoordinatorsMut<'_> {
         } else {
             ErrorCode::UnknownTopicOrPartition
         };
+
         for key in self.state.shares.by_partition.remove(&id).unwrap_or_default() {
-            self.with_share_partition(key, |it, _| it.fail(error.into()));
+            self.with_share_partition(key, |partition, _| partition.fail(error.into()));
         }
     }
 
     pub(super) fn reconfigure_share_partitions(&mut self) {
-        for (of, key) in self.state.shares.by_key.clone() {
-            let settings = Arc::clone(self.state.shares.settings.get(self.cx, &of.group));
-            self.with_share_partition(key, |it, _| it.reconfigure(settings));
+        for (share_key, key) in self.state.shares.by_key.clone() {
+            let settings = Arc::clone(self.state.shares.settings.get(self.cx, &share_key.group));
+            self.with_share_partition(key, |partition, _| partition.reconfigure(settings));
         }
     }
 
@@ -143,30 +153,38 @@ impl CoordinatorsMut<'_> {
     /// Releases the records of a session that has ended.
     pub(in crate::shard::coordinators) fn on_share_session_closed(&mut self, session: &Session) {
         self.count_share_sessions();
+
         let group = &session.member.group;
         let is_last = !share_sessions(&self.cx.setup).has_group(group);
         let first = ShareKey { group: Arc::clone(group), topic: Uuid::ZERO, partition: 0 };
-        let loaded =
-            self.state.shares.by_key.range(first..).take_while(|(of, _)| of.group == *group);
-        let affected = loaded.filter(|(of, _)| {
-            is_last || session.partitions.contains_key(&(of.topic, of.partition))
+        let loaded = self
+            .state
+            .shares
+            .by_key
+            .range(first..)
+            .take_while(|(share_key, _)| share_key.group == *group);
+        let affected = loaded.filter(|(share_key, _)| {
+            is_last || session.partitions.contains_key(&(share_key.topic, share_key.partition))
         });
+
         for key in affected.map(|(_, key)| *key).collect::<Vec<_>>() {
-            self.with_share_partition(key, |it, _| {
-                it.on_session_closed(&session.member.id, is_last);
+            self.with_share_partition(key, |partition, _| {
+                partition.on_session_closed(&session.member.id, is_last);
             });
         }
     }
 
     /// Handles a change of the log that a share partition watches.
     pub(crate) fn on_share_wake(&mut self, key: Key) {
-        self.with_share_partition(key, |it, _| it.on_log_changed());
+        self.with_share_partition(key, |partition, _| partition.on_log_changed());
     }
 
     /// Handles the response to a ticket of `Recipient::Shares`.
     pub(crate) fn on_share_task_response(&mut self, task: Key, response: OwnerResponse) {
         if let Some((key, task)) = self.state.shares.tasks.remove(task) {
-            self.with_share_partition(key, |it, env| it.on_response(env, task, response));
+            self.with_share_partition(key, |partition, env| {
+                partition.on_response(env, task, response);
+            });
         }
     }
 
@@ -176,10 +194,10 @@ impl CoordinatorsMut<'_> {
     ) {
         let tasks = &mut self.state.shares.tasks;
         if let Completion::Read { token, result } = completion
-            && let Some((key, task)) = tasks.key_at(token.seq).and_then(|it| tasks.remove(it))
+            && let Some((key, task)) = tasks.key_at(token.seq).and_then(|task| tasks.remove(task))
         {
-            self.with_share_partition(key, |it, env| {
-                it.on_bytes(env, task, &result.unwrap_or_default());
+            self.with_share_partition(key, |partition, env| {
+                partition.on_bytes(env, task, &result.unwrap_or_default());
             });
         }
     }

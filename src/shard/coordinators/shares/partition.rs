@@ -145,11 +145,14 @@ impl SharePartition {
     pub(super) fn on_request(&mut self, env: &mut Env<'_>, ticket: Ticket, request: ShareRequest) {
         let ShareRequest { member, action } = request;
         self.is_unused &= member.is_closed();
+
         match action {
             ShareAction::Acknowledge(batches) => {
                 let window = self.window.as_mut().ok_or(ErrorCode::InvalidRecordState.into());
-                let is_changed = window.and_then(|it| {
-                    it.acknowledge(env.cx.now.mono, &member.id, &batches).map(|()| it.is_changed())
+                let is_changed = window.and_then(|window| {
+                    window
+                        .acknowledge(env.cx.now.mono, &member.id, &batches)
+                        .map(|()| window.is_changed())
                 });
                 match (is_changed, &mut self.write) {
                     (Ok(true), _) => self.unstored.push(ticket),
@@ -199,10 +202,12 @@ impl SharePartition {
             (Task::Locate { offsets, read_committed }, OwnerResponse::Read(result)) => {
                 self.deliveries.on_located(env, offsets, read_committed, result);
             }
-            (Task::Copy, OwnerResponse::Read(result)) => match result.ok().and_then(|it| it.plan) {
-                Some(plan) => env.read_file(Task::Copy, plan.file, plan.position, plan.length),
-                None => self.dead_letters.on_empty_read(env, &self.key, &self.settings),
-            },
+            (Task::Copy, OwnerResponse::Read(result)) => {
+                match result.ok().and_then(|done| done.plan) {
+                    Some(plan) => env.read_file(Task::Copy, plan.file, plan.position, plan.length),
+                    None => self.dead_letters.on_empty_read(env, &self.key, &self.settings),
+                }
+            }
             (Task::DeadLetters(end), OwnerResponse::ShareState(result)) => {
                 if let Some(window) = &mut self.window {
                     self.dead_letters.on_written(env, &self.key, window, end, result.map(drop));
@@ -221,13 +226,18 @@ impl SharePartition {
         }
     }
 
+    /// Opens the window with the stored state, after choosing a start offset if it has no valid one.
     fn on_state(&mut self, env: &mut Env<'_>, mut state: ShareState) {
         self.lease.on_success();
-        let Some(log) = env.replicas.partitions().get(env.id).map(|it| &it.log) else { return };
+        let Some(log) = env.replicas.partitions().get(env.id).map(|partition| &partition.log)
+        else {
+            return;
+        };
+
         // A power failure or an unclean election has removed records. New records reuse their
         // offsets, and must not count as finished.
         let end = log.log_end_offset().0;
-        if state.start_offset > end || state.batches.iter().any(|it| it.last_offset >= end) {
+        if state.start_offset > end || state.batches.iter().any(|batch| batch.last_offset >= end) {
             let start_offset = state.start_offset.min(end);
             warn!(
                 target: target::COORDINATOR,
@@ -239,6 +249,7 @@ impl SharePartition {
                 StateOperation::Initialize { state_epoch: state.state_epoch, start_offset };
             return self.request_state(env, Task::Rewind, operation);
         }
+
         if state.start_offset < 0 {
             self.is_start_volatile = self.settings.reset != OffsetReset::Earliest;
             state.start_offset = if self.is_start_volatile {
@@ -256,6 +267,7 @@ impl SharePartition {
                 return env.request(Task::Reset(state), request);
             }
         }
+
         self.open(&state);
     }
 
@@ -267,6 +279,7 @@ impl SharePartition {
 
     fn on_stored(&mut self, env: &mut Env<'_>) {
         let Some(write) = self.write.take() else { return };
+
         self.is_start_volatile = false;
         self.lease.on_success();
         self.dead_letters.extend(write.dead_letters);
@@ -285,6 +298,7 @@ impl SharePartition {
             ErrorCode::CoordinatorNotAvailable | ErrorCode::UnknownTopicOrPartition => error.code,
             _ => ErrorCode::UnknownServerError,
         };
+
         if matches!(
             error.code,
             ErrorCode::CoordinatorNotAvailable | ErrorCode::ClusterAuthorizationFailed
@@ -295,6 +309,7 @@ impl SharePartition {
                 "cannot read or write share group state: {}", error.message
             );
         }
+
         self.fail(ShareError { code, ..error });
     }
 
@@ -348,8 +363,8 @@ impl SharePartition {
             }
             Some(partition) => {
                 // A new leader's high watermark may be below records that were delivered.
-                let is_readable =
-                    partition.is_ready && partition.replica.as_ref().is_none_or(|it| it.is_settled);
+                let is_readable = partition.is_ready
+                    && partition.replica.as_ref().is_none_or(|replica| replica.is_settled);
                 if let Some(window) = &mut self.window {
                     window.skip_to(partition.log.log_start_offset().0);
                 } else if is_readable && self.leader_epoch.is_none() {
@@ -357,35 +372,49 @@ impl SharePartition {
                         *self.leader_epoch.insert(partition.log.spec().leader_epoch.0);
                     self.request_state(env, Task::Load, StateOperation::Read { leader_epoch });
                 }
-                let lease_end = (!self.is_start_volatile).then(|| self.lease.end(env.cx, env.id));
+
+                let lease_end = if self.is_start_volatile {
+                    None
+                } else {
+                    Some(self.lease.end(env.cx, env.id))
+                };
                 let is_blocked = self.deliveries.serve(env, self.window.as_mut(), lease_end);
                 self.store(env, is_blocked);
                 self.dead_letters.advance(env, &self.key, &self.settings);
             }
         }
+
         let is_done = self.is_unused && self.write.is_none() && self.dead_letters.is_empty();
         if self.failure.is_none() && !is_done {
             return true;
         }
+
+        self.fail_requests(env);
+        false
+    }
+
+    /// Fails the waiting acknowledgements and fetches, before the share partition is unloaded.
+    fn fail_requests(&mut self, env: &mut Env<'_>) {
         let mut error = self.failure.take().unwrap_or(ErrorCode::NotLeaderOrFollower.into());
-        let written = self.write.take().into_iter().flat_map(|it| it.acknowledgements);
+        let written = self.write.take().into_iter().flat_map(|write| write.acknowledgements);
         for ticket in written.chain(self.unstored.drain(..)) {
             env.respond(ticket, ShareResponse::Acknowledged(Err(error.clone())));
         }
+
         // Clients do not retry a fetch after a coordinator error.
         if error.code == ErrorCode::CoordinatorNotAvailable {
             error.code = ErrorCode::NotLeaderOrFollower;
         }
         self.deliveries.fail(env, &error);
-        false
     }
 
     /// Writes the window's changes, or only its start offset if `is_forced`.
     fn store(&mut self, env: &mut Env<'_>, is_forced: bool) {
-        let (Some(window), Some(leader_epoch)) = (&mut self.window, self.leader_epoch) else {
-            return;
-        };
-        count(env.cx, std::mem::take(&mut window.tally));
+        // There is nothing to store before the state is loaded.
+        let Some(window) = &mut self.window else { return };
+        let Some(leader_epoch) = self.leader_epoch else { return };
+        record_tally(env.cx, std::mem::take(&mut window.tally));
+
         if self.write.is_none() && (is_forced || window.is_changed()) {
             let change =
                 ShareState { state_epoch: self.state_epoch, leader_epoch, ..window.take_change() };
@@ -403,7 +432,7 @@ impl SharePartition {
     }
 }
 
-fn count(cx: &Context, tally: Tally) {
+fn record_tally(cx: &Context, tally: Tally) {
     cx.counters.share_records_acquired.add(tally.acquired);
     cx.counters.share_records_accepted.add(tally.accepted);
     cx.counters.share_records_released.add(tally.released);

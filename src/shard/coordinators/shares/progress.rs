@@ -44,14 +44,13 @@ impl CoordinatorsMut<'_> {
         let room = (REQUESTS_MAX as usize / 4).saturating_sub(self.state.requests.len());
         let mut due = Vec::new();
         self.state.shares.progress.0.retain(|key, entry| {
-            if entry.is_used
-                && due.len() < room
-                && !std::mem::replace(&mut entry.is_requested, true)
-            {
+            if entry.is_used && due.len() < room && !entry.is_requested {
+                entry.is_requested = true;
                 due.push(key.clone());
             }
             std::mem::take(&mut entry.is_used)
         });
+
         for key in due {
             let request = self.state.requests.insert(Pending::ShareProgress(key.clone()));
             let ticket = self.cx.ticket(request, Recipient::Coordinators.item());
@@ -70,7 +69,7 @@ impl CoordinatorsMut<'_> {
         if let OwnerResponse::ShareState(result) = response
             && let Some(entry) = self.state.shares.progress.0.get_mut(key)
         {
-            entry.offset = result.ok().and_then(|it| it.lag_offset());
+            entry.offset = result.ok().and_then(|state| state.lag_offset());
             entry.is_requested = false;
         }
     }

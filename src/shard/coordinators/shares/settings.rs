@@ -18,24 +18,31 @@ const DEAD_LETTERS_FROM: i16 = 2;
 const GROUPS_MAX: usize = 4096;
 
 /// A group setting, and the broker settings with its default, its minimum and its maximum.
-const LOCK_DURATION: [&str; 4] = [
-    "share.record.lock.duration.ms",
-    "group.share.record.lock.duration.ms",
-    "group.share.min.record.lock.duration.ms",
-    "group.share.max.record.lock.duration.ms",
-];
-const DELIVERY_LIMIT: [&str; 4] = [
-    "share.delivery.count.limit",
-    "group.share.delivery.count.limit",
-    "group.share.min.delivery.count.limit",
-    "group.share.max.delivery.count.limit",
-];
-const RECORD_LOCKS: [&str; 4] = [
-    "share.partition.max.record.locks",
-    "group.share.partition.max.record.locks",
-    "group.share.min.partition.max.record.locks",
-    "group.share.max.partition.max.record.locks",
-];
+struct SettingNames {
+    group: &'static str,
+    default: &'static str,
+    min: &'static str,
+    max: &'static str,
+}
+
+const LOCK_DURATION: SettingNames = SettingNames {
+    group: "share.record.lock.duration.ms",
+    default: "group.share.record.lock.duration.ms",
+    min: "group.share.min.record.lock.duration.ms",
+    max: "group.share.max.record.lock.duration.ms",
+};
+const DELIVERY_LIMIT: SettingNames = SettingNames {
+    group: "share.delivery.count.limit",
+    default: "group.share.delivery.count.limit",
+    min: "group.share.min.delivery.count.limit",
+    max: "group.share.max.delivery.count.limit",
+};
+const RECORD_LOCKS: SettingNames = SettingNames {
+    group: "share.partition.max.record.locks",
+    default: "group.share.partition.max.record.locks",
+    min: "group.share.min.partition.max.record.locks",
+    max: "group.share.max.partition.max.record.locks",
+};
 
 #[derive(Debug)]
 pub(super) struct Settings {
@@ -52,15 +59,17 @@ pub(super) struct Settings {
 impl Settings {
     fn of(cx: &Context, group: &str) -> Self {
         let view = cx.view();
-        let own =
+        let overrides =
             cx.image.config(&ConfigResource { kind: ResourceType::Group, name: group.to_owned() });
-        let text = |name: &str| own.and_then(|own| own.get(name)).map_or("", |it| it.trim());
-        // The broker's bounds may have changed since the group's value was set.
-        let number = |[name, default, min, max]: [&'static str; 4]| match text(name).parse::<i64>()
-        {
-            Ok(value) => value.min(view.number(max)).max(view.number(min)),
-            Err(_) => view.number(default),
+        let text = |name: &str| {
+            overrides.and_then(|overrides| overrides.get(name)).map_or("", |value| value.trim())
         };
+        // The broker's bounds may have changed since the group's value was set.
+        let number = |names: SettingNames| match text(names.group).parse::<i64>() {
+            Ok(value) => value.min(view.number(names.max)).max(view.number(names.min)),
+            Err(_) => view.number(names.default),
+        };
+
         let dead_letter_topic = text("errors.deadletterqueue.topic.name").to_owned();
         Self {
             window: WindowConfig {

@@ -27,23 +27,24 @@ pub(super) struct Inquiry {
     round: u64,
     suspects: BTreeSet<Suspect>,
     /// The producers that each responding shard coordinates.
-    known: BTreeMap<ShardId, BTreeSet<i64>>,
+    coordinated: BTreeMap<ShardId, BTreeSet<i64>>,
 }
 
 impl CoordinatorsMut<'_> {
     /// Records that a partition of this shard may have an open transaction.
     pub(crate) fn note_transaction(&mut self, id: PartitionId) {
         if self.state.transactions.open.insert(id) {
-            self.set_stray_timer(self.cx.now);
+            self.schedule_hanging_check(self.cx.now);
         }
     }
 
     /// Schedules the next check. The timer runs only while a transaction may be open.
-    pub(super) fn set_stray_timer(&mut self, now: Now) {
+    pub(super) fn schedule_hanging_check(&mut self, now: Now) {
         let transactions = &mut self.state.transactions;
         if transactions.open.is_empty() || transactions.has_timer || !transactions.is_begun {
             return;
         }
+
         transactions.has_timer = true;
         let at = now.mono.plus_ms(txn_config(self.cx).check_ms.max(1));
         self.state.deadlines.add(at, Timer::Transactions);
@@ -55,43 +56,55 @@ impl CoordinatorsMut<'_> {
         if self.cx.is_stopping() {
             return;
         }
+
         let mut late = self.late_transactions(self.cx.now);
         let round = self.state.transactions.inquiry.round + 1;
-        let next =
-            Inquiry { round, suspects: late.keys().copied().collect(), known: BTreeMap::new() };
-        let Inquiry { suspects, known, .. } =
+        let next = Inquiry {
+            round,
+            suspects: late.keys().copied().collect(),
+            coordinated: BTreeMap::new(),
+        };
+        let Inquiry { suspects, coordinated, .. } =
             std::mem::replace(&mut self.state.transactions.inquiry, next);
+
         // In a cluster, another broker may coordinate these transactions.
         if !late.is_empty() && !self.cx.has_peers {
-            self.cx.send_all(|| CoordinatorMessage::WhoseTransactions(round));
+            self.cx.send_all(|| CoordinatorMessage::RequestOpenTransactions(round));
         }
+
+        // The responses that have arrived are about the suspects of the previous check.
         late.retain(|suspect, _| suspects.contains(suspect));
         self.cx.counters.transactions_late.set(late.len() as u64);
-        if known.len() == usize::from(self.cx.setup.shards) && !self.cx.has_peers {
+        if coordinated.len() == usize::from(self.cx.setup.shards) && !self.cx.has_peers {
             for ((id, _), end) in late {
-                if !known.values().any(|known| known.contains(&end.producer.id)) {
-                    self.abort_stray(id, end);
+                if !coordinated.values().any(|coordinated| coordinated.contains(&end.producer.id)) {
+                    self.abort_hanging(id, end);
                 }
             }
         }
-        self.set_stray_timer(self.cx.now);
+
+        self.schedule_hanging_check(self.cx.now);
     }
 
     /// Returns the transactions that have been idle for `transaction.max.timeout.ms`, each with the
     /// marker that would abort it.
     fn late_transactions(&mut self, now: Now) -> BTreeMap<Suspect, EndTransaction> {
         let timeout_ms = i64::from(txn_config(self.cx).timeout_ms_max);
-        let (partitions, transactions) = (self.replicas.partitions(), &mut self.state.transactions);
+        let partitions = self.replicas.partitions();
+        let transactions = &mut self.state.transactions;
         let since = transactions.since.0;
+
         let mut late = BTreeMap::new();
         transactions.open.retain(|id| {
-            let Some(partition) = partitions.get(*id).filter(|it| !it.has_failed) else {
+            let Some(partition) = partitions.get(*id).filter(|partition| !partition.has_failed)
+            else {
                 return false;
             };
             // The source's coordinator ends a mirrored transaction, or else the promotion does.
             if partition.log.spec().config.is_mirrored {
                 return false;
             }
+
             let producers = partition.log.producers();
             for (producer_id, entry) in producers.iter() {
                 // A timestamp in the future must not keep the transaction open.
@@ -115,9 +128,12 @@ impl CoordinatorsMut<'_> {
         late
     }
 
-    fn abort_stray(&mut self, id: PartitionId, end: EndTransaction) {
-        let name =
-            self.replicas.partitions().get(id).map_or_else(String::new, |it| it.topic.to_string());
+    fn abort_hanging(&mut self, id: PartitionId, end: EndTransaction) {
+        let name = self
+            .replicas
+            .partitions()
+            .get(id)
+            .map_or_else(String::new, |partition| partition.topic.to_string());
         warn!(
             target: target::COORDINATOR,
             partition = %format_args!("{name}-{}", id.index),
@@ -125,23 +141,29 @@ impl CoordinatorsMut<'_> {
             "aborted a hanging transaction: no coordinator tracks it, and it was open for longer \
              than transaction.max.timeout.ms"
         );
+
         self.cx.counters.transactions_hanging.add(1);
-        self.send_marker(id, Pending::Stray, end);
+        self.send_marker(id, Pending::AbortHanging, end);
     }
 
     /// Sends another shard the producers with open transactions, if all coordinators are loaded.
     pub(crate) fn report_transactions(&mut self, to: ShardId, round: u64) {
         let hosted = self.state.txns.hosted.values().map(|hosted| &hosted.coordinator);
         if hosted.clone().all(TxnCoordinator::is_loaded) {
-            let known = hosted.flat_map(TxnCoordinator::open_producers).collect();
-            self.cx.send(to, CoordinatorMessage::TransactionsOf(round, known));
+            let coordinated = hosted.flat_map(TxnCoordinator::open_producers).collect();
+            self.cx.send(to, CoordinatorMessage::OpenTransactions(round, coordinated));
         }
     }
 
     /// Records the producers that a shard coordinates.
-    pub(crate) fn on_transactions_of(&mut self, from: ShardId, round: u64, known: BTreeSet<i64>) {
+    pub(crate) fn on_open_transactions(
+        &mut self,
+        from: ShardId,
+        round: u64,
+        coordinated: BTreeSet<i64>,
+    ) {
         if round == self.state.transactions.inquiry.round {
-            self.state.transactions.inquiry.known.insert(from, known);
+            self.state.transactions.inquiry.coordinated.insert(from, coordinated);
         }
     }
 }

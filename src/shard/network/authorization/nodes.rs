@@ -19,7 +19,7 @@ use crate::logging::target;
 use crate::setup::BoundListener;
 use crate::shard::context::Context;
 use crate::shard::network::Network;
-use crate::shard::network::audit::Audited;
+use crate::shard::network::audit::AuditKind;
 use crate::shard::network::client::Client;
 use crate::shard::network::reply::ReplyTo;
 
@@ -51,6 +51,7 @@ impl Network {
         if cx.setup.controller_role().is_some() || !is_node_listener(cx, &listener.name) {
             return NodeAccess::WrongListener;
         }
+
         self.access_by_identity(cx, key, client, listener)
     }
 
@@ -62,7 +63,9 @@ impl Network {
         let is_granted = self.is_at_controller(cx, key)
             || is_node_listener(cx, &listener.name)
                 && self.access_by_identity(cx, key, client, listener) == NodeAccess::Granted;
-        is_granted && self.has_logged_in(key) && self.sees_cluster(key, Operation::ClusterAction)
+        is_granted
+            && self.has_logged_in(key)
+            && self.may_cluster_quietly(key, Operation::ClusterAction)
     }
 
     /// Classifies a connection on a listener of nodes by its principal.
@@ -79,11 +82,12 @@ impl Network {
                 is_node_certificate(cx, client, listener) || self.is_declared_node(cx, key, client)
             }
             SecurityProtocol::SaslPlaintext | SecurityProtocol::SaslSsl => {
-                let Some(login) = client.login.as_ref().filter(|login| login.is_in()) else {
+                let Some(login) = client.login.as_ref().filter(|login| login.is_authenticated())
+                else {
                     return NodeAccess::LoginPending;
                 };
                 // Without an authorizer, any user can create a delegation token for any owner.
-                !login.is_by_token
+                !login.uses_delegation_token
                     && (is_node_user(cx, &client.principal)
                         || self.is_declared_node(cx, key, client))
             }
@@ -112,8 +116,9 @@ impl Network {
                 format!("if this principal belongs to a node, add it to {NODE_PRINCIPALS}")
             }
         };
+
         if let Some((client, listener)) = self.clients.get(key).zip(self.listener_of(cx, key))
-            && let Some(omitted) = self.audit.admit(now, Audited::Refusal)
+            && let Some(omitted) = self.audit.admit(now, AuditKind::Refusal)
         {
             warn!(
                 target: target::AUTHORIZER,
@@ -134,9 +139,9 @@ impl Network {
     fn is_declared_node(&self, cx: &Context, key: Key, client: &Client) -> bool {
         let listed = cx.setup.statics.get(NODE_PRINCIPALS).unwrap_or_default();
         let cluster = (ResourceKind::Cluster, CLUSTER_NAME);
-        listed.split(';').any(|it| it.trim() == client.principal.as_str())
-            || self.with_requester(key, false, |authorization, requester| {
-                authorization.allows_explicitly(requester, Operation::ClusterAction, cluster)
+        listed.split(';').any(|principal| principal.trim() == client.principal.as_str())
+            || self.with_requester(key, false, |authorizer, requester| {
+                authorizer.allows_explicitly(requester, Operation::ClusterAction, cluster)
             })
     }
 
@@ -145,7 +150,7 @@ impl Network {
         !cx.setup.controller_endpoints.is_empty()
             && self
                 .listener_of(cx, client)
-                .is_some_and(|it| cx.setup.controller_endpoint(&it.name).is_some())
+                .is_some_and(|listener| cx.setup.controller_endpoint(&listener.name).is_some())
     }
 
     /// Whether this node serves an API on the listener of a connection, given that the peer may
@@ -190,12 +195,13 @@ impl Network {
     }
 
     pub(crate) fn has_logged_in(&self, client: Key) -> bool {
-        self.clients.get(client).is_some_and(|it| it.login.as_ref().is_none_or(|it| it.is_in()))
+        let Some(client) = self.clients.get(client) else { return false };
+        client.login.as_ref().is_none_or(|login| login.is_authenticated())
     }
 
     pub(crate) fn is_node_connection(&self, cx: &Context, to: &ReplyTo) -> bool {
         let listener = self.listener_of(cx, to.client);
-        (listener.is_some_and(|it| it.name == cx.setup.quorum_listener())
+        (listener.is_some_and(|listener| listener.name == cx.setup.quorum_listener())
             || self.is_at_controller(cx, to.client))
             && self.node_access(cx, to.client) == NodeAccess::Granted
             && self.refusal_of_node(cx, to, None).is_none()
@@ -205,16 +211,18 @@ impl Network {
 /// The inter-broker listener serves nodes. While a cluster changes that listener one node at a
 /// time, so does the listener that any voter has recorded as its first endpoint.
 fn is_node_listener(cx: &Context, name: &str) -> bool {
-    name == cx.setup.inter_broker || {
-        let voters = cx.image.quorum().voters.as_ref();
-        let voters = voters.and_then(|value| read_kraft_voters(value).ok()).unwrap_or_default();
-        voters.iter().filter_map(|voter| voter.endpoints.first()).any(|(it, ..)| it == name)
+    if name == cx.setup.inter_broker {
+        return true;
     }
+
+    let voters = cx.image.quorum().voters.as_ref();
+    let voters = voters.and_then(|value| read_kraft_voters(value).ok()).unwrap_or_default();
+    voters.iter().filter_map(|voter| voter.endpoints.first()).any(|(listener, ..)| listener == name)
 }
 
 /// Whether this node logs in to other nodes as `principal`.
 fn is_node_user(cx: &Context, principal: &Principal) -> bool {
-    let login = cx.setup.to_brokers.as_ref().ok().and_then(|it| it.login.as_ref());
+    let login = cx.setup.to_brokers.as_ref().ok().and_then(|config| config.login.as_ref());
     login.is_some_and(|login| Principal::user(&login.user) == *principal)
 }
 
@@ -230,10 +238,15 @@ fn has_dedicated_node_listener(cx: &Context) -> bool {
 /// Whether the certificate is issued for the host of a registered broker on another machine. This
 /// node would accept such a certificate from that broker on an outgoing connection as well.
 fn names_other_node(cx: &Context, certificate: &Certificate, listener: &str) -> bool {
-    let own = cx.setup.endpoints.iter().find(|it| it.name == listener).map(|it| &it.host);
-    let hosts = cx.image.brokers().filter_map(|it| Some(&it.endpoint(listener)?.host));
+    let own = cx
+        .setup
+        .endpoints
+        .iter()
+        .find(|endpoint| endpoint.name == listener)
+        .map(|endpoint| &endpoint.host);
+    let hosts = cx.image.brokers().filter_map(|broker| Some(&broker.endpoint(listener)?.host));
     hosts.filter(|host| Some(*host) != own).any(|host| {
-        let names = certificate.alternative_names.iter().filter_map(|it| it.split_once(':'));
+        let names = certificate.alternative_names.iter().filter_map(|name| name.split_once(':'));
         let mut names = names.map(|(_, name)| name).chain(certificate.common_name.as_deref());
         names.any(|name| name.eq_ignore_ascii_case(host))
     })
@@ -241,15 +254,17 @@ fn names_other_node(cx: &Context, certificate: &Certificate, listener: &str) -> 
 
 /// Whether a TLS listener without SASL accepts the peer as a node.
 fn is_node_certificate(cx: &Context, client: &Client, listener: &BoundListener) -> bool {
-    let session = client.channel.as_ref().and_then(|channel| channel.session());
-    let Some(shown) = session.and_then(|session| session.peer_certificates().first()) else {
+    let session = client.tls.as_ref().and_then(|channel| channel.session());
+    let Some(presented) = session.and_then(|session| session.peer_certificates().first()) else {
         let view = topic_config::view(&cx.setup, &cx.image);
         let auth = view.at_listener(&listener.name, "ssl.client.auth");
-        let auth = auth.and_then(|it| ClientAuth::from_name(it.trim())).unwrap_or_default();
+        let auth = auth.and_then(|name| ClientAuth::from_name(name.trim())).unwrap_or_default();
         return auth == ClientAuth::None;
     };
-    let secured = cx.setup.secured.get(usize::from(client.listener)).and_then(Option::as_ref);
+
+    let tls = cx.setup.secured.get(usize::from(client.listener)).and_then(Option::as_ref);
     has_dedicated_node_listener(cx)
-        || secured.and_then(|it| it.own_principal()).is_some_and(|it| it == client.principal)
-        || Certificate::read(shown).is_ok_and(|it| names_other_node(cx, &it, &listener.name))
+        || tls.and_then(|tls| tls.own_principal()).is_some_and(|own| own == client.principal)
+        || Certificate::read(presented)
+            .is_ok_and(|certificate| names_other_node(cx, &certificate, &listener.name))
 }

@@ -29,14 +29,24 @@ const HINT_FROM: i16 = 16;
 const COPIED_BYTES_MAX: usize = 4 << 10;
 
 impl Handler<'_> {
+    /// Sends the results of a fetch, creates its session if it asked for one, and ends it.
     pub(super) fn respond_to_fetch(&mut self, key: Key) {
-        let Some(Pending::Fetch(it)) = self.api.requests.get_mut(key) else { return };
-        let (parts, fetches) = (&mut it.parts, &mut self.api.fetches);
-        let Some(fetch @ Fetch { to, .. }) = &it.fetch else { return };
+        let Some(Pending::Fetch(subscription)) = self.api.requests.get_mut(key) else {
+            debug_assert!(false, "the caller has found the subscription");
+            return;
+        };
+        let parts = &mut subscription.parts;
+        let fetches = &mut self.api.fetches;
+        let Some(fetch @ Fetch { to, .. }) = &subscription.fetch else {
+            debug_assert!(false, "the caller has found the fetch");
+            return;
+        };
+
         select(parts, fetch.max_bytes, &mut fetches.included);
         let sent = fetches.included.iter().map(|slot| &parts[*slot]);
         let sent =
             sent.filter_map(|entry| Some((entry.state.id?, plan_of(entry)?.length as usize)));
+
         let mut session_id = if let FetchKind::Incremental(id) = fetch.kind { id } else { 0 };
         if fetch.requester.replica != BrokerId::NONE {
             self.replicas.note_sent(self.cx, sent);
@@ -49,38 +59,24 @@ impl Handler<'_> {
             self.network.reply(self.cx, to, &response);
             return self.end_fetch(key, false);
         }
+
         let mut evicted = None;
         if fetch.kind == FetchKind::Full {
             let rank = SessionRank { is_follower: fetch.is_follower, partitions: parts.count() };
             let by_id = to.version >= TOPIC_IDS_FROM;
             (session_id, evicted) = fetches.sessions.create(self.cx.now.mono, key, rank, by_id);
-            it.session_id = (session_id != 0).then_some(session_id);
+            subscription.session_id = (session_id != 0).then_some(session_id);
         }
-        // Consecutive partitions of a topic share one entry.
-        let topics = fetches.included.chunk_by(|a, b| parts[*a].topic == parts[*b].topic);
+
         let head = FetchResponseHead { session_id, ..FetchResponseHead::default() };
-        let count = topics.clone().count();
-        let mut writer = FetchResponseWriter::new(to.correlation_id, to.version, head, count);
-        let is_from_memory = is_in_memory(parts, &fetches.included);
-        if is_from_memory {
-            self.cx.counters.fetches_from_memory.add(1);
-        }
-        for slots in topics {
-            match &parts[slots[0]].topic {
-                TopicKey::Name(name) => writer.topic(name, Uuid::ZERO, slots.len()),
-                TopicKey::Id(id) => writer.topic("", *id, slots.len()),
-            }
-            for entry in slots.iter().map(|slot| &parts[*slot]) {
-                let data = partition_data(self.cx, self.network, fetch, entry);
-                write_partition(&mut writer, &data, entry, is_from_memory);
-            }
-        }
-        let chunks = writer.finish(&[]);
+        let chunks = encode_response(self.cx, self.network, fetch, head, parts, &fetches.included);
+
         self.cx.counters.bytes_out.add(chunks.iter().map(Chunk::len).sum::<usize>() as u64);
         self.network.reply_chunks(self.cx, to, chunks);
         if to.park_ns > 0 {
             self.cx.counters.stage(Stage::Park).observe(to.park_ns);
         }
+
         for slot in &fetches.included {
             let Part { id: Some(id), result: Some(Ok(done)), .. } = &parts[*slot].state else {
                 continue;
@@ -89,10 +85,12 @@ impl Handler<'_> {
             if !fetch.is_follower {
                 self.cx.sent.add(done.replica_number, id, plan.length);
             }
+            // A partition that has returned records goes last, so that it cannot starve the others.
             if fetch.kind != FetchKind::Full {
                 parts.move_to_end(*slot);
             }
         }
+
         self.end_fetch(key, true);
         if let Some(evicted) = evicted {
             self.release_session(evicted);
@@ -109,13 +107,13 @@ impl Handler<'_> {
             high_watermark: -1,
             ..PartitionData::default()
         };
-        let topics = body.topics().filter(|_| to.version < TOPIC_IDS_FROM);
-        let responses = topics.map(|topic| FetchableTopicResponse {
+
+        let topics = body.topics().map(|topic| FetchableTopicResponse {
             topic: topic.name.to_owned(),
             topic_id: topic.topic_id,
             partitions: topic.partitions().map(|requested| failed(requested.partition)).collect(),
         });
-        let responses = responses.collect();
+        let responses = if to.version < TOPIC_IDS_FROM { topics.collect() } else { Vec::new() };
         let response = FetchResponse { error_code, responses, ..FetchResponse::default() };
         self.network.reply(self.cx, to, &response);
     }
@@ -124,6 +122,40 @@ impl Handler<'_> {
         let response = FetchResponse { error_code: error.code(), ..FetchResponse::default() };
         self.network.reply(self.cx, to, &response);
     }
+}
+
+/// Encodes a response with the partitions in the slots `included`.
+#[inline]
+fn encode_response(
+    cx: &Context,
+    network: &Network,
+    fetch: &Fetch,
+    head: FetchResponseHead,
+    parts: &FetchSet<Part>,
+    included: &[u32],
+) -> Vec<Chunk> {
+    // Consecutive partitions of a topic share one entry.
+    let topics = included.chunk_by(|a, b| parts[*a].topic == parts[*b].topic);
+    let count = topics.clone().count();
+    let mut writer =
+        FetchResponseWriter::new(fetch.to.correlation_id, fetch.to.version, head, count);
+
+    let is_from_memory = is_in_memory(parts, included);
+    if is_from_memory {
+        cx.counters.fetches_from_memory.add(1);
+    }
+
+    for slots in topics {
+        match &parts[slots[0]].topic {
+            TopicKey::Name(name) => writer.topic(name, Uuid::ZERO, slots.len()),
+            TopicKey::Id(id) => writer.topic("", *id, slots.len()),
+        }
+        for entry in slots.iter().map(|slot| &parts[*slot]) {
+            let data = partition_data(cx, network, fetch, entry);
+            write_partition(&mut writer, &data, entry, is_from_memory);
+        }
+    }
+    writer.finish(&[])
 }
 
 fn plan_of(entry: &Entry<Part>) -> Option<&ReadPlan> {
@@ -180,6 +212,7 @@ fn select(parts: &mut FetchSet<Part>, max_bytes: u32, included: &mut Vec<u32>) {
     let mut total = 0_u32;
     included.clear();
     parts.sort_active();
+
     parts.for_each_active(|slot, Entry { state: part, .. }| {
         let mut is_included = part.is_urgent();
         if let Some(Ok(done)) = &mut part.result {
@@ -203,6 +236,7 @@ fn partition_data(
     let read_committed = fetch.requester.read_committed;
     let partition_index = entry.request.partition;
     let mut data = PartitionData { partition_index, high_watermark: -1, ..Default::default() };
+
     if let Some(done) = entry.state.done() {
         (data.high_watermark, data.log_start_offset) = done.offsets();
         data.last_stable_offset = done.last_stable_offset;
@@ -214,7 +248,7 @@ fn partition_data(
             Some(First::ReadAt(broker)) => data.preferred_read_replica = broker.0,
         }
         let aborted = done.plan.iter().flat_map(|plan| &plan.aborted).map(aborted_transaction);
-        data.aborted_transactions = read_committed.then(|| aborted.collect());
+        data.aborted_transactions = if read_committed { Some(aborted.collect()) } else { None };
     } else if let Some(Err(error)) = entry.state.result {
         data.error_code = error.code();
         // As in Kafka, the list is empty for an unknown partition and null for other errors.
@@ -222,6 +256,7 @@ fn partition_data(
         {
             data.aborted_transactions = None;
         }
+
         // A client that used the wrong broker gets the current leader. Source: KIP-951.
         if fetch.to.version >= HINT_FROM
             && matches!(error, ErrorCode::NotLeaderOrFollower | ErrorCode::FencedLeaderEpoch)
@@ -229,7 +264,10 @@ fn partition_data(
             && let Some(partition) = topic.partition(partition_index)
         {
             data.current_leader = LeaderIdAndEpoch {
-                leader_id: network.telling(cx, fetch.to.client).holders(topic, partition).leader,
+                leader_id: network
+                    .listener_view(cx, fetch.to.client)
+                    .advertised(topic, partition)
+                    .leader,
                 leader_epoch: partition.leader_epoch,
             };
         }

@@ -129,13 +129,15 @@ impl Fetch {
     }
 
     fn read_of(&self, entry: &Entry<Part>) -> PartitionRead {
-        let (request, requester) = (&entry.request, &self.requester);
+        let request = &entry.request;
+        let requester = &self.requester;
         let fetched = Fetched {
             broker: requester.replica,
             broker_epoch: requester.replica_epoch,
             offset: request.fetch_offset,
             log_start: request.log_start_offset,
         };
+
         PartitionRead {
             fetched: (requester.replica != BrokerId::NONE).then_some(fetched),
             is_repeated: self.has_read,
@@ -194,7 +196,8 @@ impl Subscription {
     pub(super) fn read(&mut self, cx: &mut Context, replicas: &mut Replicas, key: Key) {
         let Some(fetch) = &mut self.fetch else { return };
         self.parts.for_each_active(|slot, entry| {
-            let Some(id) = entry.state.id.filter(|_| entry.state.is_stale) else { return };
+            let Part { id: Some(id), is_stale: true, .. } = entry.state else { return };
+
             entry.state.is_stale = false;
             cx.counters.fetch_partition_reads.add(1);
             cx.work_ns += READ_NS;
@@ -203,7 +206,9 @@ impl Subscription {
                 None => self.in_flight += 1,
             }
         });
-        (fetch.has_read, self.is_woken) = (true, false);
+
+        fetch.has_read = true;
+        self.is_woken = false;
     }
 
     /// Handles a read result that was not available at once. Returns a waiter to cancel.
@@ -218,9 +223,12 @@ impl Subscription {
         let Some((fetch, entry)) = fetch.zip(self.parts.activate(slot)) else {
             return result.ok()?.waiter;
         };
+
         // A wake-up can overtake the result that names its waiter, so that waiter may be gone.
-        let overtaken = result.as_mut().ok().filter(|_| entry.state.is_stale);
-        let cancelled = overtaken.and_then(|done| done.waiter.take());
+        let cancelled = match &mut result {
+            Ok(done) if entry.state.is_stale => done.waiter.take(),
+            Ok(_) | Err(_) => None,
+        };
         fetch.store(entry, result);
         cancelled
     }
@@ -229,7 +237,10 @@ impl Subscription {
     pub(super) fn on_woken(&mut self, cx: &mut Context, key: Key, slot: u32, waiter: WaiterRef) {
         let Some(Entry { state: part, .. }) = self.parts.activate(slot) else { return };
         part.waiter.take_if(|own| *own == waiter);
-        (part.is_stale, part.was_woken, self.is_woken) = (true, true, true);
+        part.is_stale = true;
+        part.was_woken = true;
+        self.is_woken = true;
+
         cx.counters.waiters_woken.add(u64::from(self.fetch.is_some()));
         if self.fetch.is_some() && self.in_flight == 0 {
             // The turn's other wake-ups arrive first, so that one response covers them all.
@@ -241,10 +252,12 @@ impl Subscription {
     /// Returns true if the fetch should respond now. This counts the available bytes, not the bytes
     /// that one read returns, so a lagging reader never waits.
     pub(super) fn is_enough(&self) -> bool {
-        let Some(fetch) = self.fetch.as_ref().filter(|it| it.deadline.is_some()) else {
+        let Some(fetch) = self.fetch.as_ref().filter(|fetch| fetch.deadline.is_some()) else {
             return true;
         };
-        let (mut total, mut full) = (0_u64, 0);
+
+        let mut total = 0_u64;
+        let mut full_partitions = 0;
         for (_, entry) in self.parts.active() {
             let plan = entry.state.done().and_then(|done| done.plan.as_ref());
             let readable = plan.map_or(0, |plan| plan.readable);
@@ -252,10 +265,11 @@ impl Subscription {
             if total >= fetch.min_bytes || entry.state.is_urgent() {
                 return true;
             }
-            full += usize::from(readable >= u64::from(fetch.bytes_max(entry)));
+            full_partitions += usize::from(readable >= u64::from(fetch.bytes_max(entry)));
         }
+
         // Waiting cannot add anything once every partition has reached its limit.
-        full == self.parts.count()
+        full_partitions == self.parts.count()
     }
 
     /// Drops the results of a fetch that has ended. If the client has received them, partitions
@@ -264,11 +278,14 @@ impl Subscription {
         self.parts.retain_active(|part| {
             if are_delivered && part.result.is_some() {
                 // Once an error clears, the client must receive the offsets again.
-                part.reported = part.done().filter(|_| !part.is_urgent()).map(ReadDone::offsets);
+                part.reported =
+                    if part.is_urgent() { None } else { part.done().map(ReadDone::offsets) };
             }
             let is_at_end = part.done().is_some_and(|done| done.is_at_end);
             part.result = None;
-            !(are_delivered && is_at_end && part.waiter.is_some() && !part.was_woken)
+            let becomes_idle =
+                are_delivered && is_at_end && part.waiter.is_some() && !part.was_woken;
+            !becomes_idle
         });
     }
 }

@@ -263,7 +263,7 @@ impl Handler<'_> {
             if let Err(failure) = sent {
                 waiting.failures.push((ticket.item, failure));
             }
-            waiting.left -= 1;
+            waiting.outstanding -= 1;
         }
 
         if waiting.unvalidated.is_empty() {
@@ -273,7 +273,7 @@ impl Handler<'_> {
             self.queue_validation(Queued::Own(key));
         }
 
-        let is_complete = waiting.left == 0;
+        let is_complete = waiting.outstanding == 0;
         *self.deferred_request(key) = waiting;
         if is_complete {
             self.complete_produce(key);

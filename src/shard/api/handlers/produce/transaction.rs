@@ -52,44 +52,51 @@ impl InTransaction {
 
 impl Handler<'_> {
     /// Queries the coordinator when a partition has no open transaction for the batch's producer.
-    pub(super) fn verify_batch(&mut self, (key, item): (Key, u32), guard: i64) {
+    pub(super) fn verify_batch(&mut self, key: Key, item: u32, guard: i64) {
         let Some(Pending::Produce(waiting)) = self.api.requests.get_mut(key) else { return };
         let protocol = protocol_of(waiting.to.version, ADDS_FROM);
-        let Some(transaction) = &mut waiting.transaction else { return };
+        let Some(transaction) = &mut waiting.transaction else {
+            debug_assert!(false, "only a transactional append needs verification");
+            return;
+        };
         let transactional_id = transaction.transactional_id.clone();
         let Some(unverified) = transaction.batches.get_mut(&item) else { return };
+
         unverified.guard = guard;
         unverified.tries += 1;
         let tries = unverified.tries;
         let header = unverified.batch.header;
         let producer = Producer { id: header.producer_id.0, epoch: header.producer_epoch };
         let partition = unverified.partition;
+
         let Some(coordinator) = transaction_coordinator_of(self.cx, &transactional_id) else {
             let error = ErrorCode::TransactionalIdNotFound;
-            return self.refuse_batch((key, item), error);
+            return self.refuse_batch(key, item, error);
         };
         if tries > TRIES_MAX {
-            return self.refuse_batch((key, item), ErrorCode::NotEnoughReplicas);
+            return self.refuse_batch(key, item, ErrorCode::NotEnoughReplicas);
         }
         let Some(topic) = self.cx.image.topic_by_id(partition.topic) else {
-            return self.refuse_batch((key, item), ErrorCode::UnknownTopicOrPartition);
+            return self.refuse_batch(key, item, ErrorCode::UnknownTopicOrPartition);
         };
+
         let partitions = vec![(topic.name.to_string(), partition.index)];
         let view = topic_config::view(&self.cx.setup, &self.cx.image);
         let request = match protocol {
             Protocol::V2 => TxnRequest::Add { transactional_id, producer, partitions, protocol },
             Protocol::V1 if !view.flag("transaction.partition.verification.enable") => {
                 let missing = TxnResponse::Missing(Ok(Vec::new()));
-                return self.on_batch_verified((key, item), missing);
+                return self.on_batch_verified(key, item, missing);
             }
             Protocol::V1 => TxnRequest::Verify { transactional_id, producer, partitions },
         };
+
         let ticket = self.cx.ticket(key, item);
         self.request(coordinator, ticket, OwnerRequest::Transaction(Box::new(request)));
     }
 
     /// Appends or rejects the batch according to the coordinator's response.
-    pub(super) fn on_batch_verified(&mut self, (key, item): (Key, u32), response: TxnResponse) {
+    pub(super) fn on_batch_verified(&mut self, key: Key, item: u32, response: TxnResponse) {
         let Some(Pending::Produce(waiting)) = self.api.requests.get_mut(key) else { return };
         let version = waiting.to.version;
         let missing = not_in_transaction(version, ABORTABLE_FROM);
@@ -101,26 +108,31 @@ impl Handler<'_> {
             TxnResponse::Producer(_) | TxnResponse::Described(_) | TxnResponse::Listed(_) => return,
         };
         if let Err(error) = result {
-            return self.refuse_batch((key, item), reported(error, version));
+            return self.refuse_batch(key, item, for_producer(error, version));
         }
-        let Some(transaction) = &waiting.transaction else { return };
+
+        let Some(transaction) = &waiting.transaction else {
+            debug_assert!(false, "only a transactional append is verified");
+            return;
+        };
         let Some(unverified) = transaction.batches.get(&item) else { return };
         let verified =
             Verified { guard: unverified.guard, protocol: protocol_of(version, ADDS_FROM) };
-        let (partition, batch) = (unverified.partition, unverified.batch.clone());
+        let partition = unverified.partition;
+        let batch = unverified.batch.clone();
         let ticket = self.cx.ticket(key, item);
         let request = OwnerRequest::AppendInTransaction { batch, verified: Some(verified) };
         self.request(partition, ticket, request);
     }
 
-    fn refuse_batch(&mut self, (key, item): (Key, u32), error: ErrorCode) {
+    fn refuse_batch(&mut self, key: Key, item: u32, error: ErrorCode) {
         let response = OwnerResponse::Appended(Err(failure(error)));
         self.on_produce_response(key, item, response);
     }
 }
 
 /// Maps a coordinator error to one that producers expect from a partition leader. Source: KIP-890.
-const fn reported(error: ErrorCode, version: i16) -> ErrorCode {
+const fn for_producer(error: ErrorCode, version: i16) -> ErrorCode {
     #[expect(clippy::wildcard_enum_match_arm, reason = "most error codes are passed through")]
     match error {
         // Producers retry this error without looking for another leader.

@@ -17,7 +17,7 @@ use crate::shard::network::ReplyTo;
 
 impl Part {
     fn is_listed(&self) -> bool {
-        self.is_owed == Some(true) && !self.is_blocked
+        self.must_list == Some(true) && !self.is_blocked
             || self.records.is_some()
             || self.acknowledgements.is_some()
             || self.data.error_code != 0
@@ -30,20 +30,29 @@ impl Handler<'_> {
         let acquisition_lock_timeout_ms =
             self.coordinators.share_lock_ms(self.cx, &fetch.member.group);
         let mut response = ShareFetchResponse { acquisition_lock_timeout_ms, ..Default::default() };
-        let (mut chunks, mut leaders) = (Vec::new(), BTreeSet::new());
+
+        let mut chunks = Vec::new();
+        let mut leaders = BTreeSet::new();
         for Part { id, mut data, records, .. } in fetch.parts.into_iter().filter(Part::is_listed) {
             if [data.error_code, data.acknowledge_error_code]
                 .contains(&ErrorCode::NotLeaderOrFollower.code())
                 && let Some(topic) = self.cx.image.topic_by_id(id.topic)
                 && let Some(partition) = topic.partition(id.index)
             {
-                let leader_id =
-                    self.network.telling(self.cx, to.client).holders(topic, partition).leader;
+                let leader_id = self
+                    .network
+                    .listener_view(self.cx, to.client)
+                    .advertised(topic, partition)
+                    .leader;
                 data.current_leader =
                     LeaderIdAndEpoch { leader_id, leader_epoch: partition.leader_epoch };
                 leaders.insert(leader_id);
             }
-            chunks.extend(records.inspect(|it| self.cx.sent.add_by_id(id, it.len() as u64)));
+
+            if let Some(records) = records {
+                self.cx.sent.add_by_id(id, records.len() as u64);
+                chunks.push(records);
+            }
             match response.responses.last_mut() {
                 Some(topic) if topic.topic_id == id.topic => topic.partitions.push(data),
                 _ => response.responses.push(ShareFetchableTopicResponse {
@@ -52,22 +61,25 @@ impl Handler<'_> {
                 }),
             }
         }
+
         if !leaders.is_empty() {
             let nodes = self
                 .nodes_for(to.client, false)
                 .into_iter()
-                .filter(|it| leaders.contains(&it.broker_id));
-            let nodes = nodes.map(|it| NodeEndpoint {
-                node_id: it.broker_id,
-                host: it.host,
-                port: it.port,
-                rack: it.rack,
+                .filter(|node| leaders.contains(&node.broker_id));
+            let nodes = nodes.map(|node| NodeEndpoint {
+                node_id: node.broker_id,
+                host: node.host,
+                port: node.port,
+                rack: node.rack,
             });
             response.node_endpoints = nodes.collect();
         }
+
         if chunks.is_empty() {
             return self.reply_share(to, response);
         }
+
         let bytes = chunks.iter().map(Chunk::len).sum::<usize>();
         self.cx.counters.bytes_out.add(bytes as u64);
         response.throttle_time_ms = self.network.charge_share_fetch(self.cx, to, bytes);

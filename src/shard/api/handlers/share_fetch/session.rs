@@ -9,9 +9,7 @@ use millrace_net::messages::share_fetch::{PartitionData, ShareFetchRequest};
 use millrace_net::share_fetch::{CLOSING_EPOCH, OPENING_EPOCH};
 use millrace_net::{ApiKey, ErrorCode};
 use millrace_replication::controller::SHARE_VERSION;
-use millrace_share::{
-    ClosedSession, Member, Session, ShareError, TopicPartition, check_acknowledgements,
-};
+use millrace_share::{ClosedSession, Member, Session, ShareError, check_acknowledgements};
 
 use super::{Part, ShareFetch, Stage};
 use crate::shard::api::Handler;
@@ -32,19 +30,19 @@ const fn invalid(message: &'static str) -> ShareError {
 fn has_acknowledgements(body: &ShareFetchRequest) -> bool {
     body.topics
         .iter()
-        .flat_map(|it| &it.partitions)
-        .any(|it| !it.acknowledgement_batches.is_empty())
+        .flat_map(|topic| &topic.partitions)
+        .any(|partition| !partition.acknowledgement_batches.is_empty())
 }
 
 impl Part {
-    fn new((topic, index): TopicPartition, is_owed: Option<bool>) -> Self {
+    fn new(id: PartitionId, must_list: Option<bool>) -> Self {
         Self {
-            id: PartitionId { topic, index },
-            stage: if is_owed.is_some() { Stage::Ready } else { Stage::Done },
+            id,
+            stage: if must_list.is_some() { Stage::Ready } else { Stage::Done },
             waiter: None,
             acknowledgements: None,
-            is_owed,
-            data: PartitionData { partition_index: index, ..PartitionData::default() },
+            must_list,
+            data: PartitionData { partition_index: id.index, ..PartitionData::default() },
             records: None,
             is_blocked: false,
         }
@@ -54,7 +52,9 @@ impl Part {
 /// Adds the partitions that a fetch lists to its session, and removes the forgotten ones.
 fn update(session: &mut Session, body: &ShareFetchRequest) -> Result<(), ShareError> {
     for topic in &body.topics {
-        for key in topic.partitions.iter().map(|it| (topic.topic_id, it.partition_index)) {
+        for key in
+            topic.partitions.iter().map(|partition| (topic.topic_id, partition.partition_index))
+        {
             if session.partitions.len() >= PARTITIONS_MAX && !session.partitions.contains_key(&key)
             {
                 return Err(invalid("The share session has too many partitions."));
@@ -62,11 +62,12 @@ fn update(session: &mut Session, body: &ShareFetchRequest) -> Result<(), ShareEr
             session.partitions.entry(key).or_insert(true);
         }
     }
-    for topic in
-        body.forgotten_topics_data.iter().filter(|_| body.share_session_epoch != OPENING_EPOCH)
-    {
-        for index in &topic.partitions {
-            session.partitions.remove(&(topic.topic_id, *index));
+
+    if body.share_session_epoch != OPENING_EPOCH {
+        for topic in &body.forgotten_topics_data {
+            for index in &topic.partitions {
+                session.partitions.remove(&(topic.topic_id, *index));
+            }
         }
     }
     Ok(())
@@ -76,13 +77,15 @@ fn update(session: &mut Session, body: &ShareFetchRequest) -> Result<(), ShareEr
 fn add_acknowledgements(parts: &mut Vec<Part>, body: &mut ShareFetchRequest) {
     let fetched = parts.len();
     for topic in body.topics.drain(..) {
-        for partition in
-            topic.partitions.into_iter().filter(|it| !it.acknowledgement_batches.is_empty())
+        for partition in topic
+            .partitions
+            .into_iter()
+            .filter(|partition| !partition.acknowledgement_batches.is_empty())
         {
             let id = PartitionId { topic: topic.topic_id, index: partition.partition_index };
             let index =
-                parts[..fetched].binary_search_by_key(&id, |it| it.id).unwrap_or_else(|_| {
-                    parts.push(Part::new((id.topic, id.index), None));
+                parts[..fetched].binary_search_by_key(&id, |part| part.id).unwrap_or_else(|_| {
+                    parts.push(Part::new(id, None));
                     parts.len() - 1
                 });
             parts[index]
@@ -91,7 +94,8 @@ fn add_acknowledgements(parts: &mut Vec<Part>, body: &mut ShareFetchRequest) {
                 .extend(partition.acknowledgement_batches);
         }
     }
-    parts.sort_by_key(|it| it.id);
+
+    parts.sort_by_key(|part| part.id);
 }
 
 impl Handler<'_> {
@@ -107,14 +111,16 @@ impl Handler<'_> {
                 "Share groups need share.version 1 or higher.",
             ));
         }
+
         let group = body
             .group_id
             .as_deref()
-            .filter(|it| !it.is_empty())
+            .filter(|id| !id.is_empty())
             .ok_or(invalid("The group id is missing."))?;
         if !self.network.may(to.client, Operation::Read, (ResourceKind::Group, group)) {
             return Err(ErrorCode::GroupAuthorizationFailed.into());
         }
+
         let member = body.member_id.as_deref().unwrap_or_default();
         let is_opening = body.share_session_epoch == OPENING_EPOCH;
         if !(1..=MEMBER_ID_CHARS_MAX).contains(&member.chars().count()) {
@@ -129,7 +135,9 @@ impl Handler<'_> {
             Err(invalid("The request that opens a share session cannot acknowledge records."))
         } else if !(0..=1).contains(&body.share_acquire_mode) {
             Err(invalid("The acquire mode is unknown."))
-        } else if body.topics.iter().map(|it| it.partitions.len()).sum::<usize>() > PARTITIONS_MAX {
+        } else if body.topics.iter().map(|topic| topic.partitions.len()).sum::<usize>()
+            > PARTITIONS_MAX
+        {
             Err(invalid("The request has too many partitions."))
         } else {
             Ok((group, member))
@@ -146,14 +154,16 @@ impl Handler<'_> {
         let address = self
             .network
             .listener_of(self.cx, to.client)
-            .and_then(|it| it.shard)
+            .and_then(|listener| listener.shard)
             .unwrap_or(ShardId(0));
-        let (epoch, is_fetch) = (body.share_session_epoch, to.api == ApiKey::ShareFetch);
+        let epoch = body.share_session_epoch;
+        let is_fetch = to.api == ApiKey::ShareFetch;
+
         let mut sessions = share_sessions(&self.cx.setup);
         let session = if epoch == OPENING_EPOCH {
-            let client =
-                self.network.client_mut(to.client).ok_or(ErrorCode::ShareSessionNotFound)?;
-            client.has_share_session = true;
+            if !self.network.attach_share_session(to.client) {
+                return Err(ErrorCode::ShareSessionNotFound.into());
+            }
             let count_max =
                 usize::try_from(self.cx.view().number("group.share.max.share.sessions"))
                     .unwrap_or(0);
@@ -161,18 +171,23 @@ impl Handler<'_> {
         } else {
             sessions.resume(group, id, address, epoch)?
         };
-        let (member, mut parts) = (Arc::clone(&session.member), Vec::new());
+
+        let member = Arc::clone(&session.member);
+        let mut parts = Vec::new();
         if is_fetch && epoch != CLOSING_EPOCH {
             update(session, body)?;
             if !body.is_renew_ack {
                 parts = session
                     .partitions
                     .iter()
-                    .map(|(key, is_owed)| Part::new(*key, Some(*is_owed)))
+                    .map(|(&(topic, index), must_list)| {
+                        Part::new(PartitionId { topic, index }, Some(*must_list))
+                    })
                     .collect();
             }
         }
         drop(sessions);
+
         if epoch == OPENING_EPOCH {
             self.cx.send(ShardId(0), CoordinatorMessage::ShareSessionOpened);
         }
@@ -186,14 +201,17 @@ impl Handler<'_> {
         for parts in parts.chunk_by_mut(|a, b| a.id.topic == b.id.topic) {
             let topic = match self.cx.image.topic_by_id(parts[0].id.topic) {
                 None => Err(ErrorCode::UnknownTopicId),
-                Some(it) if self.network.may_topic(to.client, Operation::Read, &it.name) => Ok(it),
+                Some(topic) if self.network.may_topic(to.client, Operation::Read, &topic.name) => {
+                    Ok(topic)
+                }
                 Some(_) => Err(ErrorCode::TopicAuthorizationFailed),
             };
+
             for part in parts {
-                let found = topic.and_then(|it| {
-                    it.partition(part.id.index).ok_or(ErrorCode::UnknownTopicOrPartition)
+                let partition = topic.and_then(|topic| {
+                    topic.partition(part.id.index).ok_or(ErrorCode::UnknownTopicOrPartition)
                 });
-                let error = found.err().map(ShareError::from);
+                let error = partition.err().map(ShareError::from);
                 if let Some(batches) = &mut part.acknowledgements
                     && let Some(error) =
                         error.clone().or_else(|| check_acknowledgements(batches, is_renewal).err())
@@ -215,12 +233,17 @@ impl Handler<'_> {
             let closed = share_sessions(&self.cx.setup).close(&fetch.member);
             return self.announce_closed(closed);
         }
+
         // A partition is listed once more after an error, so that the client sees the error end.
         let mut changed = fetch
             .parts
             .iter()
-            .filter(|it| !it.is_blocked && it.is_owed == Some(it.data.error_code == 0))
+            .filter(|part| {
+                let has_error = part.data.error_code != 0;
+                !part.is_blocked && part.must_list.is_some_and(|must_list| must_list != has_error)
+            })
             .peekable();
+
         if changed.peek().is_some()
             && let Some(session) = share_sessions(&self.cx.setup).of(&fetch.member)
         {
@@ -228,7 +251,7 @@ impl Handler<'_> {
                 session
                     .partitions
                     .entry((id.topic, id.index))
-                    .and_modify(|it| *it = data.error_code != 0);
+                    .and_modify(|must_list| *must_list = data.error_code != 0);
             }
         }
     }

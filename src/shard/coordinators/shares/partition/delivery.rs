@@ -16,10 +16,11 @@ use millrace_share::{Member, ShareError, Window};
 use super::{Env, Task};
 use crate::shard::context::shares::{AcquireLimits, ShareResponse};
 use crate::shard::context::{OwnerRequest, PartitionRead, ReadDone, Recipient, WaiterRef};
-use crate::shard::coordinators::shares::extent::Extent;
+use crate::shard::coordinators::shares::extent::{Extent, HeaderRead};
 
 /// The size of a log read is that of the fetch, within these bounds.
-const READ_BYTES: (u32, u32) = (256 << 10, 8 << 20);
+const READ_BYTES_MIN: u32 = 256 << 10;
+const READ_BYTES_MAX: u32 = 8 << 20;
 /// How long an extent is kept, ms. It holds its file open, and its pages may leave the cache.
 const EXTENT_MS: u64 = 1_000;
 /// A fetch starts no further log read after this many that found only aborted or removed records.
@@ -74,15 +75,22 @@ impl Deliveries {
     }
 
     pub(super) fn expire_extent(&mut self, now: Mono) {
-        if self.extent_expiry.is_some_and(|at| at <= now) {
-            self.extent_expiry = self.is_reading.then(|| now.plus_ms(EXTENT_MS));
-            self.extent.take_if(|_| !self.is_reading);
-            self.shortfall = None;
+        if self.extent_expiry.is_none_or(|expiry| expiry > now) {
+            return;
         }
+
+        if self.is_reading {
+            self.extent_expiry = Some(now.plus_ms(EXTENT_MS));
+        } else {
+            self.extent_expiry = None;
+            self.extent = None;
+        }
+        self.shortfall = None;
     }
 
     pub(super) fn on_log_changed(&mut self) {
-        (self.log_waiter, self.shortfall) = (None, None);
+        self.log_waiter = None;
+        self.shortfall = None;
     }
 
     fn limit(&self, log: &Log) -> i64 {
@@ -100,7 +108,7 @@ impl Deliveries {
     fn bytes_of(&self, offsets: &Range<i64>) -> u64 {
         self.shortfall
             .as_ref()
-            .filter(|(of, _)| of == offsets)
+            .filter(|(measured, _)| measured == offsets)
             .map_or(u64::MAX, |(_, bytes)| *bytes)
     }
 
@@ -175,6 +183,7 @@ impl Deliveries {
                 (Some(offsets), Some(window)) => self.step(env, window, &mut fetch, offsets),
                 _ => Step::Wait,
             };
+
             match step {
                 Step::Respond(response) => env.respond(fetch.ticket, response),
                 Step::Wait => {
@@ -189,12 +198,15 @@ impl Deliveries {
                 Step::Continue => self.queue.push_front(fetch),
             }
         }
+
         // Fetches that do not wait at the end of the log must learn that the load has ended.
-        if window.is_some() && !std::mem::replace(&mut self.is_loaded, true) {
+        if window.is_some() && !self.is_loaded {
+            self.is_loaded = true;
             for (ticket, _) in self.waiters.values() {
                 env.respond(*ticket, ShareResponse::Woken);
             }
         }
+
         if window.is_some()
             && self.queue.is_empty()
             && self.woken.is_none()
@@ -205,9 +217,11 @@ impl Deliveries {
         false
     }
 
+    /// Wakes the oldest fetch for which there are enough records, or else waits for the log.
     fn wake_or_watch(&mut self, env: &mut Env<'_>, window: Option<&Window>) {
-        if let Some(bytes) = self.deliverable(env, window).map(|it| self.bytes_of(&it))
-            && let Some((waiter, (ticket, _))) = self.waiters.iter().find(|(_, it)| it.1 <= bytes)
+        if let Some(bytes) = self.deliverable(env, window).map(|offsets| self.bytes_of(&offsets))
+            && let Some((waiter, (ticket, _))) =
+                self.waiters.iter().find(|(_, (_, min_bytes))| *min_bytes <= bytes)
         {
             self.woken = Some(*waiter);
             env.cx.counters.share_fetches_woken.add(1);
@@ -219,6 +233,7 @@ impl Deliveries {
         }
     }
 
+    /// Takes a fetch one step further: it locates `offsets`, scans their headers, or acquires them.
     fn step(
         &mut self,
         env: &mut Env<'_>,
@@ -230,32 +245,39 @@ impl Deliveries {
         if self.bytes_of(&offsets) < min_bytes {
             return Step::Wait;
         }
+
         let wanted = offsets.start..window.wanted_end(demand).min(offsets.end);
         // An extent from an earlier fetch is used only if a new read would not return more.
-        let is_usable = |it: &&mut Extent| {
-            it.reaches(wanted.start)
+        let is_usable = |extent: &&mut Extent| {
+            extent.reaches(wanted.start)
                 && (fetch.reads > 0
-                    || it.readable(wanted.start) >= min_bytes
-                        && (!it.is_scanned() || it.satisfies(&wanted, max_bytes)))
+                    || extent.readable(wanted.start) >= min_bytes
+                        && (!extent.is_scanned() || extent.satisfies(&wanted, max_bytes)))
         };
         let Some(extent) = self.extent.as_mut().filter(is_usable) else {
             return self.locate(env, fetch, offsets);
         };
+
         if extent.readable(wanted.start) < min_bytes {
             self.shortfall = Some((offsets, extent.readable(wanted.start)));
             return Step::Wait;
         }
+
         if !extent.is_scanned() && !extent.satisfies(&wanted, max_bytes) {
             let Some(partition) = env.replicas.partitions().get(env.id) else { return Step::Wait };
-            if let Some((file, position, length)) = extent.extend(&partition.log, &wanted) {
+            if let Some(HeaderRead { file, position, length }) =
+                extent.extend(&partition.log, &wanted)
+            {
                 self.is_reading = true;
                 env.read_file(Task::Scan, file, position, length);
             }
             return Step::Continue;
         }
+
         let batches = extent.batches_from(wanted.start);
-        let count =
-            batches.partition_point(|it| it.bytes.end - batches[0].bytes.start <= max_bytes.into());
+        let count = batches
+            .partition_point(|batch| batch.bytes.end - batches[0].bytes.start <= max_bytes.into());
+        // The first batch of a response is delivered even if it exceeds the limit.
         let batches = &batches[..count.max(is_first.into())];
         match batches.last() {
             None => return Step::Respond(ShareResponse::Ended(None)),
@@ -267,6 +289,7 @@ impl Deliveries {
             }
             Some(_) => {}
         }
+
         let acquired = window.acquire(env.cx.now.mono, &fetch.member.id, demand, batches);
         let Some((first, last)) = acquired.first().zip(acquired.last()) else {
             return Step::Continue;
@@ -279,14 +302,14 @@ impl Deliveries {
         if fetch.reads == READS_MAX {
             return Step::Respond(ShareResponse::Ended(None));
         }
+
         fetch.reads += 1;
-        (self.extent, self.is_reading) = (None, true);
-        let (offset, read_committed) = (offsets.start, self.read_committed);
-        let read = PartitionRead::at(
-            offset,
-            fetch.limits.max_bytes.clamp(READ_BYTES.0, READ_BYTES.1),
-            read_committed,
-        );
+        self.extent = None;
+        self.is_reading = true;
+
+        let read_committed = self.read_committed;
+        let bytes_max = fetch.limits.max_bytes.clamp(READ_BYTES_MIN, READ_BYTES_MAX);
+        let read = PartitionRead::at(offsets.start, bytes_max, read_committed);
         env.request(Task::Locate { offsets, read_committed }, OwnerRequest::Read(read));
         Step::Continue
     }

@@ -23,12 +23,13 @@ impl Lease {
         self.end = self.requested_end;
     }
 
-    /// Returns the latest arrival time of a fetch that may get records. Judging a fetch by its
+    /// Returns the latest arrival time of a fetch that may get records. Checking a fetch by its
     /// arrival lets it complete even if every write takes longer than the lease.
     pub(super) fn end(&self, cx: &Context, id: PartitionId) -> Mono {
         let has_other_replicas = || {
-            let partition = cx.image.topic_by_id(id.topic).and_then(|it| it.partition(id.index));
-            partition.is_none_or(|it| it.replicas.len() > 1)
+            let partition =
+                cx.image.topic_by_id(id.topic).and_then(|topic| topic.partition(id.index));
+            partition.is_none_or(|partition| partition.replicas.len() > 1)
         };
         if self.end < cx.now.mono && has_other_replicas() { self.end } else { cx.now.mono }
     }

@@ -63,7 +63,7 @@ pub(crate) struct PeerSecurity {
 impl PeerSecurity {
     /// Schedules the renewal of a session that starts `now`, unless its lifetime is unlimited.
     fn schedule_renewal(&mut self, now: Mono) {
-        let delay_ms = self.lifetime_ms * RENEWAL_PERCENT / 100;
+        let delay_ms = self.lifetime_ms.saturating_mul(RENEWAL_PERCENT) / 100;
         self.renews_at = if delay_ms > 0 { Some(now.plus_ms(delay_ms)) } else { None };
     }
 }
@@ -359,4 +359,22 @@ impl Step {
 /// Whether this node has the settings to dial other nodes at a listener.
 pub(crate) fn can_dial(cx: &Context, listener: &str) -> bool {
     cx.setup.peer_config(listener).is_some()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn renewal_accepts_any_session_lifetime_of_the_peer() {
+        let renewal = |lifetime_ms| {
+            let mut security = PeerSecurity { lifetime_ms, ..PeerSecurity::default() };
+            security.schedule_renewal(Mono(0));
+            security.renews_at
+        };
+
+        assert_eq!(renewal(0), None);
+        assert_eq!(renewal(1_000), Some(Mono(0).plus_ms(850)));
+        assert_eq!(renewal(i64::MAX.unsigned_abs()), Some(Mono(u64::MAX)));
+    }
 }

@@ -157,7 +157,10 @@ impl Handler<'_> {
 
     /// Forwards a client's request to the active controller.
     pub(super) fn forward(&mut self, request: &Request) {
-        let Some(client) = self.network.client(request.to.client) else { return };
+        let Some(client) = self.network.client(request.to.client) else {
+            // The client has disconnected while the request waited for startup or certificates.
+            return self.network.finish_request(request.to.client, request.to.frame_bytes);
+        };
         let principal = client.principal.clone();
         let peer = client.peer.ip();
 

@@ -89,6 +89,9 @@ impl Network {
         if let Some(exchange) = login.and_then(|login| login.exchange()) {
             exchange.challenge = Some(challenge);
             self.reply_token(cx, &to, message, 0);
+        } else {
+            // The client has disconnected, but its request still counts as in flight.
+            self.finish_request(to.client, to.frame_bytes);
         }
     }
 }

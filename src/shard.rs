@@ -79,6 +79,7 @@ impl Shard {
     /// Creates shard `id` of `setup.shards`. All its randomness derives from `seed`.
     pub fn new(id: ShardId, setup: Arc<Setup>, seed: u64) -> Self {
         assert!(id.0 < setup.shards, "shard {} of {}", id.0, setup.shards);
+
         let mut cx = Context::new(id, setup, seed);
         Self {
             api: Api::new(&mut cx),
@@ -129,23 +130,27 @@ impl Shard {
         let first_op = self.cx.ops.len();
         self.replicas.begin_turn();
         self.supervisor().begin_lifecycle();
+
         for completion in completions.drain(..) {
             self.on_completion(completion);
             self.deliver_events();
         }
-        while let Some(at) = self.next_timer().filter(|at| *at <= now.mono) {
-            self.on_timer(Some(at));
+        while let Some(deadline) = self.next_timer().filter(|deadline| *deadline <= now.mono) {
+            self.on_timer(Some(deadline));
             self.deliver_events();
         }
+
         self.settle();
         // A phase can end while the previous one settles, and no completion would report that.
         while self.supervisor().advance_lifecycle() {
             self.deliver_events();
             self.settle();
         }
+
         self.replicas.limit_open_files(&mut self.cx, first_op);
         std::mem::swap(&mut self.cx.ops, ops);
-        self.cx.outbox.post(ops);
+        self.cx.outbox.flush(ops);
+
         if self.cx.work_ns > 0 {
             self.cx.setup.shard_loads.add(self.cx.id, self.cx.work_ns);
         }
@@ -170,19 +175,19 @@ impl Shard {
         ])
     }
 
-    /// Runs a timer of the component whose next deadline is `at`.
-    fn on_timer(&mut self, at: Option<Mono>) {
-        if self.api.next_deadline() == at {
+    /// Runs a timer of the component whose next deadline is `deadline`.
+    fn on_timer(&mut self, deadline: Option<Mono>) {
+        if self.api.next_deadline() == deadline {
             self.handler().on_timer();
-        } else if self.replicas.next_deadline() == at {
+        } else if self.replicas.next_deadline() == deadline {
             self.replicas.on_timer(&mut self.cx, &mut self.network);
-        } else if self.metadata.next_deadline() == at {
+        } else if self.metadata.next_deadline() == deadline {
             self.metadata().on_timer();
-        } else if self.coordinators.next_deadline() == at {
+        } else if self.coordinators.next_deadline() == deadline {
             self.coordinators().on_timer();
-        } else if self.network.next_deadline() == at {
+        } else if self.network.next_deadline() == deadline {
             self.network.on_timer(&mut self.cx);
-        } else if self.mirrors.next_deadline() == at {
+        } else if self.mirrors.next_deadline() == deadline {
             self.mirrors().on_timer();
         } else {
             self.supervisor().on_timer();
@@ -281,7 +286,7 @@ impl Shard {
                 self.on_admin_response(ticket, response, wait_ms);
             }
             Message::AdminRequest { ticket, request, charge } => {
-                self.metadata().on_admin_request(ticket, (request, charge));
+                self.metadata().on_admin_request(ticket, request, charge);
             }
             Message::Fetch(FetchMessage::Wake(ticket, _))
                 if ticket.item == Recipient::Shares.item() =>
@@ -292,6 +297,7 @@ impl Shard {
             Message::Exit => self.cx.phase = Phase::Finished,
             Message::Component(message) => self.on_component_message(from, message),
         }
+
         self.deliver_events();
     }
 
@@ -303,19 +309,20 @@ impl Shard {
         ) -> impl FnOnce(Box<dyn Any>) -> Option<Box<dyn Any>> {
             |message| message.downcast().map(|message| receive(*message)).err()
         }
+
         let unrouted = Some(message)
-            .and_then(route(|it| self.handler().on_delegation(from, it)))
-            .and_then(route(|it| self.network.on_message(&mut self.cx, from, it)))
-            .and_then(route(|it| self.replicas.on_message(&mut self.cx, it)))
-            .and_then(route(|it| self.metadata().on_message(it)))
-            .and_then(route(|it| {
-                self.coordinators().on_message(from, it);
+            .and_then(route(|message| self.handler().on_delegation(from, message)))
+            .and_then(route(|message| self.network.on_message(&mut self.cx, from, message)))
+            .and_then(route(|message| self.replicas.on_message(&mut self.cx, message)))
+            .and_then(route(|message| self.metadata().on_message(message)))
+            .and_then(route(|message| {
+                self.coordinators().on_message(from, message);
             }))
-            .and_then(route(|it| self.supervisor().on_lifecycle_message(from, it)))
-            .and_then(route(|it| self.handler().on_metadata_reply(it)))
-            .and_then(route(|it| self.on_replica_notice(from, it)))
-            .and_then(route(|it| self.on_metadata_notice(from, it)))
-            .and_then(route(|it| self.on_metadata_event(it)));
+            .and_then(route(|message| self.supervisor().on_lifecycle_message(from, message)))
+            .and_then(route(|message| self.handler().on_metadata_reply(message)))
+            .and_then(route(|notice| self.on_replica_notice(from, notice)))
+            .and_then(route(|notice| self.on_metadata_notice(from, notice)))
+            .and_then(route(|event| self.on_metadata_event(event)));
         assert!(unrouted.is_none(), "a message type has no receiver");
     }
 
@@ -325,14 +332,15 @@ impl Shard {
             ReplicaNotice::Reports(reports) => self.metadata().on_reports(from, reports),
             ReplicaNotice::Configure(name, value) => self.metadata().configure_cluster(name, value),
             ReplicaNotice::Applied => self.metadata().on_shard_applied(from),
-            ReplicaNotice::Chosen(id, dir) => self.metadata().on_directory_chosen((id, dir)),
-            ReplicaNotice::StepAside => self.metadata().on_step_aside(),
+            ReplicaNotice::DirectoryChosen(id, dir) => self.metadata().on_directory_chosen(id, dir),
+            ReplicaNotice::FencingNeeded => self.metadata().request_fencing(),
         }
     }
 
     fn on_metadata_notice(&mut self, from: ShardId, notice: MetadataNotice) {
         let was_serving = self.cx.is_serving();
         self.supervisor().on_lifecycle_message(from, LifecycleMessage::Notice(notice));
+
         if !was_serving && self.cx.is_serving() {
             // The readiness probe must not see the gauges of replicas before they are set.
             self.deliver_events();
@@ -344,10 +352,10 @@ impl Shard {
     fn on_metadata_event(&mut self, event: MetadataEvent) {
         match event {
             MetadataEvent::Joined => self.supervisor().join_quorum(),
-            MetadataEvent::CaughtUp(image) => self.supervisor().end_learning(image),
+            MetadataEvent::CaughtUp(image) => self.supervisor().on_metadata_caught_up(image),
             MetadataEvent::VotersChanged => self.replicas.count_replicas(&self.cx),
-            MetadataEvent::Decided(id, decided) => {
-                self.replicas.on_decided(&mut self.cx, id, decided);
+            MetadataEvent::IsrDecision(id, decision) => {
+                self.replicas.on_isr_decision(&mut self.cx, id, decision);
             }
         }
     }
@@ -372,7 +380,9 @@ impl Shard {
     }
 
     fn on_admin_response(&mut self, ticket: Ticket, response: AdminResponse, wait_ms: u64) {
-        let (recipient, key) = (Recipient::of(ticket), ticket.request);
+        let recipient = Recipient::of(ticket);
+        let key = ticket.request;
+
         if recipient == Recipient::Api {
             self.handler().on_admin_response(key, response, wait_ms);
         } else if recipient == Recipient::Metadata {
@@ -455,9 +465,11 @@ impl Shard {
             self.network.run_secured_peers(&mut self.cx);
             self.deliver_events();
             self.settle_requests();
+
             if !self.replicas.holds_replies() {
                 self.network.flush_clients(&mut self.cx);
             }
+
             let has_woken = network::wake_granted(&mut self.cx);
             if self.network.is_settled() && !self.network.has_events() && !has_woken {
                 break;
@@ -476,6 +488,7 @@ impl Shard {
                 self.on_response(ticket, response);
                 self.deliver_events();
             }
+
             while let Some(client) = self.network.next_runnable(&mut self.cx) {
                 let mut handler = self.handler();
                 while let Some((frame, received)) = handler.network.next_frame(handler.cx, client) {
@@ -483,9 +496,11 @@ impl Shard {
                 }
                 self.deliver_events();
             }
+
             let has_more = self.replicas.end_turn(&mut self.cx, &mut self.network);
             let has_events = self.replicas.has_events();
             self.deliver_events();
+
             let is_idle = self.cx.responses.is_empty()
                 && self.cx.inbox.is_empty()
                 && !self.network.has_runnable();

@@ -7,7 +7,6 @@
 mod admin;
 mod backpressure;
 mod health;
-mod known;
 pub(crate) mod messages;
 mod metadata_log;
 pub(crate) mod move_id;
@@ -16,19 +15,17 @@ pub(crate) mod partition;
 mod recent_append;
 mod sent;
 pub(crate) mod shares;
+mod startup_state;
 pub(crate) mod tokens;
 mod topics;
 
 pub(crate) use admin::{
-    AdminRequest, AdminResponse, BrokerRequest, Charge, Decided, Forwarded, Via,
+    AdminRequest, AdminResponse, BrokerRequest, Charge, ConnectionId, Forwarded, IsrDecision,
 };
 pub(crate) use health::{NodeCondition, NodeHealth};
-pub(crate) use known::{
-    Known, Location, LogOffsets, checkpoint_name, checkpointed_shard, note_offsets, other_replicas,
-};
 pub(crate) use messages::{ComponentMessage, Message, MessageBatch, Recipient};
 pub(crate) use metadata_log::{
-    Follow, Found, Identity, MetadataLogRequest, MetadataLogResponse, Piece, Said, Standing,
+    Follow, Found, Identity, MetadataLogRequest, MetadataLogResponse, Piece, QuorumStatus, Said,
 };
 pub(crate) use partition::{
     Acks, AppendFailure, Appended, EndTransaction, FetchMessage, First, FoundOffset, FutureLog,
@@ -36,6 +33,10 @@ pub(crate) use partition::{
     WaiterRef, Watch, owner_of,
 };
 pub(crate) use recent_append::RecentAppend;
+pub(crate) use startup_state::{
+    Location, LogOffsets, StartupState, add_offsets, checkpoint_name, checkpointed_shard,
+    other_replicas,
+};
 pub(crate) use tokens::{
     CERTIFICATES_OWNER, CHANNEL_OWNER, COMPACTION_OWNER, CONTROLLER_OWNER, GROUP_TASKS_OWNER,
     GROUPS_OWNER, LIFECYCLE_OWNER, LOG_OWNER_BASE, LOGINS_OWNER, METADATA_OWNER, MIRROR_OWNER,
@@ -53,6 +54,7 @@ use millrace_io::slab::Key;
 use millrace_io::ticket::Ticket;
 use millrace_io::{BufferPool, Mono, Now, Op, ShardId, WallMs};
 use millrace_net::ErrorCode;
+use millrace_replication::image::Partition;
 use millrace_replication::random::Random;
 use millrace_replication::{BrokerId, Image};
 use millrace_wire::Uuid;
@@ -67,7 +69,7 @@ use crate::shard::context::topics::Topics;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Phase {
     /// The shard has not run its first turn.
-    Unborn,
+    Created,
     /// Shard 0 reads the log directories and the metadata log. The other shards wait.
     Starting,
     /// The shard opens its partitions.
@@ -175,7 +177,7 @@ impl Context {
             counters: Arc::default(),
             topics: Topics::default(),
             sent: sent::SentBytes::default(),
-            phase: Phase::Unborn,
+            phase: Phase::Created,
             cluster_id: Arc::from(""),
             metadata_epoch: LeaderEpoch(METADATA_LEADER_EPOCH),
             control: if is_member { Control::Elsewhere } else { Control::Own },
@@ -188,7 +190,6 @@ impl Context {
             outbox: Outbox::new(setup.shards),
             responses: VecDeque::new(),
             inbox: VecDeque::new(),
-
             failure: None,
             setup,
         }
@@ -207,12 +208,16 @@ impl Context {
         self.control != Control::Own
     }
 
+    /// A partition's leader and replicas in the current image.
+    pub(crate) fn partition_metadata(&self, id: PartitionId) -> Option<&Partition> {
+        self.image.topic_by_id(id.topic)?.partition(id.index)
+    }
+
     /// Whether another broker has taken over a partition, although the image does not show it.
     #[inline]
     pub(crate) fn is_handed_over(&self, id: PartitionId) -> bool {
-        let partition = || self.image.topic_by_id(id.topic)?.partition(id.index);
         self.health.condition == NodeCondition::Outdated
-            && partition().is_some_and(|it| it.isr.len() > 1)
+            && self.partition_metadata(id).is_some_and(|partition| partition.isr.len() > 1)
     }
 
     /// The epoch of this broker's registration, or -1 if it has none.
@@ -227,14 +232,16 @@ impl Context {
 
     /// Looks up a partition by its topic's name.
     pub(crate) fn partition_id(&self, topic: &str, index: i32) -> Result<PartitionId, ErrorCode> {
-        let topic = self.image.topic(topic).filter(|it| it.partition(index).is_some());
+        let topic = self.image.topic(topic).filter(|topic| topic.partition(index).is_some());
         Ok(PartitionId { topic: topic.ok_or(ErrorCode::UnknownTopicOrPartition)?.id, index })
     }
 
     /// The indexes of the log directories that are online.
     pub(crate) fn used_log_dirs(&self) -> impl Iterator<Item = usize> + use<> {
-        let used = |(dir, id): (usize, &Option<Uuid>)| id.is_some().then_some(dir);
-        self.directory_ids.iter().enumerate().filter_map(used).collect::<Vec<_>>().into_iter()
+        let dirs = 0..self.directory_ids.len();
+        // The indexes are collected so that the caller may change the context while it iterates.
+        let online: Vec<_> = dirs.filter(|dir| self.directory_ids[*dir].is_some()).collect();
+        online.into_iter()
     }
 
     /// The indexes of the log directories that take no new replicas.
@@ -315,8 +322,8 @@ impl Context {
         if !self.has_peers || self.setup.membership().is_some() {
             return self.has_peers;
         }
-        let topic = self.image.topic_by_id(id.topic);
-        let known = topic.and_then(|topic| topic.partition(id.index));
-        known.is_some_and(|known| known.replicas != [BrokerId(self.setup.node_id)])
+
+        let partition = self.partition_metadata(id);
+        partition.is_some_and(|partition| partition.replicas != [BrokerId(self.setup.node_id)])
     }
 }

@@ -55,8 +55,8 @@ use millrace_io::{Completion, Mono, Op, OpenMode, ShardId, Token};
 use millrace_replication::{Image, ImageDelta};
 
 use crate::shard::context::{
-    CONTROLLER_OWNER, ComponentMessage, Context, Known, LIFECYCLE_OWNER, LogOffsets, MessageBatch,
-    PartitionId, Phase, QUORUM_OWNER,
+    CONTROLLER_OWNER, ComponentMessage, Context, LIFECYCLE_OWNER, LogOffsets, MessageBatch,
+    PartitionId, Phase, QUORUM_OWNER, StartupState,
 };
 use crate::shard::coordinators::{Coordinators, CoordinatorsMut};
 use crate::shard::lifecycle::start::Start;
@@ -82,8 +82,13 @@ enum Timer {
 
 #[derive(Debug)]
 pub(crate) enum LifecycleMessage {
-    /// The receiver opens its partitions of `image`, using the checkpoints in `known`.
-    Open { image: Arc<Image>, known: Arc<Known>, cluster_id: Arc<str>, metadata_epoch: LeaderEpoch },
+    /// The receiver opens its partitions of `image`, using the checkpoints in `on_disk`.
+    Open {
+        image: Arc<Image>,
+        on_disk: Arc<StartupState>,
+        cluster_id: Arc<str>,
+        metadata_epoch: LeaderEpoch,
+    },
     /// The sender cannot serve before the renewal, so the receiver opens its deferred logs now.
     OpenDeferred,
     /// The sender has opened all its logs, except for these, and has replaced its checkpoints.
@@ -114,7 +119,7 @@ pub(crate) struct Lifecycle {
     start: Start,
     founding: founding::Founding,
     /// The checkpoints that are being written, by job.
-    writes: BTreeMap<u32, files::SlowWrite>,
+    writes: BTreeMap<u32, files::CheckpointWrite>,
     /// The size of the last checkpoints.
     checkpoint_bytes: u64,
     /// Whether another shard waits for the deferred logs before it can serve.
@@ -169,9 +174,10 @@ impl Supervisor<'_> {
 
     /// Begins startup in the first turn.
     pub(crate) fn begin_lifecycle(&mut self) {
-        if self.cx.phase != Phase::Unborn {
+        if self.cx.phase != Phase::Created {
             return;
         }
+
         self.cx.phase = Phase::Starting;
         if self.cx.id == ShardId(0) {
             self.begin_start();
@@ -184,36 +190,41 @@ impl Supervisor<'_> {
         let LifecycleMessage::Notice(MetadataNotice::Image(_, delta)) = message else {
             return is_opening && matches!(message, LifecycleMessage::ReportOffsets);
         };
+
         // A shard that recovers from a stall receives several images at once.
         if self.replicas.is_applying_image() {
             return true;
         }
 
         // A new idempotent producer needs a block of ids before its first record.
-        let others = || ImageDelta { producer_ids_changed: false, ..ImageDelta::clone(delta) };
+        let other_changes =
+            || ImageDelta { producer_ids_changed: false, ..ImageDelta::clone(delta) };
         // After a crash, a successor of the deleted topic would adopt a directory without an id.
         // It must not take the name of a directory that a move is renaming either.
         let frees_name = !delta.deleted_topics.is_empty()
-            && (self.replicas.has_unidentified_logs() || self.replicas.is_switching_dirs());
-        is_opening && !others().is_empty() || frees_name
+            && (self.replicas.has_unidentified_logs() || self.replicas.moves().is_switching_dirs());
+        (is_opening && !other_changes().is_empty()) || frees_name
     }
 
     pub(crate) fn on_lifecycle_message(&mut self, from: ShardId, message: LifecycleMessage) {
-        let is_image = |it: &_| matches!(it, LifecycleMessage::Notice(MetadataNotice::Image(..)));
+        let is_image =
+            |message: &_| matches!(message, LifecycleMessage::Notice(MetadataNotice::Image(..)));
+        // Images must be applied in order, so one that is held also holds the later ones.
         let is_queued = is_image(&message) && self.lifecycle.held.iter().any(is_image);
         if is_queued || self.must_hold(&message) {
             self.replicas.hurry_topic_ids();
             return self.lifecycle.held.push(message);
         }
+
         match message {
             // A stop request has already aborted startup.
             LifecycleMessage::Open { .. } if self.cx.is_stopping() => {}
-            LifecycleMessage::Open { image, known, cluster_id, metadata_epoch } => {
+            LifecycleMessage::Open { image, on_disk, cluster_id, metadata_epoch } => {
                 self.cx.cluster_id = cluster_id;
                 self.cx.metadata_epoch = metadata_epoch;
                 self.cx.phase = Phase::Opening;
-                self.plan_renewal(&known);
-                self.apply_first_image(image, known);
+                self.plan_renewal(&on_disk);
+                self.apply_first_image(image, on_disk);
             }
             LifecycleMessage::OpenDeferred => self.lifecycle.is_awaited = true,
             LifecycleMessage::Recovered { failed } => self.on_shard_recovered(failed),
@@ -225,8 +236,8 @@ impl Supervisor<'_> {
             LifecycleMessage::Notice(notice) => self.on_notice(notice),
             LifecycleMessage::Stopped { logs, unclean } => self.on_shard_stopped(logs, unclean),
             LifecycleMessage::ReportOffsets => self.report_offsets(),
-            LifecycleMessage::Offsets(standings) => self.on_offsets(from, standings),
-            LifecycleMessage::LostDir(dir) => self.give_up_dir(dir),
+            LifecycleMessage::Offsets(offsets) => self.on_offsets(from, offsets),
+            LifecycleMessage::LostDir(dir) => self.take_dir_offline(dir),
         }
     }
 
@@ -234,7 +245,7 @@ impl Supervisor<'_> {
         match notice {
             MetadataNotice::Serve => self.serve(),
             MetadataNotice::Image(image, delta) => self.apply_image(image, &delta),
-            MetadataNotice::Known(image) => {
+            MetadataNotice::StoredImage(image) => {
                 self.cx.image = image;
                 self.network.update_logins(self.cx);
                 self.network.update_authorizer(self.cx);
@@ -256,16 +267,17 @@ impl Supervisor<'_> {
     }
 
     pub(crate) fn on_lifecycle_completion(&mut self, completion: Completion<MessageBatch>) {
-        if self.on_slow_write_completion(&completion) {
+        if self.on_checkpoint_write_completion(&completion) {
             return;
         }
+
         if self.cx.phase == Phase::Starting {
-            self.on_start_completion(completion);
-        } else if self.on_renewal_completion(&completion)
-            || self.on_postponed_completion(&completion)
-        {
-            // One of those two calls has handled the completion.
-        } else if self.cx.is_stopping() {
+            return self.on_start_completion(completion);
+        }
+
+        let is_handled =
+            self.on_renewal_completion(&completion) || self.on_postponed_completion(&completion);
+        if !is_handled && self.cx.is_stopping() {
             self.on_stop_completion(completion);
         }
     }
@@ -276,7 +288,7 @@ impl Supervisor<'_> {
         if is_opening && self.replicas.open_more(self.cx) {
             return true;
         }
-        if is_opening && self.replicas.partitions().opening == 0 {
+        if is_opening && self.replicas.partitions().opening_count() == 0 {
             self.cx.phase = Phase::Renewing;
             if !self.replicas.has_deferred_logs() {
                 self.renew_next();
@@ -287,15 +299,18 @@ impl Supervisor<'_> {
             }
             return true;
         }
-        if self.replicas.take_much_written(self.lifecycle.checkpoint_bytes) {
+
+        if self.replicas.take_checkpoint_due(self.lifecycle.checkpoint_bytes) {
             self.begin_checkpoints();
         }
+
         if self.lifecycle.held.first().is_some_and(|message| !self.must_hold(message)) {
             for message in std::mem::take(&mut self.lifecycle.held) {
                 self.on_lifecycle_message(ShardId(0), message);
             }
             return true;
         }
+
         self.open_deferred()
             || self.settle_truncations()
             || self.maybe_close_logs()
@@ -312,13 +327,18 @@ impl Supervisor<'_> {
             self.replicas.end_deferral(self.cx);
             return true;
         }
-        let from = if self.lifecycle.is_awaited { Phase::Renewing } else { Phase::Serving };
-        let is_due = (from..=Phase::Draining).contains(&self.cx.phase);
-        if is_due && self.replicas.take_all_opened() {
+
+        let first_phase = if self.lifecycle.is_awaited { Phase::Renewing } else { Phase::Serving };
+        let is_due = (first_phase..=Phase::Draining).contains(&self.cx.phase);
+        if !is_due {
+            return false;
+        }
+
+        if self.replicas.take_all_opened() {
             self.renew_next();
             return true;
         }
-        is_due && self.replicas.open_deferred(self.cx)
+        self.replicas.open_deferred(self.cx)
     }
 
     fn report_ready(&mut self) {
@@ -334,6 +354,7 @@ impl Supervisor<'_> {
         if self.lifecycle.shards_left > 0 {
             return;
         }
+
         self.lifecycle.shards_left = self.cx.setup.shards;
         let registration = std::mem::take(&mut self.lifecycle.registration);
         self.metadata().register_broker(registration);
@@ -344,13 +365,17 @@ impl Supervisor<'_> {
         self.metadata().publish_view();
         self.begin_checkpoints();
         self.lifecycle.truncations.try_again();
-        self.pursue_postponed();
+        self.retry_postponed();
         if self.cx.id == ShardId(0) {
             self.cx.setup.telemetry.expire(self.cx.now.mono);
         }
-        self.lifecycle
-            .deadlines
-            .add(self.cx.now.mono.plus_ms(self.cx.setup.checkpoint_ms), Timer::Checkpoint);
+
+        self.schedule_checkpoint();
+    }
+
+    fn schedule_checkpoint(&mut self) {
+        let deadline = self.cx.now.mono.plus_ms(self.cx.setup.checkpoint_ms);
+        self.lifecycle.deadlines.add(deadline, Timer::Checkpoint);
     }
 
     /// Encodes the checkpoint with which a later startup opens this shard's logs in one log
@@ -360,9 +385,12 @@ impl Supervisor<'_> {
             .replicas
             .partitions()
             .iter()
-            .filter(|it| it.log_dir == log_dir || self.replicas.former_dir(it.id) == Some(log_dir))
+            .filter(|partition| {
+                partition.log_dir == log_dir
+                    || self.replicas.moves().former_dir(partition.id) == Some(log_dir)
+            })
             .filter_map(|partition| {
-                let directory = format!("{}-{}", partition.topic, partition.id.index);
+                let directory = partition.name();
                 let checkpoint = match &partition.opening {
                     Some(opening) => opening.carried()?,
                     // Part of this log's state still describes the records being truncated.
@@ -372,6 +400,7 @@ impl Supervisor<'_> {
                 Some((directory, partition.id.topic.0, checkpoint))
             })
             .collect();
+
         let checkpoint = ShardCheckpoint {
             cache_id: self.cx.setup.log_dirs[log_dir].cache_id,
             broker_epoch: Some(self.cx.broker_epoch()),
@@ -386,15 +415,15 @@ impl Supervisor<'_> {
         if self.cx.phase >= Phase::Serving {
             return;
         }
+
         self.cx.phase = Phase::Serving;
         self.replicas.start(self.cx, self.network);
         self.cx.counters.active_controller.set(self.metadata.has_controller().into());
         self.replicas.tally_topics(self.cx);
         self.metadata().publish_view();
         self.network.start_all_clients(self.cx);
-        self.lifecycle
-            .deadlines
-            .add(self.cx.now.mono.plus_ms(self.cx.setup.checkpoint_ms), Timer::Checkpoint);
+
+        self.schedule_checkpoint();
         if self.cx.id == ShardId(0) {
             self.network.watch_certificates(self.cx);
             self.begin_offset_files();
@@ -414,6 +443,7 @@ impl Supervisor<'_> {
         if self.lifecycle.start.is_reading_metadata() && owner != QUORUM_OWNER && !is_stale {
             return self.on_metadata_opening(completion);
         }
+
         self.metadata().on_controller_completion(owner, completion);
         self.maybe_end_stop();
     }

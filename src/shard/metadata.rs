@@ -36,11 +36,11 @@ use millrace_net::messages::api_versions::{ApiVersion, Caller};
 use millrace_replication::{BrokerId, Image, ImageDelta, Record};
 
 use crate::shard::context::{
-    ComponentMessage, Context, Control, Decided, Forwarded, Identity, MetadataLogRequest,
+    ComponentMessage, Context, Control, Forwarded, Identity, IsrDecision, MetadataLogRequest,
     MetadataLogResponse, NodeCondition, PartitionId,
 };
 use crate::shard::metadata::controller::Controller;
-use crate::shard::metadata::forward::What;
+use crate::shard::metadata::forward::RemoteRequest;
 use crate::shard::metadata::health::Health;
 use crate::shard::metadata::local_controller::{LocalClient, Proposed};
 use crate::shard::metadata::member::Member;
@@ -109,7 +109,7 @@ pub(crate) enum MetadataNotice {
     Image(Arc<Image>, Arc<ImageDelta>),
     /// The last image that this node stored. It authenticates and authorizes other nodes until the
     /// quorum is found.
-    Known(Arc<Image>),
+    StoredImage(Arc<Image>),
     /// The active controller and the cluster id are known, or have changed.
     Control(Control, Arc<str>),
     /// Another node has probed the sender.
@@ -130,7 +130,7 @@ pub(crate) enum MetadataEvent {
     /// The set of voters has changed.
     VotersChanged,
     /// The controller has decided on an ISR proposal. This is sent to the shard that made it.
-    Decided(PartitionId, Decided),
+    IsrDecision(PartitionId, IsrDecision),
 }
 
 impl ComponentMessage for MetadataEvent {}
@@ -147,7 +147,7 @@ pub(crate) struct Metadata {
     /// This node's Raft state, if it takes part in the quorum.
     quorum: Option<Box<QuorumNode>>,
     /// The bootstrap records that `kafka-storage.sh format` wrote.
-    formatted: Option<Vec<Record>>,
+    bootstrap_records: Option<Vec<Record>>,
     observers: Observers,
     probes: Probes,
     health: Health,
@@ -163,7 +163,8 @@ pub(crate) struct Metadata {
 
 impl Metadata {
     pub(crate) fn new(cx: &mut Context, seed: u64) -> Self {
-        let (is_first, is_member) = (cx.id == ShardId(0), cx.is_member());
+        let is_first = cx.id == ShardId(0);
+        let is_member = cx.is_member();
         Self {
             controller: (is_first && !is_member)
                 .then(|| Controller::new(&cx.setup, cx.random.u64())),
@@ -172,7 +173,7 @@ impl Metadata {
             requests: Slab::new(REQUESTS_MAX),
             member: (is_first && is_member).then(|| Box::new(Member::new())),
             quorum: None,
-            formatted: None,
+            bootstrap_records: None,
             observers: Observers::default(),
             probes: Probes::default(),
             health: Health::new(cx),
@@ -199,12 +200,12 @@ impl Metadata {
     }
 
     /// Keeps the first bootstrap records that startup finds.
-    pub(crate) fn set_formatted(&mut self, records: Option<Vec<Record>>) {
-        self.formatted = self.formatted.take().or(records);
+    pub(crate) fn set_bootstrap_records(&mut self, records: Option<Vec<Record>>) {
+        self.bootstrap_records = self.bootstrap_records.take().or(records);
     }
 
     pub(crate) const fn has_bootstrap_records(&self) -> bool {
-        self.formatted.is_some()
+        self.bootstrap_records.is_some()
     }
 
     /// Marks the controlled shutdown as complete, so that another stop request acts immediately.
@@ -236,7 +237,7 @@ impl MetadataMut<'_> {
     pub(crate) fn on_message(&mut self, message: MetadataMessage) {
         match message {
             MetadataMessage::Forward { ticket, request } => {
-                self.request_remotely(ticket, What::Client(request));
+                self.request_remotely(ticket, RemoteRequest::Client(request));
             }
             MetadataMessage::MetadataLog { ticket, request } => {
                 self.on_metadata_request(ticket, request);

@@ -1,7 +1,11 @@
 //! The partitions that a shard owns: their logs, write-ahead logs, compaction and scrub, the
 //! fetches that wait for them, and their state as leaders or followers.
+//!
+//! [`Replicas`] consists of parts with private state, whose methods borrow the other parts that they
+//! need. Its own methods are the sequences that involve many parts, such as a change of role.
 
 mod compaction;
+mod damage;
 mod deferred;
 mod deletions;
 mod following;
@@ -14,8 +18,10 @@ mod open_files;
 mod opening;
 mod partitions;
 mod rebuild;
+mod recovered;
 mod repair;
 mod reports;
+mod scrub;
 mod shortage;
 pub(crate) mod throttles;
 mod topic_tally;
@@ -30,32 +36,34 @@ pub(crate) use partitions::{Partition, refuse};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use bytes::Bytes;
 use millrace_engine::{Log, Offset, Shedding};
-use millrace_io::Mono;
 use millrace_io::deadlines::Deadlines;
-use millrace_io::slab::Slab;
-use millrace_io::ticket::REQUESTS_MAX;
+use millrace_io::{Completion, FileRef, IoError, Mono, Token};
 use millrace_replication::BrokerId;
 use millrace_replication::isr::Proposal;
 use millrace_replication::report::ReplicaReport;
 use millrace_wire::Uuid;
 
-use crate::shard::context::{ComponentMessage, Context, PartitionId};
+use crate::shard::context::{ComponentMessage, Context, MessageBatch, PartitionId};
 use crate::shard::network::{Channel, Network, PeerEvent};
-use crate::shard::replicas::compaction::Compactions;
+use crate::shard::replicas::compaction::checkpoints::{CleanerCheckpoints, CleanerKey};
+use crate::shard::replicas::compaction::{Compactions, CompactionsMut};
 use crate::shard::replicas::deferred::Deferred;
 use crate::shard::replicas::following::Followers;
 use crate::shard::replicas::image_changes::ImageChanges;
 use crate::shard::replicas::losses::SuspectedLosses;
 use crate::shard::replicas::moves::Moves;
 use crate::shard::replicas::open_files::OpenFiles;
+use crate::shard::replicas::opening::Opener;
 use crate::shard::replicas::partitions::Partitions;
 use crate::shard::replicas::partitions::tiering::Tiering;
 use crate::shard::replicas::rebuild::Rebuilds;
+use crate::shard::replicas::recovered::Recovered;
 use crate::shard::replicas::reports::Reports;
-use crate::shard::replicas::shortage::Shortage;
+use crate::shard::replicas::scrub::{Scrubber, ScrubberMut};
+use crate::shard::replicas::shortage::{EMFILE, Shortage};
 use crate::shard::replicas::throttles::Throttles;
+use crate::shard::replicas::topic_tally::Tallied;
 use crate::shard::replicas::waiters::Waiters;
 use crate::shard::replicas::wal::Wals;
 
@@ -84,15 +92,15 @@ enum Timer {
     /// The backoff of a leader's fetcher is over.
     Follow(BrokerId),
     /// The shard stops waiting for the files of new logs to be created.
-    Making,
+    NewLogs,
     /// Idle files are closed, and the opens that wait for a descriptor are retried.
     OpenFiles,
 }
 
 #[derive(Debug)]
 pub(crate) enum ReplicaMessage {
-    /// A log of the sender is compacted up to an offset. The key is log directory, topic and index.
-    Cleaned((usize, Arc<str>, i32), Offset),
+    /// A log of the sender is compacted up to an offset.
+    Cleaned(CleanerKey, Offset),
     /// File descriptors are scarce, so the receiver closes the files that it can do without.
     ShedFiles(Shedding),
     /// A stray directory was renamed, so a partition of that name can be created.
@@ -115,9 +123,9 @@ pub(crate) enum ReplicaNotice {
     /// The tier of the active controller sets or removes a cluster-wide setting.
     Configure(String, Option<String>),
     /// The sender put a partition into a log directory that the metadata does not name yet.
-    Chosen(PartitionId, Uuid),
+    DirectoryChosen(PartitionId, Uuid),
     /// A replica is out of disk space and holds up its ISR.
-    StepAside,
+    FencingNeeded,
 }
 
 impl ComponentMessage for ReplicaNotice {}
@@ -145,6 +153,8 @@ pub(crate) enum ReplicaEvent {
 
 pub(crate) struct Replicas {
     partitions: Partitions,
+    opener: Opener,
+    recovered: Recovered,
     /// The logs that startup did not wait for, until all of them are open.
     deferred: Option<Deferred>,
     image_changes: ImageChanges,
@@ -153,14 +163,15 @@ pub(crate) struct Replicas {
     followers: Followers,
     /// When each follower last fetched from any shard, in ms.
     fetched_ms: BTreeMap<BrokerId, u64>,
-    /// The leader of each fetch response whose batches are being appended.
-    requests: Slab<BrokerId>,
     losses: SuspectedLosses,
     throttles: Throttles,
     tiering: Option<Box<Tiering>>,
     reports: Reports,
     rebuilds: Rebuilds,
     compactions: Compactions,
+    cleaner_checkpoints: CleanerCheckpoints,
+    scrubber: Scrubber,
+    tallied: Tallied,
     moves: Moves,
     open_files: OpenFiles,
     shortage: Shortage,
@@ -172,24 +183,46 @@ impl Replicas {
     pub(crate) fn new(cx: &mut Context) -> Self {
         Self {
             partitions: Partitions::new(),
+            opener: Opener::default(),
+            recovered: Recovered::default(),
             deferred: None,
             image_changes: ImageChanges::default(),
             waiters: Waiters::default(),
             wals: Wals::default(),
-            followers: Followers::default(),
+            followers: Followers::new(),
             fetched_ms: BTreeMap::new(),
-            requests: Slab::new(REQUESTS_MAX),
             losses: SuspectedLosses::default(),
             throttles: Throttles::default(),
             tiering: Tiering::new(cx),
             reports: Reports::default(),
             rebuilds: Rebuilds::default(),
             compactions: Compactions::new((cx.random.u64(), cx.random.u64())),
+            cleaner_checkpoints: CleanerCheckpoints::default(),
+            scrubber: Scrubber::default(),
+            tallied: Tallied::default(),
             moves: Moves::default(),
             open_files: OpenFiles::default(),
             shortage: Shortage::default(),
             deadlines: Deadlines::default(),
             events: VecDeque::new(),
+        }
+    }
+
+    const fn compactions(&mut self) -> CompactionsMut<'_> {
+        let Self { compactions: state, partitions, deadlines, .. } = self;
+        CompactionsMut { state, partitions, deadlines }
+    }
+
+    const fn scrubber(&mut self) -> ScrubberMut<'_> {
+        let Self { scrubber: state, partitions, compactions, moves, reports, deadlines, .. } = self;
+        ScrubberMut { state, partitions, compactions, moves, reports, deadlines }
+    }
+
+    /// Visits every partition, so only rare events may call it.
+    fn check_invariants(&self) {
+        if cfg!(debug_assertions) {
+            self.partitions.check_invariants();
+            self.followers.check_invariants();
         }
     }
 
@@ -203,16 +236,19 @@ impl Replicas {
 
     /// Starts replication and the periodic tasks, once the shard serves clients.
     pub(crate) fn start(&mut self, cx: &mut Context, network: &mut Network) {
+        self.check_invariants();
         self.count_replicas(cx);
         self.begin_following(cx, network);
+
         let first_retention = cx.now.mono.plus_ms(cx.setup.initial_task_delay_ms);
         self.deadlines.add(first_retention, Timer::Retention);
         self.schedule_producer_expiry(cx);
-        self.look_at_replicas_later(cx);
-        self.check_losses_at(cx, cx.now.mono);
-        self.begin_compactions(cx);
-        self.begin_scrub(cx);
+        self.schedule_replica_check(cx);
+        self.losses.check_at(cx, &mut self.deadlines, cx.now.mono);
+        self.compactions().begin(cx);
+        self.scrubber().schedule(cx);
         self.begin_tiering(cx);
+
         self.events.push_back(ReplicaEvent::Assigned);
     }
 
@@ -222,10 +258,20 @@ impl Replicas {
 
     /// Issues the writes that the turn has queued. Returns true if it must be called again.
     pub(crate) fn end_turn(&mut self, cx: &mut Context, network: &mut Network) -> bool {
-        self.run_compactions(cx);
-        self.relieve_shortage(cx);
+        if self.compactions.has_events() {
+            self.on_compaction_events(cx);
+        }
+        self.shortage.relieve(cx, &mut self.partitions);
         self.end_log_turns(cx, network);
         self.end_wal_turns(cx, network) || self.compactions.has_events()
+    }
+
+    #[cold]
+    fn on_compaction_events(&mut self, cx: &mut Context) {
+        // A compaction may have failed because a segment is corrupt.
+        for failed in self.compactions().handle_events(cx) {
+            self.scrubber().suspect_log(cx, failed);
+        }
     }
 
     /// Whether responses must wait until the write-ahead log's next write has been submitted.
@@ -245,16 +291,22 @@ impl Replicas {
         self.deadlines.next()
     }
 
-    /// When a write-ahead log needs a turn. It has no timer, because every turn looks at it.
+    /// When a write-ahead log needs a turn. It has no timer, because every turn checks it.
     pub(crate) fn wal_deadline(&self) -> Option<Mono> {
         self.wals.next_deadline()
     }
 
     pub(crate) fn on_message(&mut self, cx: &mut Context, message: ReplicaMessage) {
         match message {
-            ReplicaMessage::Cleaned(key, offset) => self.on_cleaned(cx, key, offset),
-            ReplicaMessage::Preferences(all) => self.on_preferences(cx, &all),
-            ReplicaMessage::ShedFiles(shedding) => self.on_shed_files(cx, shedding),
+            ReplicaMessage::Cleaned(key, offset) => {
+                self.cleaner_checkpoints.record(cx, key, offset);
+            }
+            ReplicaMessage::Preferences(preferences) => {
+                self.moves.on_preferences(cx, &self.partitions, &preferences);
+            }
+            ReplicaMessage::ShedFiles(shedding) => {
+                self.open_files.shed(cx, &mut self.partitions, shedding);
+            }
             ReplicaMessage::Vacated { dir, directory } => self.on_vacated(cx, dir, &directory),
         }
     }
@@ -266,9 +318,9 @@ impl Replicas {
             Timer::Log(slot) => self.on_log_due(cx, slot),
             Timer::Retention => self.enforce_retention(cx),
             Timer::ProducerExpiry => self.expire_producers(cx),
-            Timer::Scrub => self.on_scrub_due(cx, network),
+            Timer::Scrub => self.scrubber().on_timer(cx, network),
             Timer::Tier => self.on_tier_due(cx),
-            Timer::Compaction => self.on_compaction_due(cx),
+            Timer::Compaction => self.compactions().on_timer(cx),
             // Moves continue at the end of the turn.
             Timer::Move => {}
             Timer::ImageChanges => self.on_image_changes_due(cx, network),
@@ -276,7 +328,7 @@ impl Replicas {
             Timer::Losses => self.on_losses_due(cx),
             Timer::Follow(leader) => self.on_follow_due(cx, network, leader),
             Timer::OpenFiles => self.on_open_files_due(cx, network),
-            Timer::Making => self.maybe_report_applied(cx),
+            Timer::NewLogs => self.maybe_report_applied(cx),
         }
     }
 
@@ -294,10 +346,13 @@ impl Replicas {
             PeerEvent::Response(sent, frame) => {
                 self.on_leader_response(cx, network, leader, sent, &frame);
             }
-            PeerEvent::Lost => self.on_leader_lost(cx, network, leader),
+            PeerEvent::Lost => self.followers.on_leader_lost(cx, network, leader),
         }
     }
+}
 
+/// The calls of other components that concern a single part.
+impl Replicas {
     /// Handles an event of the channel on which this shard repairs a segment from `source`.
     pub(crate) fn on_repair_event(
         &mut self,
@@ -306,13 +361,107 @@ impl Replicas {
         source: BrokerId,
         event: PeerEvent,
     ) {
-        match event {
-            PeerEvent::NeedsRoute => network.dial_broker(cx, Channel::Repair(source), source),
-            PeerEvent::Ready => self.send_repair_fetch(cx, network, source),
-            PeerEvent::Response(sent, frame) => {
-                self.on_repair_response(cx, network, source, sent, &frame);
-            }
-            PeerEvent::Lost => self.on_repair_fetched(cx, network, source, Bytes::new()),
+        self.scrubber().on_peer_event(cx, network, source, event);
+    }
+
+    pub(crate) fn on_scrub_completion(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        completion: Completion<MessageBatch>,
+    ) {
+        self.scrubber().on_completion(cx, network, completion);
+    }
+
+    pub(crate) fn on_cleaner_completion(
+        &mut self,
+        cx: &mut Context,
+        completion: Completion<MessageBatch>,
+    ) {
+        self.cleaner_checkpoints.on_completion(cx, completion);
+    }
+
+    pub(crate) fn on_move_completion(
+        &mut self,
+        cx: &mut Context,
+        completion: Completion<MessageBatch>,
+    ) {
+        self.moves.on_completion(cx, &self.partitions, completion);
+    }
+
+    pub(crate) fn on_wal_completion(
+        &mut self,
+        cx: &mut Context,
+        token: Token,
+        completion: Completion<MessageBatch>,
+    ) {
+        self.wals.on_completion(cx, &mut self.partitions, token, completion);
+    }
+
+    pub(crate) const fn moves(&self) -> &Moves {
+        &self.moves
+    }
+
+    /// Applies the descriptor budget to the operations of this turn, which start at `first_op`.
+    #[inline]
+    pub(crate) fn limit_open_files(&mut self, cx: &mut Context, first_op: usize) {
+        if self.open_files.has_work(cx, first_op) {
+            self.open_files.submit_opens(cx, &self.partitions, &mut self.deadlines, first_op);
         }
+    }
+
+    /// Records the result of an open. Returns false if it is retried, so that its owner must not
+    /// see this result.
+    pub(crate) fn on_file_opened(
+        &mut self,
+        cx: &mut Context,
+        token: Token,
+        result: &Result<(FileRef, u64), IoError>,
+    ) -> bool {
+        self.open_files.on_opened(cx, &mut self.deadlines, token, result)
+    }
+
+    /// Records that the driver has paused accepting connections.
+    pub(crate) fn on_accept_paused(&mut self, cx: &Context) {
+        self.shortage.record(cx, "a connection".to_owned(), EMFILE);
+    }
+
+    /// Records that `operation` has failed for lack of file descriptors or memory.
+    pub(crate) fn record_shortage(&mut self, cx: &Context, operation: String, errno: i32) {
+        self.shortage.record(cx, operation, errno);
+    }
+
+    /// Takes the replication throttle rates from the image.
+    pub(crate) fn update_throttles(&mut self, cx: &Context) {
+        if cx.has_peers {
+            self.throttles = Throttles::of(&cx.setup, &cx.image);
+        }
+    }
+
+    /// Charges the bytes of each partition in a response to a follower to the leader throttle.
+    #[inline]
+    pub(crate) fn note_sent(&self, cx: &Context, sent: impl Iterator<Item = (PartitionId, usize)>) {
+        self.throttles.charge_sent(cx, sent);
+    }
+
+    /// Has the end of a log recorded before its next append, unless another broker leads first.
+    pub(crate) fn suspect_loss(&mut self, cx: &Context, id: PartitionId) {
+        self.losses.suspect(cx, &mut self.deadlines, id);
+    }
+
+    /// Schedules the next periodic check of the replicas.
+    pub(crate) fn schedule_replica_check(&mut self, cx: &Context) {
+        self.reports.check_later(cx, &mut self.deadlines);
+    }
+
+    /// Publishes the size and traffic of the shard's logs.
+    pub(crate) fn tally_topics(&mut self, cx: &mut Context) {
+        self.tallied.publish(cx, &self.partitions);
+    }
+
+    /// Whether enough was written to justify a checkpoint of this size. If so, the count restarts.
+    #[inline]
+    pub(crate) fn take_checkpoint_due(&mut self, checkpoint_bytes: u64) -> bool {
+        self.recovered.take_checkpoint_due(checkpoint_bytes)
     }
 }

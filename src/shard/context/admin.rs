@@ -101,7 +101,7 @@ pub(crate) enum BrokerRequest {
     /// Registers a broker.
     Register(Box<RegistrationRequest>),
     /// A broker's heartbeat, its reports, and the connection on which they arrived.
-    Heartbeat(HeartbeatRequest, Vec<ReplicaReport>, HealthReport, Via),
+    Heartbeat(HeartbeatRequest, Vec<ReplicaReport>, HealthReport, ConnectionId),
     /// The broker in this process, which sends no heartbeats, reports replicas that need a
     /// decision.
     Report {
@@ -110,7 +110,7 @@ pub(crate) enum BrokerRequest {
         reports: Vec<ReplicaReport>,
     },
     /// A broker's heartbeat connection has closed, so the broker may be down.
-    Lost(BrokerId, Via),
+    Lost(BrokerId, ConnectionId),
     /// Changes the ISRs of partitions that the broker leads.
     AlterPartitions {
         broker: BrokerId,
@@ -123,7 +123,6 @@ pub(crate) enum BrokerRequest {
         epoch: i64,
         replicas: Vec<FoundReplica>,
     },
-
     /// Allocates a block of producer ids to the broker.
     ProducerIds {
         broker: BrokerId,
@@ -151,7 +150,7 @@ pub(crate) struct Forwarded {
 
 /// The controller's decision on an ISR proposal.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Decided {
+pub(crate) struct IsrDecision {
     /// The partition epoch that the proposal was based on.
     pub requested_epoch: i32,
     pub error: Option<ErrorCode>,
@@ -161,16 +160,16 @@ pub(crate) struct Decided {
     pub recovery_state: i8,
 }
 
-impl Decided {
+impl IsrDecision {
     /// Builds the decision for a proposal that the local controller accepted.
-    pub(crate) fn taken(proposal: &Proposal, known: Partition) -> Self {
+    pub(crate) fn accepted(proposal: &Proposal, partition: Partition) -> Self {
         Self {
             requested_epoch: proposal.partition_epoch,
             error: None,
-            leader_epoch: known.leader_epoch,
-            partition_epoch: known.partition_epoch,
-            isr: known.isr,
-            recovery_state: known.leader_recovery_state,
+            leader_epoch: partition.leader_epoch,
+            partition_epoch: partition.partition_epoch,
+            isr: partition.isr,
+            recovery_state: partition.leader_recovery_state,
         }
     }
 
@@ -186,6 +185,7 @@ impl Decided {
         }
     }
 
+    /// Builds the decision from a remote controller's response.
     pub(crate) fn new(proposal: &Proposal, data: ResponsePartitionData) -> Self {
         let error = ErrorCode::from_code(data.error_code).unwrap_or(ErrorCode::UnknownServerError);
         Self {
@@ -200,4 +200,4 @@ impl Decided {
 }
 
 /// Identifies a connection by its shard and its key on that shard.
-pub(crate) type Via = (ShardId, Key);
+pub(crate) type ConnectionId = (ShardId, Key);

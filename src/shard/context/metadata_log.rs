@@ -126,14 +126,14 @@ pub(crate) enum Found {
     /// Holds a chunk of a snapshot and the snapshot's total size.
     Piece(Bytes, i64),
     /// Holds the state of the quorum. A single node reports itself as the only voter.
-    Quorum(Box<Standing>),
+    Quorum(Box<QuorumStatus>),
     /// Holds the response to a quorum request.
     Said(Box<Said>),
 }
 
 /// The state of a quorum as its leader sees it.
 #[derive(Debug)]
-pub(crate) struct Standing {
+pub(crate) struct QuorumStatus {
     /// All records below this offset are committed.
     pub high_watermark: i64,
     /// The replication progress of the voters.

@@ -42,5 +42,8 @@ pub(crate) fn suffixed_name(topic: &str, index: i32, unique: u128, suffix: &str)
 pub(crate) fn split_suffixed<'a>(name: &'a str, suffix: &str) -> Option<(&'a str, u128)> {
     let (partition, digits) = name.strip_suffix(suffix)?.strip_suffix('-')?.rsplit_once('.')?;
     let is_hex = digits.len() == 32 && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
-    Some((partition, u128::from_str_radix(digits, 16).ok().filter(|_| is_hex)?))
+    if !is_hex {
+        return None;
+    }
+    Some((partition, u128::from_str_radix(digits, 16).ok()?))
 }

@@ -8,7 +8,7 @@ use crate::shard::context::partition::{FetchMessage, OwnerRequest};
 /// The outgoing messages, grouped by receiving shard.
 #[derive(Debug)]
 pub(crate) struct Outbox {
-    addressed: Vec<Addressed>,
+    batches: Vec<PendingBatch>,
     /// The shards that have messages, so that a turn need not scan the others.
     receivers: Vec<ShardId>,
     /// The total work of this turn's requests; see [`work_bytes`].
@@ -18,7 +18,7 @@ pub(crate) struct Outbox {
 }
 
 #[derive(Debug, Default)]
-struct Addressed {
+struct PendingBatch {
     messages: Vec<Message>,
     /// True if any of the messages must be handled on the receiver's own thread.
     needs_thread: bool,
@@ -26,49 +26,51 @@ struct Addressed {
 
 impl Outbox {
     pub(super) fn new(shards: u16) -> Self {
-        let addressed = (0..shards).map(|_| Addressed::default()).collect();
-        Self { addressed, receivers: Vec::new(), work_bytes: 0, spare: Vec::new() }
+        let batches = (0..shards).map(|_| PendingBatch::default()).collect();
+        Self { batches, receivers: Vec::new(), work_bytes: 0, spare: Vec::new() }
     }
 
     pub(super) fn put(&mut self, to: ShardId, message: Message) {
-        let addressed = &mut self.addressed[usize::from(to.0)];
-        if addressed.messages.is_empty() {
+        let batch = &mut self.batches[usize::from(to.0)];
+        if batch.messages.is_empty() {
             self.receivers.push(to);
-            addressed.messages = self.spare.pop().unwrap_or_default();
+            batch.messages = self.spare.pop().unwrap_or_default();
         }
+
         match work_bytes(&message) {
             Some(bytes) => self.work_bytes += bytes,
-            None => addressed.needs_thread = true,
+            None => batch.needs_thread = true,
         }
-        addressed.messages.push(message);
+        batch.messages.push(message);
     }
 
     /// Keeps a received batch's vector for reuse. Requests and responses balance, so a shard
     /// receives about as many batches as it sends.
     pub(crate) fn reuse(&mut self, emptied: Vec<Message>) {
         debug_assert!(emptied.is_empty(), "{} messages are unread", emptied.len());
-        if self.spare.len() < 2 * self.addressed.len() && emptied.capacity() <= KEPT_MESSAGES_MAX {
+        if self.spare.len() < 2 * self.batches.len() && emptied.capacity() <= KEPT_MESSAGES_MAX {
             self.spare.push(emptied);
         }
     }
 
     /// Emits one batch for each receiver at the end of a turn.
     #[inline]
-    pub(crate) fn post(&mut self, ops: &mut Vec<Op<MessageBatch>>) {
+    pub(crate) fn flush(&mut self, ops: &mut Vec<Op<MessageBatch>>) {
         if !self.receivers.is_empty() {
-            self.post_batches(ops);
+            self.flush_batches(ops);
         }
     }
 
-    fn post_batches(&mut self, ops: &mut Vec<Op<MessageBatch>>) {
-        let is_little = std::mem::take(&mut self.work_bytes) <= LIGHT_BYTES_MAX;
+    fn flush_batches(&mut self, ops: &mut Vec<Op<MessageBatch>>) {
+        let is_little_work = std::mem::take(&mut self.work_bytes) <= LIGHT_BYTES_MAX;
+
         self.receivers.sort_unstable();
         for to in self.receivers.drain(..) {
-            let Addressed { messages, needs_thread } =
-                std::mem::take(&mut self.addressed[usize::from(to.0)]);
+            let PendingBatch { messages, needs_thread } =
+                std::mem::take(&mut self.batches[usize::from(to.0)]);
             ops.push(Op::MessageBatch {
                 to,
-                message_batch: MessageBatch { messages, is_light: is_little && !needs_thread },
+                message_batch: MessageBatch { messages, is_light: is_little_work && !needs_thread },
             });
         }
     }
@@ -79,8 +81,10 @@ impl Outbox {
 fn work_bytes(message: &Message) -> Option<usize> {
     let Message::OwnerRequest { request, .. } = message else {
         let Message::Fetch(message) = message else { return None };
-        return (!matches!(message, FetchMessage::Wake(..) | FetchMessage::Resume(_))).then_some(0);
+        let needs_thread = matches!(message, FetchMessage::Wake(..) | FetchMessage::Resume(_));
+        return if needs_thread { None } else { Some(0) };
     };
+
     if let OwnerRequest::Append { batch, .. } | OwnerRequest::AppendInTransaction { batch, .. } =
         request
     {
@@ -117,17 +121,17 @@ mod tests {
     }
 
     /// Returns the receiver, message count and `is_light` flag of each batch.
-    fn posted(outbox: &mut Outbox) -> Vec<(u16, usize, bool)> {
+    fn flushed(outbox: &mut Outbox) -> Vec<(u16, usize, bool)> {
         let mut ops = Vec::new();
-        outbox.post(&mut ops);
-        let reported = |op| {
+        outbox.flush(&mut ops);
+        let describe = |op| {
             let Op::MessageBatch { to, message_batch: MessageBatch { messages, is_light } } = op
             else {
                 panic!("not a message batch")
             };
             (to.0, messages.len(), is_light)
         };
-        ops.into_iter().map(reported).collect()
+        ops.into_iter().map(describe).collect()
     }
 
     #[test]
@@ -141,18 +145,19 @@ mod tests {
         ] {
             outbox.put(ShardId(to), message);
         }
-        assert_eq!(posted(&mut outbox), [(1, 2, false), (3, 2, true)]);
-        assert_eq!(posted(&mut outbox), []);
+
+        assert_eq!(flushed(&mut outbox), [(1, 2, false), (3, 2, true)]);
+        assert_eq!(flushed(&mut outbox), []);
     }
 
     #[test]
-    fn much_work_in_one_turn_goes_to_the_owners_however_little_each_gets() {
+    fn total_work_of_a_turn_decides_whether_batches_are_light() {
         let mut outbox = Outbox::new(3);
         let half = LIGHT_BYTES_MAX / REQUEST_BYTES / 2;
         for (more, is_light) in [(1, false), (0, true)] {
             (0..half).for_each(|_| outbox.put(ShardId(1), request()));
             (0..half + more).for_each(|_| outbox.put(ShardId(2), request()));
-            assert_eq!(posted(&mut outbox), [(1, half, is_light), (2, half + more, is_light)]);
+            assert_eq!(flushed(&mut outbox), [(1, half, is_light), (2, half + more, is_light)]);
         }
     }
 
@@ -163,9 +168,11 @@ mod tests {
             let batch = transactions_topic::encode(now, b"key", Some(&vec![0; value_bytes]));
             let request = OwnerRequest::Append { batch, acks: Acks::All };
             let partition = PartitionId { topic: Uuid(1), index: 0 };
+
             let mut outbox = Outbox::new(2);
             outbox.put(ShardId(1), Message::OwnerRequest { partition, ticket: ticket(), request });
-            assert_eq!(posted(&mut outbox), [(1, 1, is_light)]);
+
+            assert_eq!(flushed(&mut outbox), [(1, 1, is_light)]);
         }
     }
 }

@@ -247,7 +247,7 @@ pub(crate) enum FetchMessage {
     Wake(Ticket, WaiterRef),
     /// A fetch no longer waits for a partition.
     Unwatch(WaiterRef),
-    /// The receiver sends [`Self::Resume`] to this shard, behind the wake-ups that it has sent.
+    /// The receiver sends [`Self::Resume`] to this shard, after the wake-ups that it has sent.
     Barrier(ShardId, Key),
     /// The fetch with this key continues.
     Resume(Key),
@@ -313,6 +313,7 @@ pub(crate) fn owner_of(partition: PartitionId, shards: u16) -> ShardId {
     // Topic ids are random, so any of their bits spread topics evenly.
     let start = (partition.topic.0 & 0xffff_ffff) as u64;
     let shard = (start + u64::from(partition.index.unsigned_abs())) % u64::from(shards.max(1));
+    // The remainder is below `shards`, so it always fits.
     ShardId(u16::try_from(shard).unwrap_or(0))
 }
 

@@ -20,8 +20,8 @@ impl SentBytes {
     #[inline]
     pub(crate) fn add(&mut self, number: u32, id: &PartitionId, bytes: u32) {
         let position = self.positions.get(number as usize);
-        match position.and_then(|at| self.counts.get_mut(*at as usize)) {
-            Some((known, count)) if known == id => *count += u64::from(bytes),
+        match position.and_then(|position| self.counts.get_mut(*position as usize)) {
+            Some((counted_id, count)) if counted_id == id => *count += u64::from(bytes),
             _ => self.insert(number as usize, id, bytes),
         }
     }
@@ -29,6 +29,7 @@ impl SentBytes {
     #[cold]
     fn insert(&mut self, number: usize, id: &PartitionId, bytes: u32) {
         self.positions.resize(self.positions.len().max(number + 1), 0);
+        // A position that does not fit is harmless, because `add` compares the id that it finds.
         self.positions[number] = u32::try_from(self.counts.len()).unwrap_or(0);
         self.counts.push((*id, bytes.into()));
     }

@@ -65,7 +65,9 @@ impl Topics {
         if let Some(info) = self.by_name.get(name.as_ref()) {
             return Some(Arc::clone(info));
         }
-        Some(self.resolve(setup, image, image.topic(str::from_utf8(name.as_ref()).ok()?)?))
+
+        let topic = image.topic(str::from_utf8(name.as_ref()).ok()?)?;
+        Some(self.resolve(setup, image, topic))
     }
 
     pub(crate) fn by_id(
@@ -90,6 +92,7 @@ impl Topics {
             allows_unclean_election: config.allows_unclean_election,
             log_config: Arc::new(config.log),
         });
+
         self.by_id.insert(topic.id, Arc::clone(&info));
         self.by_name.insert(Arc::clone(&topic.name).into(), Arc::clone(&info));
         info

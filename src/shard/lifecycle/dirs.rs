@@ -19,7 +19,7 @@ use crate::shard::metadata::BOOTSTRAP_FILE;
 
 /// The result of scanning one of the node's directories.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Found {
+pub(super) struct DirScan {
     /// The contents of `meta.properties`.
     pub properties: Option<MetaProperties>,
     /// The names of the directory's entries.
@@ -34,35 +34,36 @@ pub(super) struct Found {
     pub failure: Option<String>,
 }
 
-impl Found {
+impl DirScan {
     /// Returns the name of an entry that shows that a broker has used the directory.
-    fn trace(&self) -> Option<&str> {
-        let is_trace = |name: &&String| {
+    fn sign_of_use(&self) -> Option<&str> {
+        let shows_use = |name: &&String| {
             matches!(name.as_str(), RECOVERY_POINT_FILE | HIGH_WATERMARK_FILE)
                 || checkpointed_shard(name).is_some()
         };
-        self.partition.as_deref().or_else(|| self.names.iter().find(is_trace).map(String::as_str))
+        self.partition.as_deref().or_else(|| self.names.iter().find(shows_use).map(String::as_str))
     }
 }
 
 /// The result of validating the directories.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Belonging {
+pub(super) struct DirLayout {
     /// The cluster id, or `None` for a new cluster without a configured id.
     pub cluster_id: Option<String>,
     /// The index of the directory that holds or will hold the metadata log.
-    pub metadata: usize,
+    pub metadata_dir: usize,
 }
 
 /// Validates the directories, which are in the order of [`Setup::dirs`]. The error names the most
 /// likely cause and a remedy.
-pub(super) fn judge(setup: &Setup, found: &[Found]) -> Result<Belonging, String> {
-    let log_dirs = &found[..setup.log_dirs.len()];
+pub(super) fn validate(setup: &Setup, scans: &[DirScan]) -> Result<DirLayout, String> {
+    let log_dirs = &scans[..setup.log_dirs.len()];
     if log_dirs.iter().all(|dir| dir.failure.is_some()) {
-        return Err(format!("no log directory is usable: {}", failures(setup, found)));
+        return Err(format!("no log directory is usable: {}", failures(setup, scans)));
     }
-    let cluster_id = cluster_id(setup, found)?;
-    check_directory_ids(setup, found)?;
+
+    let cluster_id = cluster_id(setup, scans)?;
+    check_directory_ids(setup, scans)?;
     let is_controller = setup.controller_role().is_some();
     if is_controller && cluster_id.is_none() {
         return Err(
@@ -71,17 +72,18 @@ pub(super) fn judge(setup: &Setup, found: &[Found]) -> Result<Belonging, String>
                 .to_owned(),
         );
     }
+
     let with_log: Vec<usize> =
-        (0..found.len()).filter(|index| found[*index].has_metadata_log).collect();
-    let metadata = match with_log[..] {
+        (0..scans.len()).filter(|index| scans[*index].has_metadata_log).collect();
+    let metadata_dir = match with_log[..] {
         [only] => only,
         // The controllers hold the log. Any local one is a copy that Apache Kafka left.
         _ if setup.membership().is_some() && !is_controller => {
             with_log.first().copied().unwrap_or(0)
         }
         // This controller fetches the log from the others.
-        [] if is_controller => planned_metadata_dir(setup, found),
-        [] => new_metadata_dir(setup, found)?,
+        [] if is_controller => planned_metadata_dir(setup, scans),
+        [] => new_metadata_dir(setup, scans)?,
         [first, second, ..] => {
             return Err(format!(
                 "{0} and {1} both have a metadata log ({METADATA_DIRECTORY}), and only one can be \
@@ -92,47 +94,50 @@ pub(super) fn judge(setup: &Setup, found: &[Found]) -> Result<Belonging, String>
             ));
         }
     };
+
     if !with_log.is_empty() && cluster_id.is_none() && setup.membership().is_none() {
         return Err(format!(
             "{} has a metadata log, but no log directory has a {META_PROPERTIES_FILE} with the \
              cluster ID; restore that file, or start once with CLUSTER_ID=… in the environment",
-            path(setup, metadata),
+            path(setup, metadata_dir),
         ));
     }
-    Ok(Belonging { cluster_id, metadata })
+    Ok(DirLayout { cluster_id, metadata_dir })
 }
 
 fn path(setup: &Setup, index: usize) -> String {
     setup.dir(index).path.display().to_string()
 }
 
-fn failures(setup: &Setup, found: &[Found]) -> String {
-    let failed = found.iter().enumerate().filter_map(|(index, dir)| {
+fn failures(setup: &Setup, scans: &[DirScan]) -> String {
+    let failed = scans.iter().enumerate().filter_map(|(index, dir)| {
         dir.failure.as_ref().map(|failure| format!("{}: {failure}", path(setup, index)))
     });
     failed.collect::<Vec<_>>().join("; ")
 }
 
 /// Checks that all directories belong to one cluster and this node, and returns the cluster id.
-fn cluster_id(setup: &Setup, found: &[Found]) -> Result<Option<String>, String> {
-    let formatted =
-        || found.iter().enumerate().filter_map(|(at, dir)| Some((at, dir.properties.as_ref()?)));
-    let Some((first, known)) = formatted().next() else { return Ok(setup.cluster_id.clone()) };
+fn cluster_id(setup: &Setup, scans: &[DirScan]) -> Result<Option<String>, String> {
+    let formatted = || {
+        scans.iter().enumerate().filter_map(|(index, dir)| Some((index, dir.properties.as_ref()?)))
+    };
+    let Some((first, expected)) = formatted().next() else { return Ok(setup.cluster_id.clone()) };
+
     for (index, properties) in formatted() {
-        if properties.cluster_id != known.cluster_id {
+        if properties.cluster_id != expected.cluster_id {
             return Err(format!(
                 "{} belongs to cluster {} and {} to cluster {}; remove the one that is not this \
                  broker's from log.dirs",
                 path(setup, first),
-                known.cluster_id,
+                expected.cluster_id,
                 path(setup, index),
                 properties.cluster_id,
             ));
         }
         if properties.node_id != setup.node_id {
             let has_joined =
-                setup.membership().is_none() && !found.iter().any(|dir| dir.has_metadata_log);
-            let joined = "; a member of a cluster that has no metadata log must be started with --join HOST:PORT";
+                setup.membership().is_none() && !scans.iter().any(|dir| dir.has_metadata_log);
+            let join_advice = "; a member of a cluster that has no metadata log must be started with --join HOST:PORT";
             return Err(format!(
                 "{}: belongs to node {} of cluster {}, this is node {}; set node.id={}, or remove \
                  the directory from log.dirs{}",
@@ -141,24 +146,25 @@ fn cluster_id(setup: &Setup, found: &[Found]) -> Result<Option<String>, String> 
                 properties.cluster_id,
                 setup.node_id,
                 properties.node_id,
-                if has_joined { joined } else { "" },
+                if has_joined { join_advice } else { "" },
             ));
         }
     }
+
     match &setup.cluster_id {
-        Some(chosen) if *chosen != known.cluster_id => Err(format!(
-            "the log directories belong to cluster {}, but CLUSTER_ID={chosen}; point log.dirs to \
+        Some(configured) if *configured != expected.cluster_id => Err(format!(
+            "the log directories belong to cluster {}, but CLUSTER_ID={configured}; point log.dirs to \
              an empty directory or unset CLUSTER_ID",
-            known.cluster_id,
+            expected.cluster_id,
         )),
-        Some(_) | None => Ok(Some(known.cluster_id.clone())),
+        Some(_) | None => Ok(Some(expected.cluster_id.clone())),
     }
 }
 
 /// Checks that no directory is a copy of another.
-fn check_directory_ids(setup: &Setup, found: &[Found]) -> Result<(), String> {
+fn check_directory_ids(setup: &Setup, scans: &[DirScan]) -> Result<(), String> {
     let mut seen = BTreeMap::new();
-    for (index, dir) in found.iter().enumerate() {
+    for (index, dir) in scans.iter().enumerate() {
         let id = dir.properties.as_ref().and_then(|properties| properties.directory_id);
         if let Some(id) = id
             && let Some(other) = seen.insert(id, index)
@@ -176,31 +182,33 @@ fn check_directory_ids(setup: &Setup, found: &[Found]) -> Result<(), String> {
 
 /// Chooses the directory for a new cluster's metadata log. It fails if any directory has been used
 /// before, because a new metadata log would not know the existing partitions.
-fn new_metadata_dir(setup: &Setup, found: &[Found]) -> Result<usize, String> {
-    if found.iter().any(|dir| dir.failure.is_some()) {
+fn new_metadata_dir(setup: &Setup, scans: &[DirScan]) -> Result<usize, String> {
+    if scans.iter().any(|dir| dir.failure.is_some()) {
         return Err(format!(
             "there is no metadata log ({METADATA_DIRECTORY}) in the readable log directories; it \
              may be in an unreadable one: {}",
-            failures(setup, found)
+            failures(setup, scans)
         ));
     }
-    let served = found.iter().enumerate().find_map(|(at, dir)| Some((at, dir.trace()?)));
-    if let Some((index, trace)) = served {
-        let dirs: Vec<String> = (0..found.len()).map(|index| path(setup, index)).collect();
+
+    let used = scans.iter().enumerate().find_map(|(index, dir)| Some((index, dir.sign_of_use()?)));
+    if let Some((index, entry)) = used {
+        let dirs: Vec<String> = (0..scans.len()).map(|index| path(setup, index)).collect();
         return Err(format!(
-            "{0} was in use (there is {trace}), but the metadata log, {METADATA_DIRECTORY}, is \
+            "{0} was in use (there is {entry}), but the metadata log, {METADATA_DIRECTORY}, is \
              not in {1}. Check that all disks are mounted and that log.dirs and metadata.log.dir \
              list every directory, then restart. To create a new cluster, use other directories",
             path(setup, index),
             dirs.join(" or "),
         ));
     }
-    Ok(planned_metadata_dir(setup, found))
+
+    Ok(planned_metadata_dir(setup, scans))
 }
 
-fn planned_metadata_dir(setup: &Setup, found: &[Found]) -> usize {
+fn planned_metadata_dir(setup: &Setup, scans: &[DirScan]) -> usize {
     // `kafka-storage format` writes this file to the metadata directory.
-    let formatted = found.iter().position(|dir| dir.names.contains(BOOTSTRAP_FILE));
+    let formatted = scans.iter().position(|dir| dir.names.contains(BOOTSTRAP_FILE));
     setup.metadata_dir_index.or(formatted).unwrap_or(0)
 }
 

@@ -33,10 +33,10 @@ pub(super) fn job(log_dir: usize, file: usize) -> u32 {
 
 /// A checkpoint write in flight.
 #[derive(Debug, Default)]
-pub(super) struct SlowWrite {
+pub(super) struct CheckpointWrite {
     content: Bytes,
     file: Option<FileRef>,
-    aside: PathBuf,
+    temporary: PathBuf,
     path: PathBuf,
 }
 
@@ -52,14 +52,16 @@ impl Supervisor<'_> {
         let is_possible = self.cx.is_serving()
             && !self.replicas.has_deferred_logs()
             && !self.is_writing_checkpoints();
-        if !is_possible || !self.replicas.take_is_changed() {
+        if !is_possible || !self.replicas.take_checkpoint_outdated() {
             return;
         }
+
         self.lifecycle.checkpoint_bytes = 0;
         for dir in self.cx.used_log_dirs() {
-            let (path, content) = (self.checkpoint_path(dir), self.shard_checkpoint(dir));
+            let path = self.checkpoint_path(dir);
+            let content = self.shard_checkpoint(dir);
             self.lifecycle.checkpoint_bytes += content.len() as u64;
-            self.begin_slow_write(job(dir, 0), path, content);
+            self.begin_checkpoint_write(job(dir, 0), path, content);
         }
         self.replicas.forget_former_dirs();
     }
@@ -67,10 +69,11 @@ impl Supervisor<'_> {
     /// Starts writing the shard's checkpoints with fsync, so that they survive a power failure.
     pub(super) fn begin_synced_checkpoints(&mut self) {
         for dir in self.cx.used_log_dirs() {
-            let (path, content) = (self.checkpoint_path(dir), self.shard_checkpoint(dir));
+            let path = self.checkpoint_path(dir);
+            let content = self.shard_checkpoint(dir);
             let token = token(SEQ_BASE + job(dir, 0) * STEPS + STEP_RENAME);
             self.cx.ops.push(Op::WriteWhole { token, path, content });
-            self.lifecycle.writes.insert(job(dir, 0), SlowWrite::default());
+            self.lifecycle.writes.insert(job(dir, 0), CheckpointWrite::default());
         }
     }
 
@@ -81,23 +84,25 @@ impl Supervisor<'_> {
 
     /// Starts writing a temporary file that is then renamed to `path`. If the job is already in
     /// flight, the new content is left for the next interval.
-    pub(super) fn begin_slow_write(&mut self, job: u32, path: PathBuf, content: Bytes) {
+    pub(super) fn begin_checkpoint_write(&mut self, job: u32, path: PathBuf, content: Bytes) {
         if self.lifecycle.writes.contains_key(&job) {
             return;
         }
-        let mut aside = path.clone().into_os_string();
-        aside.push(".tmp");
-        let aside = PathBuf::from(aside);
-        self.cx.ops.push(create(SEQ_BASE + job * STEPS + STEP_OPEN, aside.clone()));
-        self.lifecycle.writes.insert(job, SlowWrite { content, file: None, aside, path });
+
+        let mut temporary = path.clone().into_os_string();
+        temporary.push(".tmp");
+        let temporary = PathBuf::from(temporary);
+
+        self.cx.ops.push(create(SEQ_BASE + job * STEPS + STEP_OPEN, temporary.clone()));
+        self.lifecycle.writes.insert(job, CheckpointWrite { content, file: None, temporary, path });
     }
 
     /// Runs the next step of a checkpoint write. Returns true if the completion belonged to one.
-    pub(super) fn on_slow_write_completion(
+    pub(super) fn on_checkpoint_write_completion(
         &mut self,
         completion: &Completion<MessageBatch>,
     ) -> bool {
-        let (seq, worked) = match completion {
+        let (seq, has_succeeded) = match completion {
             Completion::Opened { token, result } => (token.seq, result.is_ok()),
             Completion::Done { token, result } | Completion::Wrote { token, result, .. } => {
                 (token.seq, result.is_ok())
@@ -115,14 +120,19 @@ impl Supervisor<'_> {
             | Completion::MessageBatch { .. }
             | Completion::Stop => return false,
         };
+
         let Some(number) = seq.checked_sub(SEQ_BASE) else { return false };
-        let (job, step) = (number / STEPS, number % STEPS);
-        if !worked {
+        let job = number / STEPS;
+        let step = number % STEPS;
+
+        let write = self.lifecycle.writes.remove(&job);
+        if !has_succeeded {
+            // A failed write, as on a full disk, is abandoned. The previous file stays in place.
             self.lifecycle.truncations.on_write_failed();
+            return true;
         }
-        // A failed write, as on a full disk, is abandoned. The previous file stays in place.
-        let write = self.lifecycle.writes.remove(&job).filter(|_| worked);
         let Some(mut write) = write else { return true };
+
         let next = token(seq + 1);
         let op = match (step, completion) {
             (STEP_OPEN, Completion::Opened { result: Ok((file, _)), .. }) => {
@@ -135,11 +145,13 @@ impl Supervisor<'_> {
                 Op::Write { token: next, file, position: 0, chunks }
             }
             (STEP_WRITE, _) => {
-                let (from, to) = (write.aside.clone(), write.path.clone());
+                let from = write.temporary.clone();
+                let to = write.path.clone();
                 Op::Rename { token: next, from, to }
             }
             _ => return true,
         };
+
         self.cx.ops.push(op);
         self.lifecycle.writes.insert(job, write);
         true

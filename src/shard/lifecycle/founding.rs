@@ -41,10 +41,12 @@ impl Supervisor<'_> {
     /// Starts the wait before a cluster is created. Returns false if startup may continue.
     pub(super) fn wait_before_founding(&mut self) -> bool {
         let discovery = &self.cx.setup.discovery;
-        let (wait_ms, peers) = (discovery.wait_ms, discovery.founding_peers);
-        if !matches!(self.lifecycle.founding, Founding::No) || wait_ms == 0 && peers == 0 {
+        let wait_ms = discovery.wait_ms;
+        let peers = discovery.founding_peers;
+        if !matches!(self.lifecycle.founding, Founding::No) || (wait_ms == 0 && peers == 0) {
             return false;
         }
+
         self.lifecycle.founding = Founding::Waiting { empty: BTreeSet::new(), has_listened: false };
         self.lifecycle.deadlines.add(self.cx.now.mono.plus_ms(wait_ms), Timer::Founding);
         if peers > 0 {
@@ -55,8 +57,10 @@ impl Supervisor<'_> {
                  as soon as a member is up"
             );
         }
-        let (image, cluster_id) = (Arc::new(Image::empty()), Arc::clone(&self.cx.cluster_id));
-        self.cx.send_all(|| MetadataNotice::Known(Arc::clone(&image)));
+
+        let image = Arc::new(Image::empty());
+        let cluster_id = Arc::clone(&self.cx.cluster_id);
+        self.cx.send_all(|| MetadataNotice::StoredImage(Arc::clone(&image)));
         self.cx.send_all(|| MetadataNotice::Control(Control::Own, Arc::clone(&cluster_id)));
         true
     }
@@ -65,10 +69,11 @@ impl Supervisor<'_> {
         if let Founding::Waiting { has_listened, .. } = &mut self.lifecycle.founding {
             *has_listened = true;
         }
-        self.maybe_found();
+        self.maybe_create_cluster();
     }
 
-    fn maybe_found(&mut self) {
+    /// Creates the cluster once the node has listened long enough and all its peers are empty.
+    fn maybe_create_cluster(&mut self) {
         if let Founding::Waiting { empty, has_listened: true } = &self.lifecycle.founding
             && empty.len() >= self.cx.setup.discovery.founding_peers
             && !self.cx.is_stopping()
@@ -92,8 +97,9 @@ impl Supervisor<'_> {
                     "the node at {address} has started with an empty data directory"
                 );
             }
-            return self.maybe_found();
+            return self.maybe_create_cluster();
         }
+
         let is_same_cluster = *caller.cluster_id == *self.cx.cluster_id;
         let is_stale = is_same_cluster && caller.has_voters;
         let is_waiting = matches!(self.lifecycle.founding, Founding::Waiting { .. });
@@ -112,7 +118,8 @@ impl Supervisor<'_> {
             Founding::No => is_stale && self.cx.setup.discovery.wait_ms > 0,
         };
         if is_conflict && caller.expected_id >= 0 && self.cx.setup.membership().is_none() {
-            let (id, cluster) = (caller.expected_id, &caller.cluster_id);
+            let id = caller.expected_id;
+            let cluster = &caller.cluster_id;
             let reason = format!(
                 "the node at {address} knows this address as node {id} of cluster {cluster}"
             );

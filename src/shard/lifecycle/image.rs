@@ -10,14 +10,14 @@ use tracing::warn;
 use crate::config::resources::{overridden_settings, stored_promises};
 use crate::config::topic_config;
 use crate::logging::target;
-use crate::shard::context::Known;
+use crate::shard::context::StartupState;
 use crate::shard::lifecycle::Supervisor;
 
 impl Supervisor<'_> {
     /// Switches to multi-broker operation when the image first contains another broker.
-    fn note_peers(&mut self) {
-        let me = BrokerId(self.cx.setup.node_id);
-        if self.cx.image.brokers().any(|broker| broker.id != me) {
+    fn detect_peers(&mut self) {
+        let own_id = BrokerId(self.cx.setup.node_id);
+        if self.cx.image.brokers().any(|broker| broker.id != own_id) {
             self.expect_peers();
         }
     }
@@ -26,23 +26,25 @@ impl Supervisor<'_> {
     pub(super) fn expect_peers(&mut self) {
         let had_peers = std::mem::replace(&mut self.cx.has_peers, true);
         if !had_peers && self.cx.is_serving() {
-            self.replicas.look_at_replicas_later(self.cx);
+            self.replicas.schedule_replica_check(self.cx);
             // Replication throttles apply from now on.
             self.update_quotas(&[]);
         }
     }
 
     /// Applies the image that startup has read, and begins to open the shard's partitions.
-    pub(super) fn apply_first_image(&mut self, image: Arc<Image>, known: Arc<Known>) {
+    pub(super) fn apply_first_image(&mut self, image: Arc<Image>, on_disk: Arc<StartupState>) {
         // A controller may have taken quotas from the stored image, which this one replaces.
         let quota_entities = [self.cx.image.quota_entities(), image.quota_entities()].concat();
         self.cx.image = image;
         self.cx.topics.clear();
-        self.cx.directory_ids.clone_from(&known.directory_ids);
-        self.note_peers();
+        self.cx.directory_ids.clone_from(&on_disk.directory_ids);
+
+        self.detect_peers();
         self.network.update_limiter(self.cx);
         self.network.update_logins(self.cx);
         self.network.update_authorizer(self.cx);
+
         if self.cx.id == ShardId(0) {
             self.cx.setup.telemetry.update(&self.cx.image);
             let unsupported = stored_promises(&self.cx.image, self.network.has_authorizer());
@@ -52,16 +54,18 @@ impl Supervisor<'_> {
                 warn!(target: target::CONFIG, "{warning}");
             }
         }
+
         self.update_quotas(&quota_entities);
-        self.replicas.open_all(self.cx, known);
+        self.replicas.open_all(self.cx, on_disk);
     }
 
     pub(super) fn apply_image(&mut self, image: Arc<Image>, delta: &ImageDelta) {
         self.cx.image = image;
         self.cx.topics.invalidate(delta);
         self.cx.access_version += u64::from(delta.security_changed || delta.brokers_changed);
+
         if delta.brokers_changed {
-            self.note_peers();
+            self.detect_peers();
             self.metadata.publish_restart_blocker(self.cx);
         }
         if delta.broker_settings_changed {
@@ -70,16 +74,18 @@ impl Supervisor<'_> {
         }
         self.network.apply_acl_changes(delta);
         // The replication throttle rates are broker settings.
-        if !delta.quotas.is_empty() || delta.broker_settings_changed && self.cx.has_peers {
+        if !delta.quotas.is_empty() || (delta.broker_settings_changed && self.cx.has_peers) {
             self.update_quotas(&delta.quotas);
         }
+
         if self.cx.id == ShardId(0) {
             self.metadata().publish_view();
             self.metadata().report_cordoned();
-            if delta.configs.iter().any(|it| it.kind == ResourceType::ClientMetrics) {
+            if delta.configs.iter().any(|resource| resource.kind == ResourceType::ClientMetrics) {
                 self.cx.setup.telemetry.update(&self.cx.image);
             }
         }
+
         self.coordinators().apply_delta(delta);
         self.replicas.apply_delta(self.cx, self.network, delta);
     }

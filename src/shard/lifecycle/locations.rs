@@ -62,7 +62,8 @@ pub(super) struct Rules {
 
 /// Whether the node had registered log directories, and none of them is among `dirs`.
 pub(super) fn are_all_new(image: &Image, node: BrokerId, dirs: &[Option<Uuid>]) -> bool {
-    let registered = image.broker(node).map(|it| it.log_dirs.as_slice()).unwrap_or_default();
+    let registered =
+        image.broker(node).map(|broker| broker.log_dirs.as_slice()).unwrap_or_default();
     !registered.is_empty() && registered.iter().all(|id| !dirs.contains(&Some(*id)))
 }
 
@@ -79,21 +80,24 @@ pub(super) fn find(
 ) -> Result<Locations, Duplicate> {
     let index_of = |id: Uuid| dirs.iter().position(|dir| *dir == Some(id));
     let registered = image.broker(node).map(|broker| broker.log_dirs.as_slice());
-    let is_complete = registered.unwrap_or_default().iter().all(|id| index_of(*id).is_some());
+    let are_all_online = registered.unwrap_or_default().iter().all(|id| index_of(*id).is_some());
     let mut counts = vec![0_usize; dirs.len()];
-    for found in directories.values().flatten() {
-        counts[*found] += 1;
+    for dir in directories.values().flatten() {
+        counts[*dir] += 1;
     }
+
     let mut locations = Locations::default();
     for (topic, partition) in
-        image.topics().flat_map(|topic| topic.partitions().map(move |it| (topic, it)))
+        image.topics().flat_map(|topic| topic.partitions().map(move |partition| (topic, partition)))
     {
-        let Some(place) = partition.replicas.iter().position(|id| *id == node) else { continue };
+        let Some(position) = partition.replicas.iter().position(|id| *id == node) else { continue };
         let id = PartitionId { topic: topic.id, index: partition.index };
-        let recorded = partition.directories.get(place).copied().unwrap_or(directory::MIGRATING);
-        let said = if moved_away.contains(&id) { directory::LOST } else { recorded };
-        let is_said =
-            ![directory::MIGRATING, directory::UNASSIGNED, directory::LOST].contains(&said);
+        let recorded = partition.directories.get(position).copied().unwrap_or(directory::MIGRATING);
+        let expected = if moved_away.contains(&id) { directory::LOST } else { recorded };
+        let is_assigned =
+            ![directory::MIGRATING, directory::UNASSIGNED, directory::LOST].contains(&expected);
+
+        let was_never_created = !is_assigned && expected != directory::LOST && are_all_online;
         let directory = || format!("{}-{}", topic.name, partition.index);
         let can_be_copied = || {
             dirs.iter().all(Option::is_some)
@@ -103,33 +107,35 @@ pub(super) fn find(
                     OtherReplicas::None => false,
                 }
         };
-        let home = match directories.get(&id).map_or(&[][..], Vec::as_slice) {
+
+        let location = match directories.get(&id).map_or(&[][..], Vec::as_slice) {
             [only] => Location::Found(*only),
             [first, second, ..] => {
                 return Err(Duplicate { directory: directory(), dirs: [*first, *second] });
             }
-            [] if is_said && let Some(dir) = index_of(said) => Location::New(dir),
-            [] if !is_said && said != directory::LOST && is_complete || can_be_copied() => {
+            [] if is_assigned && let Some(dir) = index_of(expected) => Location::New(dir),
+            [] if was_never_created || can_be_copied() => {
                 emptiest(dirs, &counts, cordoned).map_or(Location::Offline, Location::New)
             }
             [] => Location::Offline,
         };
-        let is_in = match home {
-            Location::Found(dir) => dirs[dir].unwrap_or(said),
+
+        let actual = match location {
+            Location::Found(dir) => dirs[dir].unwrap_or(expected),
             Location::New(dir) => {
                 counts[dir] += 1;
-                dirs[dir].unwrap_or(said)
+                dirs[dir].unwrap_or(expected)
             }
             Location::Offline => {
-                let lost = if is_said { said } else { directory::LOST };
+                let lost = if is_assigned { expected } else { directory::LOST };
                 locations.offline.entry(lost).or_default().push(directory());
                 lost
             }
         };
-        if is_in != recorded {
-            locations.assigned.push((id, is_in));
+        if actual != recorded {
+            locations.assigned.push((id, actual));
         }
-        locations.by_partition.insert(id, home);
+        locations.by_partition.insert(id, location);
     }
     Ok(locations)
 }
@@ -170,6 +176,7 @@ mod tests {
             log_dirs: registered.to_vec(),
             cordoned_log_dirs: None,
         };
+
         let mut records = vec![
             Record::RegisterBroker(registration),
             Record::Topic(TopicRecord { name: "t".to_owned(), topic_id: TOPIC }),
@@ -191,6 +198,7 @@ mod tests {
                 last_known_elr: None,
             }));
         }
+
         let mut draft = ImageDraft::new(&Image::empty());
         for (offset, record) in (0..).zip(&records) {
             draft.replay(offset, record).expect("they follow");
@@ -216,12 +224,12 @@ mod tests {
         super::find(image, node, dirs, directories, &rules)
     }
 
-    fn locations(found: &Locations) -> Vec<Location> {
-        found.by_partition.values().copied().collect()
+    fn locations(located: &Locations) -> Vec<Location> {
+        located.by_partition.values().copied().collect()
     }
 
     #[test]
-    fn the_folder_counts_whatever_the_order_and_whatever_the_metadata_says() {
+    fn directory_on_disk_overrides_metadata_and_dir_order() {
         let image = image(&[A, B], &[A, B, directory::UNASSIGNED, C]);
         let directories = BTreeMap::from([
             (id(0), vec![1]),
@@ -229,61 +237,67 @@ mod tests {
             (id(2), vec![0]),
             (id(3), vec![1]),
         ]);
-        let found = find(&image, NODE, &[Some(B), Some(A)], &directories).expect("one each");
+
+        let located = find(&image, NODE, &[Some(B), Some(A)], &directories).expect("one each");
+
         assert_eq!(
-            locations(&found),
+            locations(&located),
             [Location::Found(1), Location::Found(0), Location::Found(0), Location::Found(1)]
         );
-        assert_eq!(found.assigned, [(id(2), B), (id(3), A)]);
-        assert!(found.offline.is_empty());
+        assert_eq!(located.assigned, [(id(2), B), (id(3), A)]);
+        assert!(located.offline.is_empty());
     }
 
     #[test]
-    fn a_new_disk_gets_what_others_have_and_nothing_else() {
+    fn new_disk_gets_only_partitions_with_another_complete_replica() {
         let mut draft = ImageDraft::new(&image(&[A], &[A, A]));
         let mut change = PartitionChangeRecord::none(TOPIC, 1);
         change.isr = Some(vec![NODE, BrokerId(7)]);
         draft.replay(4, &Record::PartitionChange(change)).expect("it follows");
         let image = draft.finish().0;
-        let found = find(&image, NODE, &[Some(B)], &BTreeMap::new()).expect("none twice");
-        assert_eq!(locations(&found), [Location::Offline, Location::New(0)]);
-        assert_eq!(found.assigned, [(id(1), B)]);
-        let found = find(&image, NODE, &[Some(B), None], &BTreeMap::new()).expect("none twice");
+
+        let located = find(&image, NODE, &[Some(B)], &BTreeMap::new()).expect("none twice");
+        assert_eq!(locations(&located), [Location::Offline, Location::New(0)]);
+        assert_eq!(located.assigned, [(id(1), B)]);
+
+        let located = find(&image, NODE, &[Some(B), None], &BTreeMap::new()).expect("none twice");
         assert_eq!(
-            locations(&found),
+            locations(&located),
             [Location::Offline, Location::Offline],
             "its disk may be that one"
         );
     }
 
     #[test]
-    fn what_was_in_a_missing_dir_is_offline_and_never_made_anew() {
+    fn partitions_of_a_missing_dir_are_offline_and_not_recreated() {
         let image = image(&[A, B], &[A, B, directory::UNASSIGNED, directory::LOST]);
-        let found = find(&image, NODE, &[Some(A), None], &BTreeMap::new()).expect("none twice");
+
+        let located = find(&image, NODE, &[Some(A), None], &BTreeMap::new()).expect("none twice");
         assert_eq!(
-            locations(&found),
+            locations(&located),
             [Location::New(0), Location::Offline, Location::Offline, Location::Offline]
         );
         // A second startup without the directory knows it only from this assignment.
-        assert_eq!(found.assigned, [(id(2), directory::LOST)]);
+        assert_eq!(located.assigned, [(id(2), directory::LOST)]);
         let lost = vec!["t-2".to_owned(), "t-3".to_owned()];
         let offline = [(directory::LOST, lost), (B, vec!["t-1".to_owned()])];
-        assert_eq!(found.offline, BTreeMap::from(offline));
+        assert_eq!(located.offline, BTreeMap::from(offline));
     }
 
     #[test]
-    fn what_was_never_begun_is_made_in_the_emptiest_dir() {
+    fn uncreated_partitions_go_to_the_emptiest_dir() {
         let image = image(&[A], &[directory::UNASSIGNED, directory::MIGRATING, A]);
         let directories = BTreeMap::from([(id(2), vec![0])]);
-        let found = find(&image, NODE, &[Some(A), Some(B)], &directories).expect("one each");
-        assert_eq!(locations(&found), [Location::New(1), Location::New(0), Location::Found(0)]);
-        assert_eq!(found.assigned, [(id(0), B), (id(1), A)]);
+
+        let located = find(&image, NODE, &[Some(A), Some(B)], &directories).expect("one each");
+        assert_eq!(locations(&located), [Location::New(1), Location::New(0), Location::Found(0)]);
+        assert_eq!(located.assigned, [(id(0), B), (id(1), A)]);
     }
 
     #[test]
-    fn a_partition_in_two_dirs_is_told() {
+    fn partition_in_two_dirs_is_reported() {
         let directories = BTreeMap::from([(id(0), vec![0, 2])]);
-        let found = find(&image(&[A], &[A]), NODE, &[Some(A), Some(B), Some(C)], &directories);
-        assert_eq!(found, Err(Duplicate { directory: "t-0".to_owned(), dirs: [0, 2] }));
+        let located = find(&image(&[A], &[A]), NODE, &[Some(A), Some(B), Some(C)], &directories);
+        assert_eq!(located, Err(Duplicate { directory: "t-0".to_owned(), dirs: [0, 2] }));
     }
 }

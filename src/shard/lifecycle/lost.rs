@@ -19,15 +19,15 @@ impl Supervisor<'_> {
     /// to learn of it notifies the others, so that no shard keeps accepting writes. `dir` is an
     /// index into [`crate::setup::Setup::dirs`].
     pub(crate) fn lose_dir(&mut self, dir: usize) {
-        let is_news = self.cx.directory_ids.get(dir).is_some_and(Option::is_some);
-        if is_news && self.cx.is_serving() {
+        let was_online = self.cx.directory_ids.get(dir).is_some_and(Option::is_some);
+        if was_online && self.cx.is_serving() {
             self.cx.send_all(|| LifecycleMessage::LostDir(dir));
         }
-        self.give_up_dir(dir);
+        self.take_dir_offline(dir);
     }
 
     /// Takes a log directory offline on this shard.
-    pub(super) fn give_up_dir(&mut self, dir: usize) {
+    pub(super) fn take_dir_offline(&mut self, dir: usize) {
         let has_log = self.metadata.has_controller() || self.metadata.has_quorum();
         let has_metadata = has_log && dir == self.cx.metadata_dir;
         if has_metadata && self.cx.is_serving() {
@@ -37,9 +37,12 @@ impl Supervisor<'_> {
             // The other shards exit as if killed, because no metadata can be written any more.
             return self.cx.fail_all(reason);
         }
+
         let id = self.cx.directory_ids.get_mut(dir).and_then(Option::take);
+        // The directory is already offline if several shards have noticed the loss.
         let Some(id) = id else { return };
         self.replicas.refuse_log_dir(self.cx, dir);
+
         if self.cx.id != ShardId(0) {
             return;
         }
@@ -67,6 +70,7 @@ impl Supervisor<'_> {
         if avoided == self.lifecycle.avoided || avoided.len() == self.cx.used_log_dirs().count() {
             return;
         }
+
         for dir in avoided.difference(&self.lifecycle.avoided).copied().collect::<Vec<_>>() {
             let path = self.cx.setup.log_dirs[dir].path.display();
             warn!(
@@ -81,8 +85,8 @@ impl Supervisor<'_> {
 
     /// Reports to the controller which log directories accept new partitions.
     fn register_log_dirs(&mut self) {
-        let taking = self.cx.used_log_dirs().filter(|dir| !self.lifecycle.avoided.contains(dir));
-        let ids = taking.filter_map(|dir| self.cx.directory_ids[dir]).collect();
+        let writable = self.cx.used_log_dirs().filter(|dir| !self.lifecycle.avoided.contains(dir));
+        let ids = writable.filter_map(|dir| self.cx.directory_ids[dir]).collect();
         self.metadata().register_again(ids);
     }
 

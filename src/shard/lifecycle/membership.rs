@@ -102,7 +102,7 @@ impl StoredState<'_> {
             && (!self.has_records || self.image.controllers().next().is_some());
 
         has_quorum(setup, self.image)
-            || is_follower && has_one_controller && !uses_controller_listener
+            || (is_follower && has_one_controller && !uses_controller_listener)
     }
 
     fn dynamic_voters(&self) -> Option<Vec<BrokerId>> {

@@ -15,7 +15,7 @@ use crate::logging::target;
 use crate::setup::METADATA_LEADER_EPOCH;
 use crate::shard::context::{CONTROLLER_OWNER, METADATA_OWNER, MessageBatch};
 use crate::shard::lifecycle::membership::StartMode;
-use crate::shard::lifecycle::start::What;
+use crate::shard::lifecycle::start::StartupOp;
 use crate::shard::lifecycle::{Supervisor, Timer};
 use crate::shard::metadata::{controller, metadata_log_config, snapshot};
 
@@ -24,16 +24,17 @@ const REPLAY_BYTES: u32 = 4 << 20;
 
 impl Supervisor<'_> {
     /// Reads the bootstrap records, in case this controller becomes the cluster's first leader.
-    pub(super) fn read_formatted(&mut self) {
+    pub(super) fn read_bootstrap_records(&mut self) {
         if self.cx.setup.controller_endpoints.is_empty() {
             return;
         }
+
         let directory = self.cx.metadata_directory();
         for path in [
             directory.join(snapshot::name(0, 0)),
             directory.with_file_name(snapshot::BOOTSTRAP_FILE),
         ] {
-            self.start_read(What::Bootstrap, self.cx.metadata_dir, path);
+            self.start_read(StartupOp::Bootstrap, self.cx.metadata_dir, path);
         }
     }
 
@@ -50,6 +51,7 @@ impl Supervisor<'_> {
             high_watermark: Offset(self.lifecycle.start.replay_at),
             ..Opening::default()
         };
+
         let mut log = Log::open(spec, opening, self.cx.now, &mut self.cx.ops);
         let mut events = Vec::new();
         log.take_events(&mut events);
@@ -65,12 +67,13 @@ impl Supervisor<'_> {
             self.replay_metadata(result.clone());
             return;
         }
+
         let mut events = Vec::new();
         if let Some(log) = &mut self.lifecycle.start.log {
             log.on_completion(self.cx.now, completion, &mut self.cx.ops, &mut events);
             let deadline = log.next_deadline().filter(|_| !log.is_running());
             // A deadline that is already due would make the timer loop run forever.
-            let deadline = deadline.map(|at| at.max(self.cx.now.mono.plus_ms(1)));
+            let deadline = deadline.map(|deadline| deadline.max(self.cx.now.mono.plus_ms(1)));
             self.lifecycle.deadlines.reset(
                 &mut self.lifecycle.metadata_log_deadline,
                 deadline,
@@ -86,6 +89,7 @@ impl Supervisor<'_> {
         if !self.lifecycle.start.is_reading_metadata() {
             return;
         }
+
         let mut events = Vec::new();
         if let Some(log) = &mut self.lifecycle.start.log {
             log.on_timer(self.cx.now, &mut self.cx.ops);
@@ -106,6 +110,7 @@ impl Supervisor<'_> {
                             truncation.bytes
                         );
                     }
+
                     let start = &mut self.lifecycle.start;
                     if let Some(log) = &mut start.log {
                         keep_epoch(log);
@@ -154,11 +159,13 @@ impl Supervisor<'_> {
         let Some(log) = &mut start.log else { return };
         let committed = log.committed_offset().max(log.written_offset());
         log.set_high_watermark(committed);
+
         start.replay_at = start.replay_at.max(log.log_start_offset().0);
         if start.replay_at >= log.written_offset().0 {
             self.end_replay();
             return;
         }
+
         let request = ReadRequest {
             offset: Offset(start.replay_at),
             limit: log.written_offset(),
@@ -194,7 +201,7 @@ impl Supervisor<'_> {
         if self.cx.setup.membership().is_some() && !stored.is_joined(&self.cx.setup) {
             // The node was standalone so far. The controllers confirm that the cluster matches.
             self.lifecycle.start.log = None;
-            return self.learn();
+            return self.fetch_metadata();
         }
 
         match stored.start_mode(&self.cx.setup) {
@@ -217,6 +224,7 @@ impl Supervisor<'_> {
         let start = &mut self.lifecycle.start;
         let from = start.replay_at;
         let Some(draft) = &mut start.draft else { return };
+
         let replayed = result
             .map_err(|error| error.to_string())
             .and_then(|bytes| controller::replay(draft, from, &bytes));

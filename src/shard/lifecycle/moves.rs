@@ -23,7 +23,7 @@ use crate::logging::target;
 use crate::shard::context::PartitionId;
 use crate::shard::context::move_id::{DELETE, FUTURE, MoveId, split_suffixed, suffixed_name};
 use crate::shard::lifecycle::Supervisor;
-use crate::shard::lifecycle::start::What;
+use crate::shard::lifecycle::start::StartupOp;
 use crate::shard::lifecycle::strays::partition_of;
 
 /// The replica that a directory of a move belongs to.
@@ -46,52 +46,64 @@ struct Remnant {
 impl Supervisor<'_> {
     /// Returns the directories with a suffix.
     fn remnants(&self, suffix: &str) -> Vec<Remnant> {
-        let (start, node) = (&self.lifecycle.start, BrokerId(self.cx.setup.node_id));
-        let remnant = |(dir, name): &(usize, String)| {
+        let start = &self.lifecycle.start;
+        let node = BrokerId(self.cx.setup.node_id);
+        let parse = |(dir, name): &(usize, String)| {
             let (partition, unique) = split_suffixed(name, suffix)?;
-            let ((prefix, index), unique) = (partition_of(partition)?, MoveId(unique));
+            let (prefix, index) = partition_of(partition)?;
+            let unique = MoveId(unique);
+
             // A long topic name is shortened in the directory's name.
             let topics = start.image.as_ref()?.topics_from(prefix);
             let topic = topics
-                .take_while(|it| suffixed_name(&it.name, index, unique.0, suffix) == *name)
-                .find(|it| !unique.is_own() || unique.is_of(it.id));
+                .take_while(|topic| suffixed_name(&topic.name, index, unique.0, suffix) == *name)
+                .find(|topic| !unique.is_own() || unique.is_of(topic.id));
             let replica = topic.and_then(|topic| {
-                let known = topic.partition(index).filter(|it| it.replicas.contains(&node))?;
-                let (id, name) =
-                    (PartitionId { topic: topic.id, index }, format!("{}-{index}", topic.name));
-                Some(Replica { id, name, assigned: known.directory(node) })
+                let partition = topic
+                    .partition(index)
+                    .filter(|partition| partition.replicas.contains(&node))?;
+                Some(Replica {
+                    id: PartitionId { topic: topic.id, index },
+                    name: format!("{}-{index}", topic.name),
+                    assigned: partition.directory(node),
+                })
             });
             Some(Remnant { dir: *dir, name: name.clone(), unique, replica })
         };
-        start.directories.iter().filter_map(remnant).collect()
+
+        start.directories.iter().filter_map(parse).collect()
     }
 
     /// Makes the renames that committed moves durable, before their copies take over.
     pub(super) fn sync_replaced(&mut self) {
-        let replaced = self.remnants(DELETE).into_iter().filter(|it| it.unique.is_own());
-        for dir in replaced.map(|it| it.dir).collect::<BTreeSet<_>>() {
+        let replaced = self.remnants(DELETE).into_iter().filter(|remnant| remnant.unique.is_own());
+        for dir in replaced.map(|remnant| remnant.dir).collect::<BTreeSet<_>>() {
             let path = self.cx.setup.log_dirs[dir].path.clone();
-            self.start_op(What::Directory, dir, |token| Op::SyncDir { token, path });
+            self.start_op(StartupOp::Directory, dir, |token| Op::SyncDir { token, path });
         }
     }
 
+    /// Decides what happens to each `-future` and `-delete` directory, as in the module's table.
     pub(super) fn resolve_moves(&mut self) {
         let mut replaced = self.remnants(DELETE);
-        replaced.retain(|it| it.unique.is_own() && it.replica.is_some());
-        let committed: BTreeSet<MoveId> = replaced.iter().map(|it| it.unique).collect();
+        replaced.retain(|remnant| remnant.unique.is_own() && remnant.replica.is_some());
+        let committed: BTreeSet<MoveId> = replaced.iter().map(|remnant| remnant.unique).collect();
+
         let mut futures = self.remnants(FUTURE);
-        futures.sort_by_key(|it| !committed.contains(&it.unique));
+        // Committed copies come first, so that the other copies find the partition's directory.
+        futures.sort_by_key(|remnant| !committed.contains(&remnant.unique));
         for Remnant { dir, name, unique, replica } in futures {
             let Some(replica) = replica else {
-                self.lifecycle.start.known.futures.push((None, dir, name));
+                self.lifecycle.start.on_disk.futures.push((None, dir, name));
                 continue;
             };
+
             let exists = self.has_directory(&replica.name);
             let is_assigned = !unique.is_own() && self.directory_id(dir) == Some(replica.assigned);
-            if committed.contains(&unique) || is_assigned && !exists {
+            if committed.contains(&unique) || (is_assigned && !exists) {
                 self.promote(dir, &name, replica.name);
             } else if exists {
-                self.lifecycle.start.known.futures.push((Some(replica.id), dir, name));
+                self.lifecycle.start.on_disk.futures.push((Some(replica.id), dir, name));
             } else {
                 warn!(
                     target: target::STORAGE,
@@ -100,12 +112,13 @@ impl Supervisor<'_> {
                 );
             }
         }
-        let names: BTreeSet<_> = replaced.iter().map(|it| &it.name).collect();
+
+        let names: BTreeSet<_> = replaced.iter().map(|remnant| &remnant.name).collect();
         self.lifecycle.start.directories.retain(|(_, name)| !names.contains(name));
         for Remnant { dir, name, replica, .. } in replaced {
             let Some(replica) = replica else { continue };
             if self.has_directory(&replica.name) {
-                self.lifecycle.start.known.replaced.push((replica.id, dir, name));
+                self.lifecycle.start.on_disk.replaced.push((replica.id, dir, name));
             } else {
                 self.lifecycle.start.moved_away.insert(replica.id);
             }
@@ -113,16 +126,20 @@ impl Supervisor<'_> {
     }
 
     fn has_directory(&self, name: &str) -> bool {
-        self.lifecycle.start.known.names.iter().any(|names| names.contains(name))
+        self.lifecycle.start.on_disk.names.iter().any(|names| names.contains(name))
     }
 
+    /// Renames the copy `future` to the partition's directory name.
     fn promote(&mut self, dir: usize, future: &str, name: String) {
         let parent = &self.cx.setup.log_dirs[dir].path;
         info!(target: target::STORAGE, partition = name, "completing the move to {}", parent.display());
-        let (from, to) = (parent.join(future), parent.join(&name));
-        self.start_op(What::Directory, dir, |token| Op::Rename { token, from, to });
+
+        let from = parent.join(future);
+        let to = parent.join(&name);
+        self.start_op(StartupOp::Directory, dir, |token| Op::Rename { token, from, to });
+
         let start = &mut self.lifecycle.start;
-        start.known.names[dir].insert(name.clone());
+        start.on_disk.names[dir].insert(name.clone());
         start.directories.push((dir, name));
         start.renamed_in.insert(dir);
     }
@@ -131,15 +148,17 @@ impl Supervisor<'_> {
     /// one that the metadata does not name becomes a stray.
     pub(super) fn resolve_kafka_duplicates(&mut self, image: &Image) {
         let ids: Vec<_> =
-            (0..self.cx.setup.log_dirs.len()).map(|it| self.directory_id(it)).collect();
+            (0..self.cx.setup.log_dirs.len()).map(|dir| self.directory_id(dir)).collect();
         let start = &mut self.lifecycle.start;
-        if start.known.checkpoint_files().next().is_some() || start.known.stopped_epoch() >= 0 {
+        if start.on_disk.checkpoint_files().next().is_some() || start.on_disk.stopped_epoch() >= 0 {
             return;
         }
-        for (id, dirs) in start.places.iter_mut().filter(|(_, dirs)| dirs.len() == 2) {
+
+        for (id, dirs) in start.partition_dirs.iter_mut().filter(|(_, dirs)| dirs.len() == 2) {
             let Some(topic) = image.topic_by_id(id.topic) else { continue };
-            let assigned =
-                topic.partition(id.index).map(|it| it.directory(BrokerId(self.cx.setup.node_id)));
+            let assigned = topic
+                .partition(id.index)
+                .map(|partition| partition.directory(BrokerId(self.cx.setup.node_id)));
             if let Some(kept) = dirs.iter().position(|dir| ids[*dir] == assigned) {
                 start.strays.push((dirs.remove(1 - kept), format!("{}-{}", topic.name, id.index)));
             }

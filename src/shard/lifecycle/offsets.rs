@@ -53,25 +53,25 @@ impl OffsetFile {
         }
     }
 
-    fn offset(self, standing: &LogOffsets) -> Offset {
+    fn offset(self, log: &LogOffsets) -> Offset {
         match self {
-            Self::RecoveryPoints => standing.recovery_point,
-            Self::LogStarts => standing.log_start,
-            Self::HighWatermarks => standing.high_watermark,
+            Self::RecoveryPoints => log.recovery_point,
+            Self::LogStarts => log.log_start,
+            Self::HighWatermarks => log.high_watermark,
         }
     }
 
     /// Returns the file's contents for one log directory.
-    pub(super) fn content(self, dir: usize, standings: &[LogOffsets]) -> Bytes {
-        let mut entries: Vec<OffsetEntry> = standings
+    pub(super) fn content(self, dir: usize, logs: &[LogOffsets]) -> Bytes {
+        let mut entries: Vec<OffsetEntry> = logs
             .iter()
-            .filter(|standing| standing.log_dir == dir)
+            .filter(|log| log.log_dir == dir)
             // A log start offset of 0 is implied by the segments and is not listed.
-            .filter(|standing| self != Self::LogStarts || standing.log_start > Offset(0))
-            .map(|standing| OffsetEntry {
-                topic: standing.topic.to_string(),
-                partition: standing.partition,
-                offset: self.offset(standing),
+            .filter(|log| self != Self::LogStarts || log.log_start > Offset(0))
+            .map(|log| OffsetEntry {
+                topic: log.topic.to_string(),
+                partition: log.partition,
+                offset: self.offset(log),
             })
             .collect();
         entries.sort();
@@ -83,7 +83,7 @@ impl OffsetFile {
 #[derive(Debug, Default)]
 pub(super) struct OffsetFiles {
     /// The latest offsets that each shard has reported.
-    standings: Vec<Vec<LogOffsets>>,
+    by_shard: Vec<Vec<LogOffsets>>,
     /// The number of shards that have not yet reported in the current round.
     shards_left: u16,
     /// The files that the current round writes.
@@ -100,14 +100,15 @@ impl Supervisor<'_> {
     /// Starts the periodic writing of the files on shard 0.
     pub(super) fn begin_offset_files(&mut self) {
         let files = &mut self.lifecycle.offset_files;
-        files.standings = (0..self.cx.setup.shards).map(|_| Vec::new()).collect();
+        files.by_shard = (0..self.cx.setup.shards).map(|_| Vec::new()).collect();
         files.contents = vec![Default::default(); self.cx.setup.log_dirs.len()];
+
         let now = self.cx.now.mono;
         files.next = self.cx.setup.offset_files_ms.map(|ms| now.plus_ms(ms.max(INTERVAL_MS_MIN)));
-        self.await_offset_files();
+        self.schedule_offset_files();
     }
 
-    fn await_offset_files(&mut self) {
+    fn schedule_offset_files(&mut self) {
         if let Some(next) = self.lifecycle.offset_files.next.iter().min() {
             self.lifecycle.deadlines.add(*next, Timer::OffsetFiles);
         }
@@ -118,6 +119,7 @@ impl Supervisor<'_> {
         if self.cx.is_stopping() {
             return;
         }
+
         let files = &mut self.lifecycle.offset_files;
         let now = self.cx.now.mono;
         for file in OFFSET_FILES {
@@ -127,66 +129,71 @@ impl Supervisor<'_> {
                 files.due.push(file);
             }
         }
+
         if files.shards_left == 0 {
             files.shards_left = self.cx.setup.shards;
             self.cx.send_all(|| LifecycleMessage::ReportOffsets);
         }
-        self.await_offset_files();
+        self.schedule_offset_files();
     }
 
     /// Sends this shard's offsets to shard 0, or `None` if they have not changed.
     pub(super) fn report_offsets(&mut self) {
-        let has_moved = self.replicas.take_has_moved();
-        let standings = has_moved.then(|| self.standings());
-        self.cx.send(ShardId(0), LifecycleMessage::Offsets(standings));
+        let has_moved = self.replicas.take_offsets_changed();
+        let offsets = has_moved.then(|| self.log_offsets());
+        self.cx.send(ShardId(0), LifecycleMessage::Offsets(offsets));
     }
 
     /// Returns the offsets of this shard's logs.
-    pub(super) fn standings(&self) -> Vec<LogOffsets> {
-        self.replicas.partitions().iter().map(standing).collect()
+    pub(super) fn log_offsets(&self) -> Vec<LogOffsets> {
+        self.replicas.partitions().iter().map(offsets_of).collect()
     }
 
     /// Stores a shard's offsets, and writes the files that are due after the last shard reports.
-    pub(super) fn on_offsets(&mut self, from: ShardId, standings: Option<Vec<LogOffsets>>) {
+    pub(super) fn on_offsets(&mut self, from: ShardId, offsets: Option<Vec<LogOffsets>>) {
         let files = &mut self.lifecycle.offset_files;
-        if let (Some(standings), Some(known)) =
-            (standings, files.standings.get_mut(usize::from(from.0)))
+        if let (Some(offsets), Some(stored)) =
+            (offsets, files.by_shard.get_mut(usize::from(from.0)))
         {
-            *known = standings;
+            *stored = offsets;
             files.is_current.fill(false);
         }
+
         files.shards_left = files.shards_left.saturating_sub(1);
         if files.shards_left > 0 || self.cx.is_stopping() {
             return;
         }
-        let files = &mut self.lifecycle.offset_files;
+
         let mut due = std::mem::take(&mut files.due);
+        // This drops the files whose offsets have not changed, and those that are listed twice.
         due.retain(|file| !std::mem::replace(&mut files.is_current[file.index()], true));
         if due.is_empty() {
             return;
         }
-        let all = files.standings.concat();
+
+        let logs = files.by_shard.concat();
         for dir in self.cx.used_log_dirs() {
             for file in &due {
-                let content = file.content(dir, &all);
-                let held = &mut self.lifecycle.offset_files.contents[dir][file.index()];
-                if *held != content {
-                    held.clone_from(&content);
+                let content = file.content(dir, &logs);
+                let previous = &mut self.lifecycle.offset_files.contents[dir][file.index()];
+                if *previous != content {
+                    previous.clone_from(&content);
                     let path = self.cx.setup.log_dirs[dir].path.join(file.name());
-                    self.begin_slow_write(job(dir, 1 + file.index()), path, content);
+                    self.begin_checkpoint_write(job(dir, 1 + file.index()), path, content);
                 }
             }
         }
     }
 }
 
-fn standing(partition: &Partition) -> LogOffsets {
+fn offsets_of(partition: &Partition) -> LogOffsets {
     let log = &partition.log;
     let (recovery_point, log_start, high_watermark) = match &partition.opening {
         // The log is still opening or failed to open, so the previous process's offsets are kept.
         Some(opening) => (opening.recovery_point, opening.log_start, opening.high_watermark),
         None => (log.durable_offset(), log.log_start_offset(), log.high_watermark()),
     };
+
     LogOffsets {
         log_dir: partition.log_dir,
         topic: Arc::clone(&partition.topic),
@@ -203,8 +210,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_file_has_the_partitions_of_its_dir_in_order_and_starts_only_where_they_differ() {
-        let standing = |log_dir, topic: &str, partition, log_start| LogOffsets {
+    fn files_list_their_dirs_partitions_in_order_and_omit_zero_log_starts() {
+        let log = |log_dir, topic: &str, partition, log_start| LogOffsets {
             log_dir,
             topic: Arc::from(topic),
             partition,
@@ -213,10 +220,11 @@ mod tests {
             high_watermark: Offset(9),
             is_failed: false,
         };
-        let all = [standing(0, "b", 1, 0), standing(1, "a", 0, 4), standing(0, "a", 2, 3)];
+        let all = [log(0, "b", 1, 0), log(1, "a", 0, 4), log(0, "a", 2, 3)];
         let text = |file: OffsetFile, dir| {
             String::from_utf8(file.content(dir, &all).to_vec()).expect("text")
         };
+
         assert_eq!(text(OffsetFile::RecoveryPoints, 0), "0\n2\na 2 7\nb 1 7\n");
         assert_eq!(text(OffsetFile::HighWatermarks, 1), "0\n1\na 0 9\n");
         assert_eq!(text(OffsetFile::LogStarts, 0), "0\n1\na 2 3\n");

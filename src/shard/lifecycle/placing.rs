@@ -19,7 +19,7 @@ use crate::shard::context::{PartitionId, other_replicas};
 use crate::shard::lifecycle::Supervisor;
 use crate::shard::lifecycle::locations::{self, Duplicate, Locations, Rules, Source};
 use crate::shard::lifecycle::postponed::Job;
-use crate::shard::lifecycle::start::What;
+use crate::shard::lifecycle::start::StartupOp;
 use crate::shard::metadata::Registration;
 
 /// The most partitions that one log line names.
@@ -36,45 +36,36 @@ impl Supervisor<'_> {
             return self.cx.fail(reason);
         }
         let Some(image) = self.lifecycle.start.image.clone() else { return };
-        if let Some(topic) = any_tiered_topic(&image).filter(|_| self.cx.setup.tier.is_none()) {
+        if self.cx.setup.tier.is_none()
+            && let Some(topic) = any_tiered_topic(&image)
+        {
             return self
                 .cx
                 .fail(format!("topic {topic} is tiered, so this node needs millrace.tier.url"));
         }
+
         self.resolve_kafka_duplicates(&image);
         let has_lost_records = self.find_missing_directories(&image);
-        let count = self.cx.setup.log_dirs.len();
-        let known: Vec<Option<Uuid>> = (0..count).map(|dir| self.directory_id(dir)).collect();
-        let (mut ids, mut left) = (Vec::with_capacity(count), Vec::new());
-        for (dir, known) in known.iter().enumerate() {
-            let start = &self.lifecycle.start;
-            let is_ours = start.found[dir].properties.is_some()
-                || self.cx.metadata_dir == dir
-                || start.places.values().flatten().any(|place| *place == dir);
-            let is_usable = start.found[dir].failure.is_none();
-            let is_taken = is_usable && (is_ours || self.cx.setup.log_dirs[dir].is_mount);
-            let planned = start.planned_id.filter(|_| self.cx.metadata_dir == dir);
-            let known = known.or(planned);
-            ids.push(known.or_else(|| is_taken.then(|| self.cx.random.uuid())));
-            if is_usable && !is_taken {
-                left.push(dir);
-            }
-        }
-        let locations = match self.find_locations(&image, &ids) {
+
+        let dirs = 0..self.cx.setup.log_dirs.len();
+        let stored_ids: Vec<Option<Uuid>> = dirs.map(|dir| self.directory_id(dir)).collect();
+        let (mut ids, mut unused) = self.assign_directory_ids(&stored_ids);
+        let mut locations = match self.find_locations(&image, &ids) {
             Ok(locations) => locations,
             Err(reason) => return self.cx.fail(reason),
         };
-        let locations = if locations.offline.is_empty() && !left.is_empty() {
-            for dir in left.drain(..) {
+
+        // If no partition is offline, no disk is missing, so the empty directories can be used too.
+        if locations.offline.is_empty() && !unused.is_empty() {
+            for dir in unused.drain(..) {
                 ids[dir] = Some(self.cx.random.uuid());
             }
-            self.find_locations(&image, &ids).unwrap_or(locations)
-        } else {
-            locations
-        };
-        self.report_offline(&locations, &left);
-        self.report_unclean_dirs(&known);
-        let metadata = self.write_properties(&known, &ids);
+            locations = self.find_locations(&image, &ids).unwrap_or(locations);
+        }
+
+        self.report_offline(&locations, &unused);
+        self.report_unclean_dirs(&stored_ids);
+        let metadata = self.write_properties(&stored_ids, &ids);
         self.lifecycle.registration = Registration {
             log_dirs: ids.iter().flatten().copied().collect(),
             metadata,
@@ -84,13 +75,49 @@ impl Supervisor<'_> {
             previous_epoch: if has_lost_records {
                 -1
             } else {
-                self.lifecycle.start.known.stopped_epoch()
+                self.lifecycle.start.on_disk.stopped_epoch()
             },
         };
-        let known = &mut self.lifecycle.start.known;
-        known.locations = locations.by_partition;
-        known.has_new_disks = locations::are_all_new(&image, BrokerId(self.cx.setup.node_id), &ids);
-        known.directory_ids = ids;
+
+        let on_disk = &mut self.lifecycle.start.on_disk;
+        on_disk.locations = locations.by_partition;
+        on_disk.has_new_disks =
+            locations::are_all_new(&image, BrokerId(self.cx.setup.node_id), &ids);
+        on_disk.directory_ids = ids;
+    }
+
+    /// Returns the id of each log directory, with new ids for those that are safe to use. The second
+    /// result lists the usable directories that may be the mount point of a missing disk.
+    fn assign_directory_ids(
+        &mut self,
+        stored_ids: &[Option<Uuid>],
+    ) -> (Vec<Option<Uuid>>, Vec<usize>) {
+        let start = &self.lifecycle.start;
+        let mut ids = Vec::with_capacity(stored_ids.len());
+        let mut unused = Vec::new();
+
+        for (dir, stored_id) in stored_ids.iter().enumerate() {
+            let is_metadata_dir = self.cx.metadata_dir == dir;
+            let is_ours = start.scans[dir].properties.is_some()
+                || is_metadata_dir
+                || start.partition_dirs.values().any(|dirs| dirs.contains(&dir));
+            let is_usable = start.scans[dir].failure.is_none();
+            let is_used = is_usable && (is_ours || self.cx.setup.log_dirs[dir].is_mount);
+
+            let mut id = *stored_id;
+            if id.is_none() && is_metadata_dir {
+                id = start.planned_id;
+            }
+            if id.is_none() && is_used {
+                id = Some(self.cx.random.uuid());
+            }
+            ids.push(id);
+
+            if is_usable && !is_used {
+                unused.push(dir);
+            }
+        }
+        (ids, unused)
     }
 
     /// Finds partitions that had a directory and now have none: it was removed, or a file or a
@@ -99,35 +126,39 @@ impl Supervisor<'_> {
     /// why. Returns true if there is any.
     fn find_missing_directories(&mut self, image: &Image) -> bool {
         let node = BrokerId(self.cx.setup.node_id);
-        let mut is_any = false;
-        for (topic, partition) in
-            image.topics().flat_map(|topic| topic.partitions().map(move |it| (topic, it)))
+        let mut has_missing = false;
+        for (topic, partition) in image
+            .topics()
+            .flat_map(|topic| topic.partitions().map(move |partition| (topic, partition)))
         {
             let start = &mut self.lifecycle.start;
             let id = PartitionId { topic: topic.id, index: partition.index };
-            if !partition.replicas.contains(&node) || start.places.contains_key(&id) {
+            if !partition.replicas.contains(&node) || start.partition_dirs.contains_key(&id) {
                 continue;
             }
             if start.moved_away.contains(&id) {
-                is_any = true;
+                has_missing = true;
                 continue;
             }
+
             let name = format!("{}-{}", topic.name, partition.index);
             let usable =
-                || (0..start.known.names.len()).filter(|dir| start.found[*dir].failure.is_none());
+                || (0..start.on_disk.names.len()).filter(|dir| start.scans[*dir].failure.is_none());
             let blocked = usable().find(|dir| {
-                start.known.names[*dir].contains(&name)
+                start.on_disk.names[*dir].contains(&name)
                     && !start.strays.iter().any(|(other, stray)| other == dir && *stray == name)
             });
             let former = usable().find(|dir| {
-                start.known.opening(*dir, &name, (&topic.name, id)).expected_end() > Offset(0)
+                start.on_disk.opening(*dir, &name, &topic.name, id).expected_end() > Offset(0)
             });
             let Some(dir) = blocked.or(former) else { continue };
-            is_any = true;
+
+            has_missing = true;
             let is_copied = other_replicas(partition, node) == OtherReplicas::Complete;
             if blocked.is_some() || !is_copied {
-                start.places.insert(id, vec![dir]);
+                start.partition_dirs.insert(id, vec![dir]);
             }
+
             let path = self.cx.setup.log_dirs[dir].path.join(&name);
             let path = path.display();
             if blocked.is_some() {
@@ -144,14 +175,16 @@ impl Supervisor<'_> {
                 );
             }
         }
-        is_any
+        has_missing
     }
 
     /// Returns a directory's id, if it has one and is usable.
     pub(crate) fn directory_id(&self, dir: usize) -> Option<Uuid> {
-        let found = &self.lifecycle.start.found[dir];
-        let properties = found.properties.as_ref().filter(|_| found.failure.is_none());
-        properties?.directory_id
+        let scan = &self.lifecycle.start.scans[dir];
+        if scan.failure.is_some() {
+            return None;
+        }
+        scan.properties.as_ref()?.directory_id
     }
 
     fn find_locations(&self, image: &Image, ids: &[Option<Uuid>]) -> Result<Locations, String> {
@@ -164,13 +197,15 @@ impl Supervisor<'_> {
         } else {
             Source::CompleteReplica
         };
+
         let start = &self.lifecycle.start;
         let rules = Rules {
             needed,
             cordoned: cordoned(&self.cx.setup, image),
             moved_away: start.moved_away.clone(),
         };
-        locations::find(image, node, ids, &start.places, &rules).map_err(
+
+        locations::find(image, node, ids, &start.partition_dirs, &rules).map_err(
             |Duplicate { directory, dirs: [first, second] }| {
                 let path = |dir: usize| self.cx.setup.log_dirs[dir].path.join(&directory);
                 format!(
@@ -190,16 +225,18 @@ impl Supervisor<'_> {
             // The controllers' metadata is authoritative. A configured voter's may have been reset.
             return Ok(());
         }
+
         let start = &self.lifecycle.start;
         let Some((dir, directory)) = start.strays.first() else { return Ok(()) };
         let node = BrokerId(self.cx.setup.node_id);
         let registered = start.image.as_ref().and_then(|image| image.broker(node));
         let is_newer = |epoch: i64| registered.is_none_or(|broker| broker.epoch < epoch);
         let newest =
-            start.strays.iter().filter_map(|(dir, _)| start.known.newest_epoch(*dir)).max();
+            start.strays.iter().filter_map(|(dir, _)| start.on_disk.newest_epoch(*dir)).max();
         if registered.is_some() && !newest.is_some_and(is_newer) {
             return Ok(());
         }
+
         let metadata = self.cx.metadata_directory();
         Err(format!(
             "{} does not know {}, so it is outdated or belongs to another cluster; restore the \
@@ -213,9 +250,9 @@ impl Supervisor<'_> {
     fn report_unclean_dirs(&mut self, ids: &[Option<Uuid>]) {
         for (dir, id) in ids.iter().enumerate() {
             let start = &self.lifecycle.start;
-            let count = start.places.values().filter(|dirs| dirs.contains(&dir)).count();
-            let was_served = count > 0 || start.known.newest_epoch(dir).is_some();
-            if id.is_some() && was_served && start.known.clean[dir].is_none() {
+            let count = start.partition_dirs.values().filter(|dirs| dirs.contains(&dir)).count();
+            let was_served = count > 0 || start.on_disk.newest_epoch(dir).is_some();
+            if id.is_some() && was_served && start.on_disk.clean[dir].is_none() {
                 let path = self.cx.setup.log_dirs[dir].path.display();
                 warn!(
                     target: target::STORAGE,
@@ -226,9 +263,9 @@ impl Supervisor<'_> {
     }
 
     /// Logs the offline directories and partitions, with a remedy.
-    fn report_offline(&mut self, locations: &Locations, left: &[usize]) {
-        let failed = self.lifecycle.start.found.iter().enumerate().filter_map(|(dir, found)| {
-            let failure = found.failure.as_ref()?;
+    fn report_offline(&mut self, locations: &Locations, unused: &[usize]) {
+        let failed = self.lifecycle.start.scans.iter().enumerate().filter_map(|(dir, scan)| {
+            let failure = scan.failure.as_ref()?;
             Some(format!("{}: {failure}; it is offline", self.cx.setup.dir(dir).path.display()))
         });
         let failures: Vec<String> = failed.collect();
@@ -236,8 +273,9 @@ impl Supervisor<'_> {
             error!(target: target::STORAGE, "{failure}");
         }
         self.cx.counters.log_dirs_offline.set(locations.offline.len().max(failures.len()) as u64);
+
         for (id, partitions) in &locations.offline {
-            let which = if *id == directory::LOST {
+            let cause = if *id == directory::LOST {
                 "a log directory is missing".to_owned()
             } else {
                 format!("the log directory with directory.id {id} is missing")
@@ -246,12 +284,13 @@ impl Supervisor<'_> {
             let more = if partitions.len() > NAMED_MAX { ", …" } else { "" };
             error!(
                 target: target::STORAGE,
-                "{which}: {} partitions are offline ({named}{more}); check that its disk is \
+                "{cause}: {} partitions are offline ({named}{more}); check that its disk is \
                  mounted and that it is in log.dirs, then restart",
                 partitions.len()
             );
         }
-        for dir in left {
+
+        for dir in unused {
             warn!(
                 target: target::STORAGE,
                 "{}: the directory is not used because it is empty and may be the mount point of \
@@ -269,39 +308,49 @@ impl Supervisor<'_> {
     /// Persists this node's identity before it accepts a record or casts a vote, because the next
     /// process must have the same identity.
     pub(super) fn mark_metadata_dir(&mut self) {
-        let (dir, id) = (self.cx.metadata_dir, self.plan_directory_id());
+        let dir = self.cx.metadata_dir;
+        let id = self.plan_directory_id();
         let path = self.cx.setup.dir(dir).path.join(META_PROPERTIES_FILE);
-        if let Some(failure) = &self.lifecycle.start.found[dir].failure {
+        if let Some(failure) = &self.lifecycle.start.scans[dir].failure {
             return self.cx.fail(format!("{}: {failure}", path.display()));
         }
+
         let properties = self.properties(id);
         let content = Bytes::from(write_meta_properties(&properties));
-        self.lifecycle.start.found[dir].properties = Some(properties);
-        self.start_op(What::Directory, dir, |token| Op::WriteWhole { token, path, content });
+        self.lifecycle.start.scans[dir].properties = Some(properties);
+        self.start_op(StartupOp::Directory, dir, |token| Op::WriteWhole { token, path, content });
     }
 
     /// Writes `meta.properties` to each directory that has just received an id, including a
     /// separate metadata directory. Returns the id of the metadata directory.
-    fn write_properties(&mut self, known: &[Option<Uuid>], ids: &[Option<Uuid>]) -> Uuid {
-        let is_known = self.lifecycle.start.found.iter().any(|dir| dir.properties.is_some());
-        let mut fresh: Vec<(usize, Uuid)> = Vec::new();
+    fn write_properties(&mut self, stored_ids: &[Option<Uuid>], ids: &[Option<Uuid>]) -> Uuid {
+        let has_stored_cluster_id =
+            self.lifecycle.start.scans.iter().any(|dir| dir.properties.is_some());
+        let mut unwritten: Vec<(usize, Uuid)> = Vec::new();
         for (dir, id) in ids.iter().enumerate() {
-            fresh.extend(id.filter(|_| known[dir].is_none()).map(|id| (dir, id)));
+            if let Some(id) = id
+                && stored_ids[dir].is_none()
+            {
+                unwritten.push((dir, *id));
+            }
         }
-        let metadata = self.cx.metadata_dir;
-        let found = ids.get(metadata).copied().flatten().or_else(|| self.directory_id(metadata));
+
+        let metadata_dir = self.cx.metadata_dir;
+        let existing_id =
+            ids.get(metadata_dir).copied().flatten().or_else(|| self.directory_id(metadata_dir));
         let planned = self.lifecycle.start.planned_id;
-        let metadata_id = found.or(planned).unwrap_or_else(|| self.cx.random.uuid());
-        if found.is_none() {
-            fresh.push((metadata, metadata_id));
+        let metadata_id = existing_id.or(planned).unwrap_or_else(|| self.cx.random.uuid());
+        if existing_id.is_none() {
+            unwritten.push((metadata_dir, metadata_id));
         }
-        for (dir, id) in fresh {
+
+        for (dir, id) in unwritten {
             let path = self.cx.setup.dir(dir).path.join(META_PROPERTIES_FILE);
             let content = Bytes::from(write_meta_properties(&self.properties(id)));
             let job = Job::Properties { path: path.clone(), content: content.clone() };
             let write = |token| Op::WriteWhole { token, path, content };
-            let seq = self.start_op(What::Directory, dir, write);
-            if is_known {
+            let seq = self.start_op(StartupOp::Directory, dir, write);
+            if has_stored_cluster_id {
                 self.lifecycle.start.deferrable.insert(seq, job);
             }
         }

@@ -44,7 +44,7 @@ pub(super) struct Postponed {
 
 impl Supervisor<'_> {
     /// Postpones a startup step that failed because the disk is full.
-    pub(super) fn postponed(&mut self, job: Job) {
+    pub(super) fn postpone(&mut self, job: Job) {
         match &job {
             Job::Properties { path, .. } => {
                 warn!(
@@ -61,18 +61,19 @@ impl Supervisor<'_> {
                      renamed because the disk is full; a new partition of that name stays offline \
                      until there is space"
                 );
-                self.lifecycle.start.known.occupied.insert((*dir, directory.clone()));
+                self.lifecycle.start.on_disk.occupied.insert((*dir, directory.clone()));
             }
         }
         self.lifecycle.postponed.jobs.push_back(job);
     }
 
     /// Retries the first postponed step.
-    pub(super) fn pursue_postponed(&mut self) {
+    pub(super) fn retry_postponed(&mut self) {
         if self.lifecycle.postponed.is_running || self.cx.is_stopping() {
             return;
         }
         let Some(job) = self.lifecycle.postponed.jobs.front() else { return };
+
         let token = token(SEQ);
         self.cx.ops.push(match job {
             Job::Properties { path, content } => {
@@ -98,6 +99,7 @@ impl Supervisor<'_> {
         if token.seq != SEQ {
             return false;
         }
+
         self.lifecycle.postponed.is_running = false;
         match result {
             Ok(()) => self.end_postponed(),
@@ -114,7 +116,8 @@ impl Supervisor<'_> {
                 );
             }
         }
-        self.pursue_postponed();
+
+        self.retry_postponed();
         true
     }
 

@@ -22,7 +22,7 @@ use millrace_io::{Completion, IoErrorKind, Op, ShardId, Token};
 use tracing::warn;
 
 use crate::logging::target;
-use crate::shard::context::{Known, MessageBatch, PartitionId, Phase, checkpoint_name};
+use crate::shard::context::{MessageBatch, PartitionId, Phase, StartupState, checkpoint_name};
 use crate::shard::lifecycle::replay::with_advice;
 use crate::shard::lifecycle::{LifecycleMessage, Supervisor, Timer, token};
 
@@ -55,15 +55,17 @@ enum Step {
 }
 
 impl Supervisor<'_> {
-    pub(super) fn plan_renewal(&mut self, known: &Known) {
+    pub(super) fn plan_renewal(&mut self, on_disk: &StartupState) {
         let setup = &self.cx.setup;
-        let extra = known.checkpoint_files().filter(|(_, shard)| *shard >= setup.shards);
+        let extra = on_disk.checkpoint_files().filter(|(_, shard)| *shard >= setup.shards);
         let extra = extra.map(|(dir, shard)| setup.log_dirs[dir].path.join(checkpoint_name(shard)));
         self.lifecycle.renewal.extra = extra.collect();
-        if known.has_stale_checkpoints(setup.shards) {
-            let mut dirs: Vec<usize> = known.used_dirs().collect();
-            dirs.sort_by_key(|dir| known.has_checkpoint_by_path(*dir));
-            let steps = dirs.into_iter().map(|it| (Step::Checkpoint(it), self.checkpoint_path(it)));
+
+        if on_disk.has_stale_checkpoints(setup.shards) {
+            let mut dirs: Vec<usize> = on_disk.used_dirs().collect();
+            dirs.sort_by_key(|dir| on_disk.has_v1_checkpoint(*dir));
+            let steps =
+                dirs.into_iter().map(|dir| (Step::Checkpoint(dir), self.checkpoint_path(dir)));
             self.lifecycle.renewal.steps = steps.collect();
         }
     }
@@ -73,6 +75,7 @@ impl Supervisor<'_> {
         let renewal = &mut self.lifecycle.renewal;
         renewal.failed.extend(failed.into_iter().map(LogId::from));
         renewal.shards_recovered += 1;
+
         if renewal.shards_recovered == self.cx.setup.shards {
             renewal.steps.extend(renewal.extra.drain(..).map(|path| (Step::Remove, path)));
             for (path, logs) in renewal.wals.drain(..) {
@@ -89,6 +92,7 @@ impl Supervisor<'_> {
         if self.cx.phase > Phase::Draining {
             return;
         }
+
         let Some((step, path)) = self.lifecycle.renewal.steps.front().cloned() else {
             if self.lifecycle.renewal.shards_recovered == self.cx.setup.shards {
                 return self.cx.send_all(|| LifecycleMessage::Renewed);
@@ -96,6 +100,7 @@ impl Supervisor<'_> {
             let failed = self.replicas.report_recovery(self.cx);
             return self.cx.send(ShardId(0), LifecycleMessage::Recovered { failed });
         };
+
         let token = TOKEN;
         self.cx.ops.push(match step {
             Step::Checkpoint(dir) => {
@@ -119,12 +124,13 @@ impl Supervisor<'_> {
         } else {
             return false;
         };
+
         let Renewal { steps, failed, .. } = &mut self.lifecycle.renewal;
         let Some((step, path)) = steps.front_mut() else { return true };
         let next = match (&*step, result) {
             (_, Err(error)) if error.kind == IoErrorKind::Exhausted => {
                 // The logs that were just opened may hold all file descriptors.
-                self.replicas.note_shortage(self.cx, "a checkpoint".to_owned(), error.errno);
+                self.replicas.record_shortage(self.cx, "a checkpoint".to_owned(), error.errno);
                 self.lifecycle.deadlines.add(self.cx.now.mono.plus_ms(RETRY_MS), Timer::Renewal);
                 return true;
             }
@@ -142,6 +148,7 @@ impl Supervisor<'_> {
             }
             (_, Ok(_)) => Ok(None),
         };
+
         match next {
             Ok(Some(next)) => *step = next,
             Ok(None) => drop(steps.pop_front()),

@@ -28,8 +28,8 @@ pub(super) struct Replays {
 impl Supervisor<'_> {
     pub(super) fn begin_replays(&mut self) {
         let start = &mut self.lifecycle.start;
-        for dir in start.known.used_dirs() {
-            let names = start.known.names[dir].iter().filter(|name| is_wal_name(name));
+        for dir in start.on_disk.used_dirs() {
+            let names = start.on_disk.names[dir].iter().filter(|name| is_wal_name(name));
             let path = &self.cx.setup.log_dirs[dir].path;
             start.replays.files.extend(names.map(|name| path.join(name)));
         }
@@ -45,9 +45,11 @@ impl Supervisor<'_> {
 
     pub(crate) fn on_replay_completion(&mut self, completion: Completion<MessageBatch>) {
         let start = &mut self.lifecycle.start;
-        let Some(path) = start.replays.files.pop().filter(|_| !self.cx.is_stopping()) else {
+        let Some(path) = start.replays.files.pop() else { return };
+        if self.cx.is_stopping() {
             return;
-        };
+        }
+
         let (file, scanner) = match advance(start.replays.scan.take(), completion) {
             Ok(scan) => scan,
             Err(reason) => {
@@ -56,11 +58,13 @@ impl Supervisor<'_> {
                 return self.cx.fail(reason);
             }
         };
+
         if let Some((position, length)) = scanner.want() {
             self.cx.ops.push(Op::Read { token: TOKEN, file: file.clone(), position, length });
             start.replays.scan = Some((file, scanner));
             return start.replays.files.push(path);
         }
+
         if scanner.damaged_groups > 0 {
             self.cx.counters.corruptions.add(u64::from(scanner.damaged_groups));
             error!(
@@ -71,10 +75,11 @@ impl Supervisor<'_> {
                 scanner.damaged_groups
             );
         }
+
         self.lifecycle.renewal.wals.push((path, scanner.entries.keys().copied().collect()));
         for (log, entries) in scanner.entries {
             let tail = Tail { file: file.clone(), entries: entries.into() };
-            start.known.tails.entry(log.into()).or_default().push(tail);
+            start.on_disk.tails.entry(log.into()).or_default().push(tail);
         }
         self.open_next_wal();
     }

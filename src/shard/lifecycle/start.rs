@@ -27,8 +27,10 @@ use tracing::{info, warn};
 
 use crate::logging::target;
 use crate::setup::METADATA_DIRECTORY;
-use crate::shard::context::{Known, MessageBatch, PartitionId, checkpointed_shard, note_offsets};
-use crate::shard::lifecycle::dirs::{self, Found};
+use crate::shard::context::{
+    MessageBatch, PartitionId, StartupState, add_offsets, checkpointed_shard,
+};
+use crate::shard::lifecycle::dirs::{self, DirScan};
 use crate::shard::lifecycle::membership::{self, StartMode, StoredState};
 use crate::shard::lifecycle::postponed::Job;
 use crate::shard::lifecycle::replay::Replays;
@@ -46,9 +48,9 @@ const ARCHIVE_BYTES_MAX: u32 = 1 << 30;
 enum Stage {
     /// Missing directories are created.
     #[default]
-    Make,
+    CreateDirs,
     /// The directories are listed, and their small files are read.
-    Look,
+    Scan,
     /// The directories are searched for a metadata log.
     FindMetadata,
     /// If there is no metadata log, they are searched for partitions.
@@ -57,6 +59,7 @@ enum Stage {
     Read,
     /// The metadata log is opened and replayed.
     Metadata,
+    /// The renames that committed moves between log directories are made durable.
     SyncReplaced,
     /// Interrupted moves between log directories are completed or prepared to start again.
     Moves,
@@ -64,7 +67,9 @@ enum Stage {
     Strays,
     /// Partitions are located, and new log directories are formatted.
     Place,
+    /// The strays are renamed.
     Rename,
+    /// Those renames are made durable.
     SyncDirs,
     /// The clean shutdown markers are removed.
     Unmark,
@@ -73,9 +78,30 @@ enum Stage {
     Done,
 }
 
-/// The purpose of a startup operation.
+impl Stage {
+    const fn next(self) -> Self {
+        match self {
+            Self::CreateDirs => Self::Scan,
+            Self::Scan => Self::FindMetadata,
+            Self::FindMetadata => Self::FindPartitions,
+            Self::FindPartitions => Self::Read,
+            Self::Read => Self::Metadata,
+            Self::Metadata => Self::SyncReplaced,
+            Self::SyncReplaced => Self::Moves,
+            Self::Moves => Self::Strays,
+            Self::Strays => Self::Place,
+            Self::Place => Self::Rename,
+            Self::Rename => Self::SyncDirs,
+            Self::SyncDirs => Self::Unmark,
+            Self::Unmark => Self::Replay,
+            Self::Replay | Self::Done => Self::Done,
+        }
+    }
+}
+
+/// The purpose of a startup operation. The names of the variants appear in error messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum What {
+pub(crate) enum StartupOp {
     Properties,
     Directory,
     Entries,
@@ -99,11 +125,11 @@ pub(crate) enum What {
 pub(super) struct Start {
     stage: Stage,
     /// The purpose and directory index of each operation in flight.
-    pending: BTreeMap<u32, (What, usize)>,
+    pending: BTreeMap<u32, (StartupOp, usize)>,
     seq: u32,
     /// The node's directories, in the order of [`crate::setup::Setup::dirs`].
-    pub(super) found: Vec<Found>,
-    pub(super) known: Known,
+    pub(super) scans: Vec<DirScan>,
+    pub(super) on_disk: StartupState,
     /// The subdirectories of the log directories.
     pub(super) directories: Vec<(usize, String)>,
     /// The directories that are being inspected, by token sequence number.
@@ -111,7 +137,7 @@ pub(super) struct Start {
     /// The operations that may be postponed on a full disk, by token sequence number.
     pub(super) deferrable: BTreeMap<u32, Job>,
     /// The log directories in which each partition was found.
-    pub(super) places: BTreeMap<PartitionId, Vec<usize>>,
+    pub(super) partition_dirs: BTreeMap<PartitionId, Vec<usize>>,
     /// The stray partition directories, each with the index of its log directory.
     pub(super) strays: Vec<(usize, String)>,
     pub(super) renamed_in: BTreeSet<usize>,
@@ -135,15 +161,16 @@ pub(super) struct Start {
 }
 
 impl Start {
-    fn note_metadata_entries(&mut self, dir: usize, entries: Vec<DirEntry>) {
+    fn record_metadata_entries(&mut self, dir: usize, entries: Vec<DirEntry>) {
         let mut files = entries.iter().filter(|file| {
             file.length > 0 && matches!(file.name.rsplit_once('.'), Some((_, "log" | "checkpoint")))
         });
-        self.found[dir].has_metadata_log = files.clone().next().is_some();
-        self.found[dir].has_metadata_records =
+        self.scans[dir].has_metadata_log = files.clone().next().is_some();
+        self.scans[dir].has_metadata_records =
             files.any(|file| metadata_snapshot::parse_name(&file.name) != Some(0));
 
-        let parse = |it: DirEntry| metadata_snapshot::parse_name(&it.name).map(|at| (at, it.name));
+        let parse =
+            |entry: DirEntry| Some((metadata_snapshot::parse_name(&entry.name)?, entry.name));
         if let Some(newest) = entries.into_iter().filter_map(parse).max() {
             self.snapshots.insert(dir, newest);
         }
@@ -156,7 +183,7 @@ impl Start {
 
     /// Returns the indexes of the usable directories.
     fn usable(&self) -> Vec<usize> {
-        (0..self.found.len()).filter(|dir| self.found[*dir].failure.is_none()).collect()
+        (0..self.scans.len()).filter(|dir| self.scans[*dir].failure.is_none()).collect()
     }
 }
 
@@ -164,39 +191,45 @@ impl Supervisor<'_> {
     pub(super) fn begin_start(&mut self) {
         let log_dirs = self.cx.setup.log_dirs.len();
         let start = &mut self.lifecycle.start;
-        let found =
-            |failure: &Option<String>| Found { failure: failure.clone(), ..Found::default() };
-        start.found = self.cx.setup.dirs().map(|dir| found(&dir.failure)).collect();
-        start.known.names = vec![BTreeSet::new(); log_dirs];
-        start.known.clean = vec![None; log_dirs];
+        start.scans = self
+            .cx
+            .setup
+            .dirs()
+            .map(|dir| DirScan { failure: dir.failure.clone(), ..DirScan::default() })
+            .collect();
+        start.on_disk.names = vec![BTreeSet::new(); log_dirs];
+        start.on_disk.clean = vec![None; log_dirs];
+
         for dir in start.usable() {
             let path = self.cx.setup.dir(dir).path.clone();
             let make = |token| Op::MakeDir { token, path, is_new: false };
-            self.start_op(What::Directory, dir, make);
+            self.start_op(StartupOp::Directory, dir, make);
         }
         if self.lifecycle.start.pending.is_empty() {
             self.next_stage();
         }
     }
 
+    /// Emits an operation of the current stage on directory `dir`. Returns its sequence number.
     pub(super) fn start_op(
         &mut self,
-        what: What,
+        purpose: StartupOp,
         dir: usize,
         op: impl FnOnce(Token) -> Op<MessageBatch>,
     ) -> u32 {
         let start = &mut self.lifecycle.start;
         start.seq += 1;
-        start.pending.insert(start.seq, (what, dir));
+        start.pending.insert(start.seq, (purpose, dir));
+
         let seq = start.seq;
         self.cx.ops.push(op(token(seq)));
         seq
     }
 
-    pub(super) fn start_read(&mut self, what: What, dir: usize, path: PathBuf) -> u32 {
-        let is_archive = matches!(what, What::Checkpoint | What::Snapshot);
+    pub(super) fn start_read(&mut self, purpose: StartupOp, dir: usize, path: PathBuf) -> u32 {
+        let is_archive = matches!(purpose, StartupOp::Checkpoint | StartupOp::Snapshot);
         let length_max = if is_archive { ARCHIVE_BYTES_MAX } else { TEXT_BYTES_MAX };
-        self.start_op(what, dir, |token| Op::ReadWhole { token, path, length_max })
+        self.start_op(purpose, dir, |token| Op::ReadWhole { token, path, length_max })
     }
 
     pub(super) fn on_start_completion(&mut self, completion: Completion<MessageBatch>) {
@@ -217,84 +250,100 @@ impl Supervisor<'_> {
             | Completion::MessageBatch { .. }
             | Completion::Stop => return,
         };
-        let Some((what, dir)) = self.lifecycle.start.pending.remove(&token.seq) else { return };
+
+        // Startup does not wait for the removal of leftover directories.
+        let Some((purpose, dir)) = self.lifecycle.start.pending.remove(&token.seq) else { return };
         let job = self.lifecycle.start.deferrable.remove(&token.seq);
+
         if let Some(job) = job
             && let Err(error) = &outcome
             && error.kind == IoErrorKind::NoSpace
         {
-            self.postponed(job);
+            self.postpone(job);
         } else if let Some(suspect) = self.lifecycle.start.suspects.remove(&token.seq) {
             self.on_suspect(suspect, outcome);
-        } else if let Err(reason) = match outcome {
-            Ok(outcome) => self.on_start_outcome(what, dir, outcome),
-            Err(error) => self.on_start_error(what, dir, error),
-        } {
-            return self.cx.fail(reason);
+        } else {
+            let result = match outcome {
+                Ok(outcome) => self.on_start_outcome(purpose, dir, outcome),
+                Err(error) => self.on_start_error(purpose, dir, error),
+            };
+            if let Err(reason) = result {
+                return self.cx.fail(reason);
+            }
         }
+
         if self.lifecycle.start.pending.is_empty() && self.cx.failure.is_none() {
             self.next_stage();
         }
     }
 
-    fn on_start_outcome(&mut self, what: What, dir: usize, outcome: Outcome) -> Result<(), String> {
+    fn on_start_outcome(
+        &mut self,
+        purpose: StartupOp,
+        dir: usize,
+        outcome: Outcome,
+    ) -> Result<(), String> {
         let path = self.cx.setup.dir(dir).path.display().to_string();
         let start = &mut self.lifecycle.start;
-        let known = &mut start.known;
-        match (what, outcome) {
-            (What::Properties, Outcome::Read(bytes)) => {
+        let on_disk = &mut start.on_disk;
+
+        match (purpose, outcome) {
+            (StartupOp::Properties, Outcome::Read(bytes)) => {
                 let properties = read_meta_properties(&bytes)
                     .map_err(|error| format!("{path}/{META_PROPERTIES_FILE}: {error}"))?;
-                start.found[dir].properties = Some(properties);
+                start.scans[dir].properties = Some(properties);
             }
-            (What::Entries, Outcome::Listed(names)) => {
-                if let Some(known) = known.names.get_mut(dir) {
-                    let directories = names.iter().filter(|it| it.is_dir);
-                    start.directories.extend(directories.map(|it| (dir, it.name.clone())));
-                    *known = names.iter().map(|it| it.name.clone()).collect();
+            (StartupOp::Entries, Outcome::Listed(entries)) => {
+                // A separate metadata directory is not among the log directories.
+                if let Some(names) = on_disk.names.get_mut(dir) {
+                    let directories = entries.iter().filter(|entry| entry.is_dir);
+                    start.directories.extend(directories.map(|entry| (dir, entry.name.clone())));
+                    *names = entries.iter().map(|entry| entry.name.clone()).collect();
                 }
-                start.found[dir].names = names.into_iter().map(|it| it.name).collect();
+                start.scans[dir].names = entries.into_iter().map(|entry| entry.name).collect();
             }
-            (What::Marker, Outcome::Read(bytes)) => {
-                known.clean[dir] = Some(read_clean_shutdown(&bytes).unwrap_or(-1));
+            (StartupOp::Marker, Outcome::Read(bytes)) => {
+                on_disk.clean[dir] = Some(read_clean_shutdown(&bytes).unwrap_or(-1));
             }
-            (What::RecoveryPoints, Outcome::Read(bytes)) => {
-                note_offsets(&mut known.recovery_points, dir, &bytes);
+            (StartupOp::RecoveryPoints, Outcome::Read(bytes)) => {
+                add_offsets(&mut on_disk.recovery_points, dir, &bytes);
             }
-            (What::LogStarts, Outcome::Read(bytes)) => {
-                note_offsets(&mut known.log_starts, dir, &bytes);
+            (StartupOp::LogStarts, Outcome::Read(bytes)) => {
+                add_offsets(&mut on_disk.log_starts, dir, &bytes);
             }
-            (What::HighWatermarks, Outcome::Read(bytes)) => {
-                note_offsets(&mut known.high_watermarks, dir, &bytes);
+            (StartupOp::HighWatermarks, Outcome::Read(bytes)) => {
+                add_offsets(&mut on_disk.high_watermarks, dir, &bytes);
             }
-            (What::Cleaned, Outcome::Read(bytes)) => {
-                note_offsets(&mut known.cleaned, dir, &bytes);
+            (StartupOp::Cleaned, Outcome::Read(bytes)) => {
+                add_offsets(&mut on_disk.cleaned, dir, &bytes);
             }
-            (What::Checkpoint, Outcome::Read(bytes)) => {
+            (StartupOp::Checkpoint, Outcome::Read(bytes)) => {
                 // A corrupt checkpoint is ignored, and its partitions are recovered by scanning.
                 if let Ok(checkpoint) = ShardCheckpoint::decode(&bytes) {
-                    let paths =
-                        self.cx.setup.log_dirs.iter().map(|dir| dir.path.display().to_string());
-                    let boot = (self.cx.setup.boot_id, &paths.collect::<Vec<_>>()[..]);
-                    known.add_checkpoint((dir, self.cx.setup.dir(dir).cache_id), boot, checkpoint);
+                    let setup = &self.cx.setup;
+                    let paths: Vec<_> =
+                        setup.log_dirs.iter().map(|dir| dir.path.display().to_string()).collect();
+                    let cache_id = setup.dir(dir).cache_id;
+                    on_disk.add_checkpoint(dir, cache_id, setup.boot_id, &paths, checkpoint);
                 }
             }
-            (What::MetadataEntries, Outcome::Listed(names)) => {
-                start.note_metadata_entries(dir, names);
+            (StartupOp::MetadataEntries, Outcome::Listed(entries)) => {
+                start.record_metadata_entries(dir, entries);
             }
-            (What::Snapshot, Outcome::Read(bytes)) => {
+            (StartupOp::Snapshot, Outcome::Read(bytes)) => {
                 let (end, name) = start.snapshots.get(&dir).cloned().unwrap_or_default();
                 let image = metadata_snapshot::read(end, &bytes)
                     .map_err(|error| format!("{path}/{METADATA_DIRECTORY}/{name}: {error}"))?;
                 start.draft = Some(ImageDraft::new(&image));
                 start.replay_at = end;
             }
-            (What::Bootstrap, Outcome::Read(bytes)) => {
-                let read = metadata_snapshot::read_bootstrap(&bytes)
-                    .map_err(|why| format!("{path}: cannot read the bootstrap metadata: {why}"))?;
-                self.metadata.set_formatted(read);
+            (StartupOp::Bootstrap, Outcome::Read(bytes)) => {
+                let records = metadata_snapshot::read_bootstrap(&bytes).map_err(|error| {
+                    format!("{path}: cannot read the bootstrap metadata: {error}")
+                })?;
+                self.metadata.set_bootstrap_records(records);
             }
-            (What::Election, Outcome::Read(bytes)) => {
+            (StartupOp::Election, Outcome::Read(bytes)) => {
                 // A corrupt file is reported later, by the code that needs it.
                 start.election = StoredElection::from_json(&String::from_utf8_lossy(&bytes));
                 if let Some(election) = &start.election {
@@ -308,72 +357,70 @@ impl Supervisor<'_> {
     }
 
     /// Handles a failed operation. During the initial scan, the directory is only marked offline.
-    fn on_start_error(&mut self, what: What, dir: usize, error: IoError) -> Result<(), String> {
+    fn on_start_error(
+        &mut self,
+        purpose: StartupOp,
+        dir: usize,
+        error: IoError,
+    ) -> Result<(), String> {
         let text = match error.errno {
             0 => error.to_string(),
             errno => failure_text(&std::io::Error::from_raw_os_error(errno)),
         };
         // These files are optional. A directory that is missing after its creation is an error.
-        if error.kind == IoErrorKind::NotFound && !matches!(what, What::Entries | What::Directory) {
+        if error.kind == IoErrorKind::NotFound
+            && !matches!(purpose, StartupOp::Entries | StartupOp::Directory)
+        {
             return Ok(());
         }
+
         let advice = advice_for(error).unwrap_or_default();
-        if advice.is_empty() && self.lifecycle.start.stage <= Stage::Look {
-            self.lifecycle.start.found[dir].failure.get_or_insert(text);
+        if advice.is_empty() && self.lifecycle.start.stage <= Stage::Scan {
+            self.lifecycle.start.scans[dir].failure.get_or_insert(text);
             return Ok(());
         }
+
         let path = self.cx.setup.dir(dir).path.display();
-        Err(format!("{path}: {what:?} failed: {text}{advice}"))
+        Err(format!("{path}: {purpose:?} failed: {text}{advice}"))
     }
 
+    /// Starts the next stage, and the ones after it for as long as they need no operations.
     pub(super) fn next_stage(&mut self) {
         let start = &mut self.lifecycle.start;
-        start.stage = match start.stage {
-            Stage::Make => Stage::Look,
-            Stage::Look => Stage::FindMetadata,
-            Stage::FindMetadata => Stage::FindPartitions,
-            Stage::FindPartitions => Stage::Read,
-            Stage::Read => Stage::Metadata,
-            Stage::Metadata => Stage::SyncReplaced,
-            Stage::SyncReplaced => Stage::Moves,
-            Stage::Moves => Stage::Strays,
-            Stage::Strays => Stage::Place,
-            Stage::Place => Stage::Rename,
-            Stage::Rename => Stage::SyncDirs,
-            Stage::SyncDirs => Stage::Unmark,
-            Stage::Unmark => Stage::Replay,
-            Stage::Replay | Stage::Done => Stage::Done,
-        };
+        start.stage = start.stage.next();
+
         let stage = start.stage;
-        let is_empty = start.found.iter().all(|dir| !dir.has_metadata_log);
-        if stage == Stage::Metadata || stage == Stage::Read && is_empty {
+        let is_empty = start.scans.iter().all(|dir| !dir.has_metadata_log);
+        if stage == Stage::Metadata || (stage == Stage::Read && is_empty) {
             self.enter_quorum_before_replay();
         }
 
         match stage {
-            Stage::Make => {}
-            Stage::Look => self.look(),
+            Stage::CreateDirs => {}
+            Stage::Scan => self.scan_dirs(),
             Stage::FindMetadata => self.find_metadata(),
             Stage::FindPartitions => self.find_partitions(),
             Stage::Read => self.read_checkpoints(),
             Stage::Metadata
-                if self.votes() && self.directory_id(self.cx.metadata_dir).is_none() =>
+                if self.is_in_quorum() && self.directory_id(self.cx.metadata_dir).is_none() =>
             {
                 // This stage runs again after `meta.properties` is written.
                 self.lifecycle.start.stage = Stage::Read;
                 self.mark_metadata_dir();
             }
             // The next three cases end when the last metadata record has been replayed.
-            Stage::Metadata if !self.votes() && !self.has_own_log() => return self.learn(),
-            Stage::Metadata if self.votes() || self.has_snapshot_of_quorum() => {
+            Stage::Metadata if !self.is_in_quorum() && !self.has_own_log() => {
+                return self.fetch_metadata();
+            }
+            Stage::Metadata if self.is_in_quorum() || self.has_snapshot_of_quorum() => {
                 let draft = self.lifecycle.start.draft.take();
-                let known = draft.map_or_else(Image::empty, |draft| draft.image().clone());
+                let image = draft.map_or_else(Image::empty, |draft| draft.image().clone());
                 let directory = self.plan_directory_id();
-                return self.metadata().start_in_quorum(directory, &known, None);
+                return self.metadata().start_in_quorum(directory, &image, None);
             }
             Stage::Metadata => {
                 let start = &self.lifecycle.start;
-                let is_empty = !start.found[self.cx.metadata_dir].has_metadata_log;
+                let is_empty = !start.scans[self.cx.metadata_dir].has_metadata_log;
                 if !(is_empty && self.wait_before_founding()) {
                     self.open_metadata();
                 }
@@ -381,14 +428,15 @@ impl Supervisor<'_> {
             }
             Stage::SyncReplaced => self.sync_replaced(),
             Stage::Moves => self.resolve_moves(),
-            Stage::Strays => self.look_for_strays(),
+            Stage::Strays => self.find_strays(),
             Stage::Place => self.place_partitions(),
-            Stage::Rename => self.put_strays_aside(),
+            Stage::Rename => self.rename_strays(),
             Stage::SyncDirs => self.sync_stray_dirs(),
             Stage::Unmark => self.remove_markers(),
             Stage::Replay => return self.begin_replays(),
             Stage::Done => return self.end_start(),
         }
+
         if self.lifecycle.start.pending.is_empty() && self.cx.failure.is_none() {
             self.next_stage();
         }
@@ -400,9 +448,9 @@ impl Supervisor<'_> {
         StoredState {
             image,
             election: start.election.as_ref(),
-            has_records: start.found.iter().any(|dir| dir.has_metadata_records),
+            has_records: start.scans.iter().any(|dir| dir.has_metadata_records),
             is_formatted: self.metadata.has_bootstrap_records()
-                || start.found.iter().any(|dir| dir.names.contains(BOOTSTRAP_FILE)),
+                || start.scans.iter().any(|dir| dir.names.contains(BOOTSTRAP_FILE)),
         }
     }
 
@@ -428,19 +476,20 @@ impl Supervisor<'_> {
     /// A node that uses `--join` has a local log after its first startup.
     fn has_own_log(&self) -> bool {
         let start = &self.lifecycle.start;
-        let has_log = start.found[self.cx.metadata_dir].has_metadata_log;
-        let membership = self.cx.setup.membership();
-        membership.is_none_or(|it| it.controller_role.is_some() || it.is_joining && has_log)
+        let has_log = start.scans[self.cx.metadata_dir].has_metadata_log;
+        let Some(membership) = self.cx.setup.membership() else { return true };
+        membership.controller_role.is_some() || (membership.is_joining && has_log)
     }
 
     /// Whether this node is known to keep a copy of a quorum's log, regardless of its contents.
-    fn votes(&self) -> bool {
+    fn is_in_quorum(&self) -> bool {
         self.lifecycle.start.has_joined || self.cx.setup.controller_role().is_some()
     }
 
     /// Continues startup after the nodes in `--join` have reported their cluster id.
     pub(crate) fn join_quorum(&mut self) {
-        (self.lifecycle.start.has_joined, self.lifecycle.start.stage) = (true, Stage::Read);
+        self.lifecycle.start.has_joined = true;
+        self.lifecycle.start.stage = Stage::Read;
         self.next_stage();
     }
 
@@ -451,48 +500,51 @@ impl Supervisor<'_> {
     }
 
     /// Starts fetching the metadata from the controllers.
-    pub(super) fn learn(&mut self) {
+    pub(super) fn fetch_metadata(&mut self) {
         let directory = self.directory_id(self.cx.metadata_dir);
-        self.metadata().learn_cluster(directory);
+        self.metadata().start_fetching_metadata(directory);
     }
 
     /// Returns the id that the metadata directory has or will get.
     pub(super) fn plan_directory_id(&mut self) -> Uuid {
-        let known = self.directory_id(self.cx.metadata_dir).or(self.lifecycle.start.planned_id);
-        let id = known.unwrap_or_else(|| self.cx.random.uuid());
+        let existing = self.directory_id(self.cx.metadata_dir).or(self.lifecycle.start.planned_id);
+        let id = existing.unwrap_or_else(|| self.cx.random.uuid());
         self.lifecycle.start.planned_id = Some(id);
         id
     }
 
-    fn look(&mut self) {
+    /// Lists each usable directory and reads its small files.
+    fn scan_dirs(&mut self) {
         for dir in self.lifecycle.start.usable() {
             let path = self.cx.setup.dir(dir).path.clone();
-            let mut files = vec![(What::Properties, META_PROPERTIES_FILE)];
+            let mut files = vec![(StartupOp::Properties, META_PROPERTIES_FILE)];
             if dir < self.cx.setup.log_dirs.len() {
                 files.extend([
-                    (What::Marker, CLEAN_SHUTDOWN_FILE),
-                    (What::RecoveryPoints, RECOVERY_POINT_FILE),
-                    (What::LogStarts, LOG_START_FILE),
-                    (What::HighWatermarks, HIGH_WATERMARK_FILE),
-                    (What::Cleaned, CLEANER_FILE),
+                    (StartupOp::Marker, CLEAN_SHUTDOWN_FILE),
+                    (StartupOp::RecoveryPoints, RECOVERY_POINT_FILE),
+                    (StartupOp::LogStarts, LOG_START_FILE),
+                    (StartupOp::HighWatermarks, HIGH_WATERMARK_FILE),
+                    (StartupOp::Cleaned, CLEANER_FILE),
                 ]);
             }
-            for (what, file) in files {
-                self.start_read(what, dir, path.join(file));
+
+            for (purpose, file) in files {
+                self.start_read(purpose, dir, path.join(file));
             }
             let details = Details::None;
-            self.start_op(What::Entries, dir, |token| Op::List { token, path, details });
+            self.start_op(StartupOp::Entries, dir, |token| Op::List { token, path, details });
         }
     }
 
     fn find_metadata(&mut self) {
         let usable = self.lifecycle.start.usable();
         self.lifecycle.start.directories.retain(|(dir, _)| usable.contains(dir));
+
         for dir in usable {
-            if self.lifecycle.start.found[dir].names.contains(METADATA_DIRECTORY) {
+            if self.lifecycle.start.scans[dir].names.contains(METADATA_DIRECTORY) {
                 let path = self.cx.setup.dir(dir).path.join(METADATA_DIRECTORY);
                 let list = |token| Op::List { token, path, details: Details::All };
-                self.start_op(What::MetadataEntries, dir, list);
+                self.start_op(StartupOp::MetadataEntries, dir, list);
             }
         }
     }
@@ -500,73 +552,88 @@ impl Supervisor<'_> {
     /// Searches for partitions if there is no metadata log, as `dirs.rs` requires.
     fn find_partitions(&mut self) {
         let is_member = self.cx.setup.membership().is_some();
-        if is_member || self.lifecycle.start.found.iter().any(|dir| dir.has_metadata_log) {
+        if is_member || self.lifecycle.start.scans.iter().any(|dir| dir.has_metadata_log) {
             return;
         }
+
         for (dir, directory) in self.lifecycle.start.directories.clone() {
             if strays::partition_of(&directory).is_some() {
-                self.look_into(Suspect { dir, directory, partition: None });
+                self.inspect_directory(Suspect { dir, directory, partition: None });
             }
         }
     }
 
     /// Validates the directories and reads their checkpoints.
     fn read_checkpoints(&mut self) {
-        let belonging = match dirs::judge(&self.cx.setup, &self.lifecycle.start.found) {
-            Ok(belonging) => belonging,
+        let layout = match dirs::validate(&self.cx.setup, &self.lifecycle.start.scans) {
+            Ok(layout) => layout,
             Err(reason) => return self.cx.fail(reason),
         };
+
         let is_member = self.cx.setup.membership().is_some();
         // A cluster member learns the id from the controllers.
-        let cluster_id = belonging.cluster_id.unwrap_or_else(|| {
+        let cluster_id = layout.cluster_id.unwrap_or_else(|| {
             if is_member { String::new() } else { self.cx.random.uuid().to_string() }
         });
         self.cx.cluster_id = Arc::from(cluster_id);
-        let metadata = belonging.metadata;
-        self.cx.metadata_dir = metadata;
-        if !is_member && self.cx.setup.metadata_dir_index.is_some_and(|home| home != metadata) {
+
+        let metadata_dir = layout.metadata_dir;
+        self.cx.metadata_dir = metadata_dir;
+        if !is_member
+            && self.cx.setup.metadata_dir_index.is_some_and(|configured| configured != metadata_dir)
+        {
             warn!(
                 target: target::CONFIG,
                 "the metadata log stays in {} although metadata.log.dir names another directory; \
                  Apache Kafka would not start with this configuration",
-                self.cx.setup.dir(metadata).path.display()
+                self.cx.setup.dir(metadata_dir).path.display()
             );
         }
-        self.lifecycle.start.known.note_checkpoints();
+
+        self.lifecycle.start.on_disk.detect_checkpoints();
         for dir in self.lifecycle.start.usable() {
             let path = self.cx.setup.dir(dir).path.clone();
-            let Some(names) = self.lifecycle.start.known.names.get(dir) else { continue };
-            let is_one = |name: &&String| checkpointed_shard(name).is_some();
-            for name in names.iter().filter(is_one).cloned().collect::<Vec<_>>() {
-                self.start_read(What::Checkpoint, dir, path.join(name));
+            let Some(names) = self.lifecycle.start.on_disk.names.get(dir) else { continue };
+            let is_checkpoint = |name: &&String| checkpointed_shard(name).is_some();
+            for name in names.iter().filter(is_checkpoint).cloned().collect::<Vec<_>>() {
+                self.start_read(StartupOp::Checkpoint, dir, path.join(name));
             }
         }
+
         if !self.has_own_log() {
             return;
         }
-        self.read_formatted();
+        self.read_bootstrap_records();
         // A controller may have voted before it received its first record.
         let is_controller = !self.cx.setup.controller_endpoints.is_empty();
-        if is_controller || self.lifecycle.start.found[metadata].has_metadata_log {
-            self.start_read(What::Election, metadata, self.cx.metadata_directory().join(FILE_NAME));
+        if is_controller || self.lifecycle.start.scans[metadata_dir].has_metadata_log {
+            self.start_read(
+                StartupOp::Election,
+                metadata_dir,
+                self.cx.metadata_directory().join(FILE_NAME),
+            );
         }
-        if let Some((_, name)) = self.lifecycle.start.snapshots.get(&metadata) {
-            self.start_read(What::Snapshot, metadata, self.cx.metadata_directory().join(name));
+        if let Some((_, name)) = self.lifecycle.start.snapshots.get(&metadata_dir) {
+            self.start_read(
+                StartupOp::Snapshot,
+                metadata_dir,
+                self.cx.metadata_directory().join(name),
+            );
         }
     }
 
     /// Removes the clean shutdown markers, so that a crash from here on counts as unclean.
     fn remove_markers(&mut self) {
-        for dir in self.lifecycle.start.known.used_dirs().collect::<Vec<_>>() {
-            if self.lifecycle.start.known.clean[dir].is_some() {
+        for dir in self.lifecycle.start.on_disk.used_dirs().collect::<Vec<_>>() {
+            if self.lifecycle.start.on_disk.clean[dir].is_some() {
                 let path = self.cx.setup.log_dirs[dir].path.join(CLEAN_SHUTDOWN_FILE);
-                self.start_op(What::Removed, dir, |token| Op::Remove { token, path });
+                self.start_op(StartupOp::Removed, dir, |token| Op::Remove { token, path });
             }
         }
     }
 
     /// Continues startup with the metadata that was fetched from the controllers.
-    pub(crate) fn end_learning(&mut self, image: Arc<Image>) {
+    pub(crate) fn on_metadata_caught_up(&mut self, image: Arc<Image>) {
         self.lifecycle.start.image = Some(image);
         self.next_stage();
     }
@@ -574,16 +641,19 @@ impl Supervisor<'_> {
     /// Sends all shards the image, so that they open their partitions.
     fn end_start(&mut self) {
         let start = &mut self.lifecycle.start;
-        let (log, Some(image)) = (start.log.take(), start.image.take()) else { return };
-        let known = Arc::new(std::mem::take(&mut start.known));
+        let log = start.log.take();
+        let Some(image) = start.image.take() else { return };
+
+        let on_disk = Arc::new(std::mem::take(&mut start.on_disk));
         let metadata_epoch = log.as_ref().map_or(LeaderEpoch(0), |log| log.spec().leader_epoch);
         if let Some(log) = log {
             self.metadata().begin_controller(log, Arc::clone(&image));
         }
+
         let cluster_id = Arc::clone(&self.cx.cluster_id);
         self.cx.send_all(|| LifecycleMessage::Open {
             image: Arc::clone(&image),
-            known: Arc::clone(&known),
+            on_disk: Arc::clone(&on_disk),
             cluster_id: Arc::clone(&cluster_id),
             metadata_epoch,
         });

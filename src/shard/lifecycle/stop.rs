@@ -38,6 +38,7 @@ impl Supervisor<'_> {
         if self.cx.is_stopping() || self.metadata().request_shutdown() {
             return;
         }
+
         let was_serving = self.cx.phase == Phase::Serving;
         self.cx.phase = Phase::Draining;
         self.cx.counters.serving.set(0);
@@ -48,6 +49,7 @@ impl Supervisor<'_> {
             self.cx.exit_all();
             return;
         }
+
         self.network.drain_clients();
         self.coordinators().resign_all();
         let deadline = self.cx.now.mono.plus_ms(self.cx.setup.stop_grace_ms);
@@ -62,28 +64,29 @@ impl Supervisor<'_> {
 
     /// Closes the logs once no client is connected. Returns true on progress.
     pub(super) fn maybe_close_logs(&mut self) -> bool {
-        let before = self.cx.phase;
-        if before == Phase::Draining
+        let initial_phase = self.cx.phase;
+        if initial_phase == Phase::Draining
             && !self.network.has_clients()
             && !self.replicas.has_deferred_logs()
-            && !self.replicas.is_moving()
+            && !self.replicas.moves().is_moving()
         {
             self.cx.phase = Phase::Closing;
             self.replicas.close_logs(self.cx);
-        } else if before == Phase::Closing && self.replicas.close_more(self.cx) {
+        } else if initial_phase == Phase::Closing && self.replicas.close_more(self.cx) {
             return true;
         }
+
         if self.cx.phase == Phase::Closing
-            && self.replicas.partitions().closing == 0
-            && self.replicas.partitions().unclosed.is_empty()
+            && !self.replicas.partitions().is_closing()
             && self.lifecycle.writes.is_empty()
-            && let Some(with_wal) = self.replicas.close_wals(self.cx, self.network)
+            && let Some(dirs_with_wal) = self.replicas.close_wals(self.cx, self.network)
         {
-            self.lifecycle.stop.unclean.extend(with_wal);
+            self.lifecycle.stop.unclean.extend(dirs_with_wal);
             self.cx.phase = Phase::Closed;
             self.write_last_checkpoints();
         }
-        self.cx.phase != before
+
+        self.cx.phase != initial_phase
     }
 
     /// Writes the final checkpoints of the closed logs, for the next startup.
@@ -99,7 +102,8 @@ impl Supervisor<'_> {
         if token.seq < SEQ_STOP || self.lifecycle.stop.pending == 0 {
             return;
         }
-        let dir = usize::try_from(token.seq - SEQ_STOP).unwrap_or(usize::MAX);
+
+        let dir = (token.seq - SEQ_STOP) as usize;
         if let Err(error) = result
             && self.lifecycle.stop.unclean.insert(dir)
         {
@@ -109,14 +113,16 @@ impl Supervisor<'_> {
                 "{path}: the shutdown is not clean, so the next start runs recovery: {error}"
             );
         }
+
         self.lifecycle.stop.pending -= 1;
         if self.lifecycle.stop.pending > 0 {
             return;
         }
+
         if self.lifecycle.stop.offsets_written || self.lifecycle.stop.metadata_closing {
             self.maybe_end_stop();
         } else {
-            let logs = self.standings();
+            let logs = self.log_offsets();
             let unclean = self.lifecycle.stop.unclean.clone();
             self.cx.send(ShardId(0), LifecycleMessage::Stopped { logs, unclean });
         }
@@ -130,6 +136,7 @@ impl Supervisor<'_> {
         if self.lifecycle.shards_left > 0 {
             return;
         }
+
         self.lifecycle.stop.metadata_closing = true;
         self.metadata().close_metadata_log();
         self.maybe_end_stop();
@@ -144,6 +151,7 @@ impl Supervisor<'_> {
         if self.metadata.is_closing_metadata_log() {
             return;
         }
+
         if !self.lifecycle.stop.offsets_written {
             self.lifecycle.stop.offsets_written = true;
             self.write_offset_files();
@@ -152,14 +160,16 @@ impl Supervisor<'_> {
             self.write_markers();
         } else {
             self.cx.exit_all();
+            // This keeps later calls from ending the shards a second time.
             self.lifecycle.stop.pending = u32::MAX;
         }
     }
 
     fn write_offset_files(&mut self) {
         let logs = std::mem::take(&mut self.lifecycle.stop.offsets);
-        let failed = logs.iter().filter(|log| log.is_failed).map(LogOffsets::log_dir);
+        let failed = logs.iter().filter(|log| log.is_failed).map(|log| log.log_dir);
         self.lifecycle.stop.unclean.extend(failed);
+
         for dir in self.cx.used_log_dirs() {
             for file in OFFSET_FILES {
                 self.write_at_stop(dir, file.name(), file.content(dir, &logs));
@@ -177,6 +187,7 @@ impl Supervisor<'_> {
             let content = Bytes::from(write_clean_shutdown(epoch));
             self.write_at_stop(dir, CLEAN_SHUTDOWN_FILE, content);
         }
+
         self.maybe_end_stop();
     }
 

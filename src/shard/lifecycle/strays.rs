@@ -26,7 +26,7 @@ use crate::shard::context::{LIFECYCLE_OWNER, PartitionId};
 use crate::shard::lifecycle::Supervisor;
 use crate::shard::lifecycle::dirs::is_partition;
 use crate::shard::lifecycle::postponed::Job;
-use crate::shard::lifecycle::start::{Outcome, What};
+use crate::shard::lifecycle::start::{Outcome, StartupOp};
 
 /// The token sequence number of removals whose result is ignored.
 const SEQ_REMOVAL: u32 = (1 << 29) - 1;
@@ -41,7 +41,7 @@ pub(crate) struct Suspect {
 }
 
 /// The classification of a directory by its name alone.
-enum Judged {
+enum DirectoryKind {
     /// The name is not that of a partition.
     Other,
     /// The directory is left over from an interrupted deletion.
@@ -52,16 +52,21 @@ enum Judged {
     Named(PartitionId),
 }
 
-fn judge(image: &Image, node: BrokerId, directory: &str) -> Judged {
+fn classify(image: &Image, node: BrokerId, directory: &str) -> DirectoryKind {
     if split_suffixed(directory, DELETE).is_some() {
-        return Judged::Leftover;
+        return DirectoryKind::Leftover;
     }
-    let Some((topic, index)) = partition_of(directory) else { return Judged::Other };
+
+    let Some((topic, index)) = partition_of(directory) else { return DirectoryKind::Other };
     match image.topic(topic) {
-        Some(topic) if topic.partition(index).is_some_and(|it| it.replicas.contains(&node)) => {
-            Judged::Named(PartitionId { topic: topic.id, index })
+        Some(topic)
+            if topic
+                .partition(index)
+                .is_some_and(|partition| partition.replicas.contains(&node)) =>
+        {
+            DirectoryKind::Named(PartitionId { topic: topic.id, index })
         }
-        Some(_) | None => Judged::Stray,
+        Some(_) | None => DirectoryKind::Stray,
     }
 }
 
@@ -83,25 +88,28 @@ fn stray_name(directory: &str, unique: u128) -> String {
 
 impl Supervisor<'_> {
     /// Classifies all directories by name, and inspects those for which the name is not enough.
-    pub(super) fn look_for_strays(&mut self) {
+    pub(super) fn find_strays(&mut self) {
         let Some(image) = self.lifecycle.start.image.clone() else { return };
         let directories = std::mem::take(&mut self.lifecycle.start.directories);
+
         for (dir, directory) in directories {
-            match judge(&image, BrokerId(self.cx.setup.node_id), &directory) {
-                Judged::Other => {}
-                Judged::Leftover => {
+            match classify(&image, BrokerId(self.cx.setup.node_id), &directory) {
+                DirectoryKind::Other => {}
+                DirectoryKind::Leftover => {
                     let path = self.cx.setup.log_dirs[dir].path.join(&directory);
                     let token = Token { owner: LIFECYCLE_OWNER, seq: SEQ_REMOVAL };
                     self.cx.ops.push(Op::Remove { token, path });
                 }
-                Judged::Stray => self.look_into(Suspect { dir, directory, partition: None }),
-                Judged::Named(id)
-                    if self.lifecycle.start.known.vouches_for(dir, &directory, id.topic) =>
-                {
-                    self.lifecycle.start.places.entry(id).or_default().push(dir);
+                DirectoryKind::Stray => {
+                    self.inspect_directory(Suspect { dir, directory, partition: None });
                 }
-                Judged::Named(id) => {
-                    self.look_into(Suspect { dir, directory, partition: Some(id) });
+                DirectoryKind::Named(id)
+                    if self.lifecycle.start.on_disk.vouches_for(dir, &directory, id.topic) =>
+                {
+                    self.lifecycle.start.partition_dirs.entry(id).or_default().push(dir);
+                }
+                DirectoryKind::Named(id) => {
+                    self.inspect_directory(Suspect { dir, directory, partition: Some(id) });
                 }
             }
         }
@@ -109,17 +117,17 @@ impl Supervisor<'_> {
 
     /// Reads a directory's topic id. If no partition has its name, it lists the directory instead,
     /// to see whether it holds a partition.
-    pub(super) fn look_into(&mut self, suspect: Suspect) {
+    pub(super) fn inspect_directory(&mut self, suspect: Suspect) {
         let path = self.cx.setup.log_dirs[suspect.dir].path.join(&suspect.directory);
         let seq = if suspect.partition.is_some() {
             self.start_read(
-                What::PartitionMetadata,
+                StartupOp::PartitionMetadata,
                 suspect.dir,
                 path.join(PARTITION_METADATA_FILE),
             )
         } else {
             let list = |token| Op::List { token, path, details: Details::All };
-            self.start_op(What::PartitionEntries, suspect.dir, list)
+            self.start_op(StartupOp::PartitionEntries, suspect.dir, list)
         };
         self.lifecycle.start.suspects.insert(seq, suspect);
     }
@@ -133,13 +141,15 @@ impl Supervisor<'_> {
             if !is_partition(entries.iter().map(|entry| entry.name.as_str())) {
                 return;
             }
+
             if start.image.is_some() {
                 start.strays.push((dir, directory));
             } else {
-                start.found[dir].partition.get_or_insert(directory);
+                start.scans[dir].partition.get_or_insert(directory);
             }
             return;
         };
+
         if let Ok(Outcome::Read(content)) = outcome {
             match read_partition_metadata(&content) {
                 Ok(topic) if topic == id.topic => {}
@@ -152,11 +162,11 @@ impl Supervisor<'_> {
                 ),
             }
         }
-        self.lifecycle.start.places.entry(id).or_default().push(dir);
+        self.lifecycle.start.partition_dirs.entry(id).or_default().push(dir);
     }
 
     /// Renames the stray directories.
-    pub(super) fn put_strays_aside(&mut self) {
+    pub(super) fn rename_strays(&mut self) {
         let strays = std::mem::take(&mut self.lifecycle.start.strays);
         for (dir, directory) in strays {
             let parent = self.cx.setup.log_dirs[dir].path.clone();
@@ -167,10 +177,12 @@ impl Supervisor<'_> {
                  {name}",
                 parent.display()
             );
-            self.lifecycle.start.known.names[dir].remove(&directory);
-            let (from, to) = (parent.join(&directory), parent.join(&name));
+
+            self.lifecycle.start.on_disk.names[dir].remove(&directory);
+            let from = parent.join(&directory);
+            let to = parent.join(&name);
             let rename = |token| Op::Rename { token, from, to };
-            let seq = self.start_op(What::Directory, dir, rename);
+            let seq = self.start_op(StartupOp::Directory, dir, rename);
             self.lifecycle.start.deferrable.insert(seq, Job::Stray { dir, directory, name });
             self.lifecycle.start.renamed_in.insert(dir);
         }
@@ -180,11 +192,12 @@ impl Supervisor<'_> {
     /// process, so that a power failure cannot bring back a checkpoint that it had replaced.
     pub(super) fn sync_stray_dirs(&mut self) {
         let start = &mut self.lifecycle.start;
-        let is_unclean = |dir: &usize| start.known.clean[*dir].is_none();
-        start.renamed_in.extend(start.known.used_dirs().filter(is_unclean));
+        let is_unclean = |dir: &usize| start.on_disk.clean[*dir].is_none();
+        start.renamed_in.extend(start.on_disk.used_dirs().filter(is_unclean));
+
         for dir in std::mem::take(&mut start.renamed_in) {
             let path = self.cx.setup.log_dirs[dir].path.clone();
-            self.start_op(What::Directory, dir, |token| Op::SyncDir { token, path });
+            self.start_op(StartupOp::Directory, dir, |token| Op::SyncDir { token, path });
         }
     }
 }
@@ -194,10 +207,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stray_has_kafkas_name_and_fits() {
+    fn stray_name_matches_kafka_and_fits_the_name_limit() {
         let unique = 0xab;
         let hex = "000000000000000000000000000000ab";
         assert_eq!(stray_name("a-b-7", unique), format!("a-b-7.{hex}-stray"));
+
         let long = format!("{}-12", "t".repeat(249));
         let name = stray_name(&long, unique);
         assert_eq!(name.len(), 255);
@@ -205,21 +219,23 @@ mod tests {
     }
 
     #[test]
-    fn only_folders_of_partitions_are_judged() {
+    fn directories_are_classified_by_name() {
         let image = Image::empty();
-        let is = |directory: &str| match judge(&image, BrokerId(1), directory) {
-            Judged::Other => "other",
-            Judged::Leftover => "leftover",
-            Judged::Stray => "stray",
-            Judged::Named(_) => "named",
+        let kind_of = |directory: &str| match classify(&image, BrokerId(1), directory) {
+            DirectoryKind::Other => "other",
+            DirectoryKind::Leftover => "leftover",
+            DirectoryKind::Stray => "stray",
+            DirectoryKind::Named(_) => "named",
         };
+
         for directory in ["lost+found", "a-b", "-0", "t-x1", METADATA_DIRECTORY, "t-0.12-delete"] {
-            assert_eq!(is(directory), "other", "{directory}");
+            assert_eq!(kind_of(directory), "other", "{directory}");
         }
+
         let hex = "000000000000000000000000000000ab";
-        assert_eq!(is(&format!("t-0.{hex}-delete")), "leftover");
-        assert_eq!(is(&format!("t-0.{hex}-stray")), "other");
-        assert_eq!(is("t-0"), "stray");
-        assert_eq!(is("a-b-12"), "stray");
+        assert_eq!(kind_of(&format!("t-0.{hex}-delete")), "leftover");
+        assert_eq!(kind_of(&format!("t-0.{hex}-stray")), "other");
+        assert_eq!(kind_of("t-0"), "stray");
+        assert_eq!(kind_of("a-b-12"), "stray");
     }
 }

@@ -26,7 +26,7 @@ impl Supervisor<'_> {
     /// Resumes checkpointed logs and starts the next writes. Returns true if it did either.
     pub(super) fn settle_truncations(&mut self) -> bool {
         let Truncations { waiting, covered, has_failed } = &self.lifecycle.truncations;
-        if waiting.is_empty() && covered.is_empty()
+        if (waiting.is_empty() && covered.is_empty())
             || *has_failed
             || self.is_writing_checkpoints()
             || self.cx.is_stopping()
@@ -34,6 +34,7 @@ impl Supervisor<'_> {
         {
             return false;
         }
+
         let next = std::mem::take(&mut self.lifecycle.truncations.waiting);
         if !next.is_empty() {
             self.begin_synced_checkpoints();

@@ -11,13 +11,22 @@ use millrace_replication::image::QuotaEntity;
 use millrace_wire::Uuid;
 
 use crate::shard::context::{AdminRequest, CONTROLLER_OWNER, Charge, MessageBatch, QUORUM_OWNER};
-use crate::shard::metadata::controller::{Controller, ControllerAction, Registration};
+use crate::shard::metadata::controller::{
+    Controller, ControllerAction, PendingResponse, Registration,
+};
 use crate::shard::metadata::{Metadata, MetadataMut, MetadataNotice, Timer};
 use crate::shard::network::update_rules;
 
 impl Metadata {
+    /// The metadata log of a controller that has no quorum.
+    pub(super) fn standalone_log(&self) -> Option<&Log> {
+        self.controller.as_ref()?.log()
+    }
+
     pub(crate) fn is_closing_metadata_log(&self) -> bool {
-        self.controller.as_ref().is_some_and(|it| !it.is_elected() && !it.is_closed())
+        self.controller
+            .as_ref()
+            .is_some_and(|controller| !controller.is_elected() && !controller.is_closed())
     }
 }
 
@@ -25,16 +34,18 @@ impl MetadataMut<'_> {
     pub(crate) fn on_admin_request(
         &mut self,
         ticket: Ticket,
-        request: (AdminRequest, Option<Charge>),
+        request: AdminRequest,
+        charge: Option<Charge>,
     ) {
-        if !self.maybe_raise_kraft_version(ticket, &request.0) {
+        if !self.maybe_raise_kraft_version(ticket, &request) {
             return;
         }
+
         if let Some(controller) = &mut self.state.controller {
-            controller.request(self.cx.now, &mut self.cx.ops, ticket, request);
+            controller.request(self.cx.now, &mut self.cx.ops, ticket, request, charge);
             self.execute_actions();
         } else {
-            self.on_own_request(ticket, request.0);
+            self.on_own_request(ticket, request);
         }
     }
 
@@ -45,14 +56,15 @@ impl MetadataMut<'_> {
         for action in actions {
             self.execute(action);
         }
+
         if self.state.has_quorum() {
             return;
         }
+
         self.serve_observers();
-        let log = self.state.controller.as_mut().and_then(Controller::log_mut);
-        let deadline = log.and_then(|log| log.next_deadline());
+        let deadline = self.state.standalone_log().and_then(Log::next_deadline);
         // A deadline that is already due would make the timer loop run forever.
-        let deadline = deadline.map(|at| at.max(self.cx.now.mono.plus_ms(1)));
+        let deadline = deadline.map(|deadline| deadline.max(self.cx.now.mono.plus_ms(1)));
         self.state.deadlines.reset(
             &mut self.state.controller_deadline,
             deadline,
@@ -62,7 +74,7 @@ impl MetadataMut<'_> {
 
     pub(super) fn execute(&mut self, action: ControllerAction) {
         match action {
-            ControllerAction::Response((ticket, response, wait_ms)) => {
+            ControllerAction::Response(PendingResponse { ticket, response, wait_ms }) => {
                 let spent = || {
                     self.state.controller.as_mut().map(Controller::take_spent).unwrap_or_default()
                 };
@@ -73,7 +85,9 @@ impl MetadataMut<'_> {
                 self.cx.send_all(|| MetadataNotice::Image(Arc::clone(&image), Arc::clone(&delta)));
             }
             ControllerAction::Append(batch, offset) => self.append_to_quorum(&batch, offset),
-            ControllerAction::Found(ticket, outcome) => self.on_metadata_found(ticket, outcome),
+            ControllerAction::ReadReady(ticket, outcome) => {
+                self.on_observer_read_ready(ticket, outcome);
+            }
             ControllerAction::Registered => self.cx.send_all(|| MetadataNotice::Serve),
             ControllerAction::Watch => self.watch_sessions(),
             ControllerAction::Leave => self.leave(),
@@ -104,8 +118,8 @@ impl MetadataMut<'_> {
 
     /// Updates the log directories in which a single node's controller places new partitions.
     pub(crate) fn register_again(&mut self, directories: Vec<Uuid>) {
-        if let Some(controller) =
-            self.state.controller.as_mut().filter(|_| self.state.member.is_none())
+        if self.state.member.is_none()
+            && let Some(controller) = &mut self.state.controller
         {
             controller.register_again(directories);
         }
@@ -149,7 +163,9 @@ impl MetadataMut<'_> {
 
     pub(super) fn on_controller_due(&mut self) {
         self.state.controller_deadline = None;
-        if let Some(controller) = self.state.controller.as_mut().filter(|it| !it.is_elected()) {
+        if let Some(controller) = &mut self.state.controller
+            && !controller.is_elected()
+        {
             controller.on_timer(self.cx.now, &mut self.cx.ops);
         }
         self.execute_actions();
@@ -158,8 +174,8 @@ impl MetadataMut<'_> {
     /// Closes a single node's metadata log. A quorum's log stays open, because other nodes may
     /// need its records until the process ends.
     pub(crate) fn close_metadata_log(&mut self) {
-        if let Some(log) = self.state.controller.as_mut().and_then(Controller::log_mut) {
-            log.close(self.cx.now, &mut self.cx.ops);
+        if let Some(controller) = &mut self.state.controller {
+            controller.close_log(self.cx.now, &mut self.cx.ops);
         }
     }
 }

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use millrace_engine::{
     BatchBuilder, BatchFlags, BatchSpec, Log, LogEvent, Offset, ProducerRules, ReadOutcome,
-    ValidatedBatch,
+    ReadRequest, ValidatedBatch,
 };
 use millrace_io::ticket::Ticket;
 use millrace_io::{Completion, IoError, IoErrorKind, Now, Op, Token, WallMs};
@@ -64,12 +64,12 @@ pub(crate) struct Registration {
 /// An action that the shard executes for the controller.
 #[derive(Debug)]
 pub(crate) enum ControllerAction {
-    /// Send a response with its throttle time in ms.
-    Response(Responded),
+    /// Send a response.
+    Response(PendingResponse),
     /// Send an image to every shard.
     Publish(Arc<Image>, Arc<ImageDelta>),
     /// Deliver the result of an observer's metadata log read.
-    Found(u64, ReadOutcome),
+    ReadReady(u64, ReadOutcome),
     /// Continue startup, because the broker is registered.
     Registered,
     /// Append a batch to the quorum's log at this base offset, and report the result.
@@ -82,21 +82,42 @@ pub(crate) enum ControllerAction {
     End(String),
 }
 
-/// A request's ticket, its response and its throttle time in ms.
-type Responded = (Ticket, AdminResponse, u64);
+/// A request that waits for the change in flight to end.
+#[derive(Debug)]
+struct QueuedRequest {
+    ticket: Ticket,
+    request: AdminRequest,
+    charge: Option<Charge>,
+}
+
+/// A response that has not been sent yet.
+#[derive(Debug)]
+pub(crate) struct PendingResponse {
+    pub ticket: Ticket,
+    pub response: AdminResponse,
+    /// The throttle time.
+    pub wait_ms: u64,
+}
+
+impl ControllerAction {
+    const fn unthrottled_response(ticket: Ticket, response: AdminResponse) -> Self {
+        Self::Response(PendingResponse { ticket, response, wait_ms: 0 })
+    }
+}
 
 type Ops = Vec<Op<MessageBatch>>;
 
 /// The originator of the change in flight.
 #[derive(Debug)]
 enum Requester {
-    Clients(Vec<Responded>),
+    Clients(Vec<PendingResponse>),
     /// This node's broker, which registers at startup.
     Registration,
     /// The controller itself.
-    Nobody,
+    Controller,
 }
 
+/// The progress of the one change that may be in flight.
 #[derive(Debug)]
 enum Change {
     None,
@@ -154,7 +175,7 @@ pub(crate) struct Controller {
     lead: Option<Lead>,
     /// The state of the brokers, if the cluster has more than one.
     brokers: Option<Box<Brokers>>,
-    queue: VecDeque<(Ticket, AdminRequest, Option<Charge>)>,
+    queue: VecDeque<QueuedRequest>,
     /// The token buckets of the controller mutation quota.
     buckets: Buckets,
     mirrors: millrace_mirror::Controller,
@@ -169,7 +190,7 @@ pub(crate) struct Controller {
     /// The pending registration. It is retried if the disk was full.
     unregistered: Option<Registration>,
     /// Whether the pending registration must be retried, as when a full disk has space again.
-    has_space_again: bool,
+    must_register_again: bool,
     is_closed: bool,
     bytes_since_snapshot: u64,
     /// The end offset (exclusive) of the snapshot that is being written.
@@ -197,7 +218,7 @@ impl Controller {
             actions: Vec::new(),
             directory: Uuid::ZERO,
             unregistered: None,
-            has_space_again: false,
+            must_register_again: false,
             is_closed: false,
             bytes_since_snapshot: 0,
             snapshot: None,
@@ -218,19 +239,50 @@ impl Controller {
         self.is_closed
     }
 
-    pub(crate) fn log_mut(&mut self) -> Option<&mut Log> {
-        self.log.as_mut()
+    /// The metadata log, unless startup or a quorum owns it.
+    pub(crate) const fn log(&self) -> Option<&Log> {
+        self.log.as_ref()
+    }
+
+    /// Reads the metadata log for an observer. Returns `None` if the controller does not own it.
+    pub(crate) fn read_log(
+        &mut self,
+        now: Now,
+        ops: &mut Ops,
+        request: ReadRequest,
+    ) -> Option<ReadOutcome> {
+        Some(self.log.as_mut()?.read(now, request, ops))
+    }
+
+    pub(crate) fn close_log(&mut self, now: Now, ops: &mut Ops) {
+        if let Some(log) = &mut self.log {
+            log.close(now, ops);
+        }
+    }
+
+    fn check_invariants(&self) {
+        if self.lead.is_some() {
+            debug_assert!(self.log.is_none(), "the quorum owns the log of an elected controller");
+            debug_assert!(self.brokers.is_some(), "an elected controller tracks the brokers");
+        } else {
+            debug_assert!(!matches!(self.change, Change::HandingOver), "the log has no new owner");
+        }
+
+        if let Change::Applying { shards_left, .. } = self.change {
+            debug_assert!((1..=self.setup.shards).contains(&shards_left));
+        }
     }
 
     /// Registers this broker. In a new cluster, the bootstrap records are appended first: those
     /// from `kafka-storage format`, or this broker's defaults.
-    pub(crate) fn register(&mut self, now: Now, ops: &mut Ops, own: Registration) {
+    pub(crate) fn register(&mut self, now: Now, ops: &mut Ops, registration: Registration) {
         let Some(log) = &self.log else { return };
-        self.directory = own.metadata;
-        self.unregistered = Some(own);
+        self.directory = registration.metadata;
+        self.unregistered = Some(registration);
+
         let level = self.image.feature_level(METADATA_VERSION);
-        if let Err(why) = controller::metadata_version_check(level) {
-            self.actions.push(ControllerAction::End(why));
+        if let Err(error) = controller::metadata_version_check(level) {
+            self.actions.push(ControllerAction::End(error));
         } else if level > 0 {
             self.append_registration(now, ops, None);
         } else {
@@ -243,7 +295,7 @@ impl Controller {
     /// Handles the read of a file that may hold the bootstrap records.
     fn on_bootstrap(&mut self, now: Now, ops: &mut Ops, seq: u32, result: Result<Bytes, IoError>) {
         let Some(log) = &self.log else { return };
-        let read = match result {
+        let records = match result {
             Ok(bytes) => snapshot::read_bootstrap(&bytes),
             Err(error) if error.kind == IoErrorKind::NotFound => Ok(None),
             Err(error) if error.kind == IoErrorKind::Exhausted => {
@@ -251,29 +303,37 @@ impl Controller {
             }
             Err(error) => Err(error.to_string()),
         };
-        match read {
+
+        match records {
             Ok(None) if seq == SEQ_FIRST_SNAPSHOT => {
                 let path = log.spec().dir.with_file_name(snapshot::BOOTSTRAP_FILE);
                 ops.push(read_bootstrap(SEQ_BOOTSTRAP, path));
             }
-            Ok(formatted) => {
+            Ok(bootstrap_records) => {
                 let path = log.spec().dir.join(quorum::STATE_FILE);
                 let epoch = log.spec().leader_epoch;
                 let content = quorum::state(&self.setup, epoch, self.image.quorum());
                 let token = Token { owner: CONTROLLER_OWNER, seq: SEQ_QUORUM_STATE };
                 ops.push(Op::WriteWhole { token, path, content });
-                self.append_registration(now, ops, formatted);
+                self.append_registration(now, ops, bootstrap_records);
             }
-            Err(why) => {
+            Err(error) => {
                 let reason =
-                    format!("cannot read the bootstrap metadata of the new cluster: {why}");
+                    format!("cannot read the bootstrap metadata of the new cluster: {error}");
                 self.actions.push(ControllerAction::End(reason));
             }
         }
     }
 
-    fn append_registration(&mut self, now: Now, ops: &mut Ops, formatted: Option<Vec<Record>>) {
+    /// Appends the broker's registration, after the bootstrap records if the cluster is new.
+    fn append_registration(
+        &mut self,
+        now: Now,
+        ops: &mut Ops,
+        bootstrap_records: Option<Vec<Record>>,
+    ) {
         let (Some(log), Some(own)) = (&self.log, self.unregistered.clone()) else { return };
+
         let is_new = self.image.feature_level(METADATA_VERSION) == 0;
         let mut entries = Entries::default();
         if is_new
@@ -282,10 +342,12 @@ impl Controller {
         {
             entries.controls = quorum::own_voter(&self.setup, self.directory);
         }
-        entries.records = controller::bootstrap(&self.image, formatted, &self.min_isr());
-        let before = entries.controls.len() + entries.records.len();
-        let next_offset = log.log_end_offset().0 + before as i64;
+        entries.records = controller::bootstrap(&self.image, bootstrap_records, &self.min_isr());
+
+        let preceding_records = entries.controls.len() + entries.records.len();
+        let next_offset = log.log_end_offset().0 + preceding_records as i64;
         self.maybe_begin_brokers(now);
+
         let request = controller::BrokerRegistrationRequest {
             id: BrokerId(self.setup.node_id),
             incarnation_id: self.random.uuid(),
@@ -295,6 +357,7 @@ impl Controller {
         };
         let assigned = own.assigned.into_iter().map(|(id, dir)| ((id.topic, id.index), dir));
         let assigned = controller::assign_directories(&self.image, request.id, assigned);
+
         let registration = if self.has_brokers() {
             self.own_registration(now, request, own.previous_epoch, next_offset)
         } else {
@@ -309,6 +372,7 @@ impl Controller {
             Err(refusal) => return self.actions.push(ControllerAction::End(refusal.message)),
         }
         entries.records.extend(assigned);
+
         self.append(now, ops, Requester::Registration, entries);
     }
 
@@ -321,11 +385,14 @@ impl Controller {
     pub(crate) fn register_again(&mut self, log_dirs: Vec<Uuid>) {
         let metadata = self.directory;
         // The process has lost no records since it registered, so its replicas stay eligible.
-        let epoch = self.image.broker(BrokerId(self.setup.node_id)).map_or(-1, |it| it.epoch);
-        let previous_epoch = self.unregistered.as_ref().map_or(epoch, |it| it.previous_epoch);
+        let epoch =
+            self.image.broker(BrokerId(self.setup.node_id)).map_or(-1, |broker| broker.epoch);
+        let previous_epoch =
+            self.unregistered.as_ref().map_or(epoch, |registration| registration.previous_epoch);
+
         self.unregistered =
             Some(Registration { log_dirs, metadata, assigned: Vec::new(), previous_epoch });
-        self.has_space_again = true;
+        self.must_register_again = true;
     }
 
     /// Queues a request and processes it if no change is in flight. `charge` identifies the client
@@ -335,36 +402,41 @@ impl Controller {
         now: Now,
         ops: &mut Ops,
         ticket: Ticket,
-        (request, charge): (AdminRequest, Option<Charge>),
+        request: AdminRequest,
+        charge: Option<Charge>,
     ) {
-        self.queue.push_back((ticket, request, charge));
-        self.pump(now, ops);
+        self.queue.push_back(QueuedRequest { ticket, request, charge });
+        self.process_queue(now, ops);
     }
 
-    fn pump(&mut self, now: Now, ops: &mut Ops) {
-        if self.has_space_again
+    /// Decides queued requests until one of them, or the controller itself, starts a change.
+    fn process_queue(&mut self, now: Now, ops: &mut Ops) {
+        self.check_invariants();
+
+        if self.must_register_again
             && matches!(self.change, Change::None)
-            && let Some(own) = self.unregistered.take()
+            && let Some(registration) = self.unregistered.take()
         {
-            self.has_space_again = false;
-            self.register(now, ops, own);
+            self.must_register_again = false;
+            self.register(now, ops, registration);
         }
+
         while matches!(self.change, Change::None)
-            && !self.act_by_itself(now, ops)
-            && let Some((entries, requester)) = self.decide_next(now)
+            && !self.start_own_change(now, ops)
+            && let Some((entries, response)) = self.decide_next(now)
         {
             if entries.is_empty() {
-                self.actions.push(ControllerAction::Response(requester));
+                self.actions.push(ControllerAction::Response(response));
             } else if self.lead.is_some() {
-                self.append_together(now, entries.records, requester);
+                self.append_with_queued(now, entries.records, response);
             } else {
-                self.append(now, ops, Requester::Clients(vec![requester]), entries);
+                self.append(now, ops, Requester::Clients(vec![response]), entries);
             }
         }
     }
 
-    fn decide_next(&mut self, now: Now) -> Option<(Entries, Responded)> {
-        let (ticket, request, charge) = self.queue.pop_front()?;
+    fn decide_next(&mut self, now: Now) -> Option<(Entries, PendingResponse)> {
+        let QueuedRequest { ticket, request, charge } = self.queue.pop_front()?;
         let mut wait_ms = 0;
         let (entries, response) = self
             .decide(now, request, charge.as_ref(), &mut wait_ms)
@@ -373,10 +445,13 @@ impl Controller {
                 Ok((entries, response))
             })
             .unwrap_or_else(|refusal| (Entries::default(), AdminResponse::Refused(refusal)));
-        if let Some(charge) = charge.filter(|_| wait_ms > 0) {
+
+        if wait_ms > 0
+            && let Some(charge) = charge
+        {
             self.buckets.note_wait((charge.user.name(), &charge.client_id), wait_ms);
         }
-        Some((entries, (ticket, response, wait_ms)))
+        Some((entries, PendingResponse { ticket, response, wait_ms }))
     }
 
     /// Changes the controller mutation quotas.
@@ -390,6 +465,7 @@ impl Controller {
         self.buckets.take_spent()
     }
 
+    /// Validates a request and returns its records and response. `wait_ms` receives the throttle time.
     fn decide(
         &mut self,
         now: Now,
@@ -400,11 +476,11 @@ impl Controller {
         let buckets = &mut self.buckets;
         let meter = &mut |count: usize| {
             let Some(Charge { user, client_id, in_debt }) = charge else { return true };
-            let taken =
-                buckets.take((user.name(), client_id), *in_debt, now.mono.0 / 1_000_000, count);
+            let taken = buckets.take((user.name(), client_id), *in_debt, brokers::ms(now), count);
             *wait_ms = taken.unwrap_or_else(|Overdrawn(wait_ms)| wait_ms);
             taken.is_ok()
         };
+
         let image = &*self.image;
         let context = Context {
             image,
@@ -413,6 +489,7 @@ impl Controller {
             partitions_default: self.setup.partitions_default,
             replication_factor_default: self.setup.replication_factor_default,
         };
+
         let (mut records, response) = match request {
             AdminRequest::CreateTopics(mut topics, mode) => {
                 for topic in &mut topics {
@@ -437,8 +514,9 @@ impl Controller {
             AdminRequest::AlterClientQuotas(quotas, mode) => {
                 items(controller::alter_client_quotas(image, &quotas, mode))
             }
-            AdminRequest::AlterScramCredentials(gone, set) => {
-                let (records, responses) = controller::alter_scram_credentials(image, &gone, set);
+            AdminRequest::AlterScramCredentials(deletions, upsertions) => {
+                let (records, responses) =
+                    controller::alter_scram_credentials(image, &deletions, upsertions);
                 (records, AdminResponse::AlteredScramCredentials(responses))
             }
             AdminRequest::CreateAcls(mut entries) => {
@@ -454,8 +532,8 @@ impl Controller {
             }
             AdminRequest::ChangeToken(change) => self.change_token(now.wall, change),
             AdminRequest::UpdateFeatures(updates, mode) => {
-                let by = (self.setup.node_id, &*self.min_isr());
-                let decision = controller::update_features(image, by, &updates, mode)?;
+                let own_settings = (self.setup.node_id, &*self.min_isr());
+                let decision = controller::update_features(image, own_settings, &updates, mode)?;
                 let mut entries = Entries::from(decision.records);
                 // With a quorum, the Raft layer writes these control records itself.
                 if decision.kraft_version.is_some() && self.lead.is_none() {
@@ -463,14 +541,16 @@ impl Controller {
                 }
                 return Ok((entries, AdminResponse::Done));
             }
-            AdminRequest::Mirror(it) => {
-                let plan = self.mirrors.decide(&context, *it, brokers::ms(now), &mut self.random);
-                (plan.0, AdminResponse::Mirror(Box::new(plan.1)))
+            AdminRequest::Mirror(request) => {
+                let (records, response) =
+                    self.mirrors.decide(&context, *request, brokers::ms(now), &mut self.random);
+                (records, AdminResponse::Mirror(Box::new(response)))
             }
             AdminRequest::Cordon(dirs) => self.cordon_own(&dirs),
             AdminRequest::Brokers(request) => self.decide_for_brokers(now, request)?,
             AdminRequest::ProducerIds => self.own_producer_ids()?,
         };
+
         self.annotate_for_store(&mut records);
         Ok((records.into(), response))
     }
@@ -481,15 +561,18 @@ impl Controller {
     }
 
     fn own_producer_ids(&self) -> Result<Planned, Refusal> {
-        let epoch = self.image.broker(self.me()).map_or(-1, |broker| broker.epoch);
-        let (block, records) = controller::allocate_producer_ids(&self.image, self.me(), epoch)?;
+        let epoch = self.image.broker(self.own_id()).map_or(-1, |broker| broker.epoch);
+        let (block, records) =
+            controller::allocate_producer_ids(&self.image, self.own_id(), epoch)?;
         Ok((records, AdminResponse::ProducerIds(block)))
     }
 
     fn change_token(&mut self, now: WallMs, change: TokenChange) -> Planned {
-        let Some(lifetimes) = self.setup.delegation.as_ref().map(|it| it.lifetimes) else {
+        let Some(lifetimes) = self.setup.delegation.as_ref().map(|delegation| delegation.lifetimes)
+        else {
             return (Vec::new(), AdminResponse::ChangedToken(Err(TokenRefused::NotFound)));
         };
+
         let id = self.random.uuid().to_string();
         let (records, token) = controller::change_token(&self.image, change, lifetimes, now.0, id);
         (records, AdminResponse::ChangedToken(token))
@@ -505,30 +588,38 @@ impl Controller {
         } else {
             encode_controls(now, &entries.controls)
         };
+
         if let Some(lead) = &self.lead {
             self.actions.push(ControllerAction::Append(Box::new(batch), lead.next_offset));
             self.change = Change::Appending { requester, entries };
             return;
         }
+
         let Some(log) = &mut self.log else { return };
         if log.append(now, &batch, 0).is_err() {
             self.fail(requester);
             return;
         }
+
         self.bytes_since_snapshot += batch.bytes.len() as u64;
         self.change = Change::Appending { requester, entries };
         log.end_turn(now, ops);
     }
 
+    /// Ends a change whose records could not be appended.
     fn fail(&mut self, requester: Requester) {
         self.change = Change::None;
         match requester {
-            Requester::Clients(all) => {
-                let failed = all.into_iter().map(|it| (it.0, AdminResponse::LogFailed, 0));
-                self.actions.extend(failed.map(ControllerAction::Response));
+            Requester::Clients(responses) => {
+                for PendingResponse { ticket, .. } in responses {
+                    self.actions.push(ControllerAction::unthrottled_response(
+                        ticket,
+                        AdminResponse::LogFailed,
+                    ));
+                }
             }
             // The controller retries its own changes.
-            Requester::Nobody => {}
+            Requester::Controller => {}
             // The disk is full. A broker that registered in an earlier run serves its existing data
             // and registers again when there is space. A new broker has nothing to serve.
             Requester::Registration => {
@@ -560,6 +651,7 @@ impl Controller {
             self.on_bootstrap(now, ops, token.seq, result.clone());
             return;
         }
+
         let Some(log) = &mut self.log else { return };
         let mut events = Vec::new();
         log.on_completion(now, completion, ops, &mut events);
@@ -580,7 +672,7 @@ impl Controller {
             self.on_event(now, ops, event);
         }
         self.maybe_snapshot(now, ops);
-        self.pump(now, ops);
+        self.process_queue(now, ops);
     }
 
     /// Writes a snapshot once enough bytes have been appended since the last one.
@@ -590,9 +682,12 @@ impl Controller {
             return;
         }
         let Some(log) = &self.log else { return };
+        // No snapshot is possible during a metadata transaction.
         let Some(content) = snapshot::write(&self.image, now.wall) else { return };
+
         let end = self.image.offset() + 1;
         let path = log.spec().dir.join(snapshot::name(end, log.spec().leader_epoch.0));
+
         self.bytes_since_snapshot = 0;
         self.snapshot = Some(end);
         let token = Token { owner: CONTROLLER_OWNER, seq: SEQ_SNAPSHOT };
@@ -601,8 +696,8 @@ impl Controller {
 
     /// Deletes the log below a written snapshot. If the write failed, the log is kept.
     fn on_snapshot(&mut self, now: Now, ops: &mut Ops, is_written: bool) {
-        let Some(end) = self.snapshot.take().filter(|_| is_written) else { return };
-        if let Some(log) = &mut self.log {
+        let Some(end) = self.snapshot.take() else { return };
+        if is_written && let Some(log) = &mut self.log {
             // Only whole segments are deleted. The rest is deleted after the next snapshot.
             let _ = log.advance_log_start(now, Offset(end), ops);
             log.end_turn(now, ops);
@@ -629,7 +724,7 @@ impl Controller {
                     .push(ControllerAction::End(format!("the metadata log failed: {reason}")));
             }
             LogEvent::ReadReady { ticket, outcome } => {
-                self.actions.push(ControllerAction::Found(ticket, outcome));
+                self.actions.push(ControllerAction::ReadReady(ticket, outcome));
             }
             LogEvent::Ready(_)
             | LogEvent::TimestampReady { .. }
@@ -643,7 +738,7 @@ impl Controller {
             | LogEvent::Corrupt { .. }
             | LogEvent::Remains { .. }
             | LogEvent::Deleted => {}
-            LogEvent::SpaceBack => self.has_space_again = self.unregistered.is_some(),
+            LogEvent::SpaceBack => self.must_register_again = self.unregistered.is_some(),
             LogEvent::Closed => self.is_closed = true,
         }
     }
@@ -655,6 +750,7 @@ impl Controller {
         else {
             return;
         };
+
         let mut draft = ImageDraft::new(&self.image);
         if !entries.controls.is_empty() {
             for ControlRecord { key, value } in std::mem::take(&mut entries.controls) {
@@ -669,6 +765,7 @@ impl Controller {
                 return;
             }
         }
+
         let (image, delta) = if let Some(brokers) = &mut self.brokers {
             let delta = brokers.replay(now, base_offset, &entries.records);
             (Arc::clone(brokers.state.image()), delta)
@@ -681,6 +778,7 @@ impl Controller {
             }
             draft.finish()
         };
+
         self.image = Arc::clone(&image);
         let is_own_log = self.lead.is_none();
         if is_own_log {
@@ -698,25 +796,27 @@ impl Controller {
         if *shards_left > 0 {
             return;
         }
+
         if let Change::Applying { requester, .. } =
             std::mem::replace(&mut self.change, Change::None)
         {
             match requester {
-                Requester::Clients(all) => {
-                    self.actions.extend(all.into_iter().map(ControllerAction::Response));
+                Requester::Clients(responses) => {
+                    self.actions.extend(responses.into_iter().map(ControllerAction::Response));
                 }
                 Requester::Registration => {
-                    let unfenced = self.let_own_in(now);
+                    let unfenced = self.unfence_own_broker(now);
                     if !unfenced.is_empty() {
                         return self.append(now, ops, Requester::Registration, unfenced.into());
                     }
                     self.unregistered = None;
                     self.actions.push(ControllerAction::Registered);
                 }
-                Requester::Nobody => {}
+                Requester::Controller => {}
             }
         }
-        self.pump(now, ops);
+
+        self.process_queue(now, ops);
     }
 }
 
@@ -725,7 +825,7 @@ type Planned = (Vec<Record>, AdminResponse);
 
 /// Reports only whether each item of a decision has succeeded.
 fn items<T>(decision: controller::Decision<T>) -> Planned {
-    let results = decision.responses.into_iter().map(|it| it.map(drop));
+    let results = decision.responses.into_iter().map(|result| result.map(drop));
     (decision.records, AdminResponse::Items(results.collect()))
 }
 

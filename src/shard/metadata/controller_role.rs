@@ -30,6 +30,7 @@ impl MetadataMut<'_> {
         {
             return false;
         }
+
         let listeners = self.cx.setup.controller_endpoints.iter().map(|endpoint| Listener {
             name: endpoint.name.clone(),
             host: endpoint.host.clone(),
@@ -62,11 +63,18 @@ impl MetadataMut<'_> {
         let Some(log) = log.filter(|log| log.quorum().voters().kraft_version == 0) else {
             return true;
         };
-        if !self.state.controller.as_ref().is_some_and(|it| it.raises_kraft_version(request)) {
+        if !self
+            .state
+            .controller
+            .as_ref()
+            .is_some_and(|controller| controller.raises_kraft_version(request))
+        {
             return true;
         }
+
         let is_raised = log.raise_kraft_version(self.cx.now, &mut self.cx.ops).is_ok();
         self.settle_quorum();
+
         if !is_raised {
             let message =
                 "Invalid update version 1 for feature kraft.version. Not all voters have \

@@ -30,19 +30,20 @@ use crate::shard::network::{Channel, Network, Sent};
 /// How long a request is retried. It matches the `request.timeout.ms` of Kafka's brokers.
 const TIMEOUT_MS: u64 = 30_000;
 /// How long a topic creation waits for the topic to appear in this broker's image.
-const KNOWN_MS_MAX: u64 = 5_000;
+const IMAGE_WAIT_MS: u64 = 5_000;
 
 /// A request that awaits the controller's response.
 #[derive(Debug)]
 pub(super) struct ForwardedRequest {
     ticket: Ticket,
-    what: What,
+    content: RemoteRequest,
     until: Mono,
     is_sent: bool,
 }
 
+/// The content of a request to a remote controller.
 #[derive(Debug)]
-pub(crate) enum What {
+pub(crate) enum RemoteRequest {
     Client(Forwarded),
     Topics(Vec<NewTopic>, Mode),
     ProducerIds,
@@ -55,29 +56,30 @@ impl MetadataMut<'_> {
     /// Sends one of the broker's own requests to a remote controller.
     pub(super) fn on_own_request(&mut self, ticket: Ticket, request: AdminRequest) {
         if matches!(request, AdminRequest::ProducerIds) {
-            self.request_remotely(ticket, What::ProducerIds);
-        } else if let AdminRequest::Mirror(it) = &request
-            && it.action.is_from_broker()
+            self.request_remotely(ticket, RemoteRequest::ProducerIds);
+        } else if let AdminRequest::Mirror(report) = &request
+            && report.action.is_from_broker()
         {
-            self.request_remotely(ticket, What::MirrorReport(it.encode()));
+            self.request_remotely(ticket, RemoteRequest::MirrorReport(report.encode()));
         } else if let AdminRequest::CreateTopics(topics, mode) = request
             && topics.iter().all(|topic| topic.assignments.is_empty())
         {
-            self.request_remotely(ticket, What::Topics(topics, mode));
+            self.request_remotely(ticket, RemoteRequest::Topics(topics, mode));
         } else {
             // The request was accepted while this node was still the active controller.
             self.cx.respond_admin(ticket, AdminResponse::Elsewhere, 0);
         }
     }
 
-    pub(super) fn request_remotely(&mut self, ticket: Ticket, what: What) {
+    pub(super) fn request_remotely(&mut self, ticket: Ticket, content: RemoteRequest) {
         let until = self.cx.now.mono.plus_ms(TIMEOUT_MS);
         let Some(member) = &mut self.state.member else { return };
         member.requests_begun += 1;
-        let request = ForwardedRequest { ticket, what, until, is_sent: false };
+        let request = ForwardedRequest { ticket, content, until, is_sent: false };
         member.requests.insert(member.requests_begun, request);
-        let at = member.requests_due.or(Some(until));
-        self.state.deadlines.reset(&mut member.requests_due, at, Timer::Forwarding);
+
+        let deadline = member.requests_due.or(Some(until));
+        self.state.deadlines.reset(&mut member.requests_due, deadline, Timer::Forwarding);
         self.forward_unsent();
     }
 
@@ -87,17 +89,28 @@ impl MetadataMut<'_> {
         let Some(member) = &mut self.state.member else { return };
         let now = self.cx.now.mono;
         let expired = member.requests.extract_if(.., |_, request| {
-            matches!(request.what, What::Client(_) | What::Topics(..) | What::MirrorReport(_))
-                && request.until <= now
+            matches!(
+                request.content,
+                RemoteRequest::Client(_)
+                    | RemoteRequest::Topics(..)
+                    | RemoteRequest::MirrorReport(_)
+            ) && request.until <= now
         });
-        for (_, ForwardedRequest { ticket, what, .. }) in expired {
-            if matches!(what, What::Client(_)) {
+
+        for (_, ForwardedRequest { ticket, content, .. }) in expired {
+            if matches!(content, RemoteRequest::Client(_)) {
                 self.cx.send(ticket.origin, MetadataReply::Forwarded(ticket, None));
             } else {
                 self.cx.respond_admin(ticket, AdminResponse::Elsewhere, 0);
             }
         }
-        let next = member.requests.values().map(|it| it.until).filter(|at| *at > now).min();
+
+        let next = member
+            .requests
+            .values()
+            .map(|request| request.until)
+            .filter(|deadline| *deadline > now)
+            .min();
         member.requests_due = None;
         self.state.deadlines.reset(&mut member.requests_due, next, Timer::Forwarding);
         self.settle_controller_requests();
@@ -116,16 +129,12 @@ impl MetadataMut<'_> {
         if !self.network.peers().is_ready(Channel::Forwarding) {
             return;
         }
+
         let Some(member) = &mut self.state.member else { return };
         for (number, request) in &mut member.requests {
-            if !std::mem::replace(&mut request.is_sent, true) {
-                send_forwarded(
-                    self.cx,
-                    self.network,
-                    (*number, TIMEOUT_MS),
-                    &request.what,
-                    member.epoch,
-                );
+            if !request.is_sent {
+                request.is_sent = true;
+                send_forwarded(self.cx, self.network, *number, &request.content, member.epoch);
             }
         }
     }
@@ -133,20 +142,24 @@ impl MetadataMut<'_> {
     /// Handles the controller's response to a forwarded request.
     pub(super) fn on_forwarded(&mut self, sent: Sent, frame: &Bytes) {
         let Some(member) = &mut self.state.member else { return };
+        // The request may have timed out in the meantime.
         let Some(request) = member.requests.remove(&sent.number) else { return };
-        let (response, is_elsewhere) = match &request.what {
-            What::Client(_) => {
-                let response = sent.response::<EnvelopeRequest>(frame);
-                let (error, data) =
-                    response.map_or((-1, None), |it| (it.error_code, it.response_data));
-                (Reply::Client(data.filter(|_| error == 0)), is_elsewhere(error))
-            }
-            What::Topics(..) => {
+
+        let (response, is_elsewhere) = match &request.content {
+            RemoteRequest::Client(_) => match sent.response::<EnvelopeRequest>(frame) {
+                Some(envelope) if envelope.error_code == 0 => {
+                    (Reply::Client(envelope.response_data), false)
+                }
+                Some(envelope) => (Reply::Client(None), is_elsewhere(envelope.error_code)),
+                None => (Reply::Client(None), false),
+            },
+            RemoteRequest::Topics(..) => {
                 let response = sent.response::<CreateTopicsRequest>(frame).unwrap_or_default();
-                let is_elsewhere = response.topics.iter().any(|it| is_elsewhere(it.error_code));
+                let is_elsewhere =
+                    response.topics.iter().any(|topic| is_elsewhere(topic.error_code));
                 (Reply::Created(created(response)), is_elsewhere)
             }
-            What::ProducerIds => {
+            RemoteRequest::ProducerIds => {
                 let response =
                     sent.response::<AllocateProducerIdsRequest>(frame).unwrap_or_default();
                 let block = ProducerIdBlock {
@@ -157,19 +170,22 @@ impl MetadataMut<'_> {
                 let own = if block.len > 0 { AdminResponse::ProducerIds(block) } else { refused };
                 (Reply::Own(own), is_elsewhere(response.error_code))
             }
-            What::MirrorReport(_) => {
+            RemoteRequest::MirrorReport(_) => {
                 let response = sent.response::<AlterConfigsRequest>(frame).unwrap_or_default();
                 let response = Response::decode(&response);
-                let is_elsewhere = matches!(response, Response::Failed(it, _) if is_elsewhere(it));
+                let is_elsewhere =
+                    matches!(response, Response::Failed(error, _) if is_elsewhere(error));
                 (Reply::Own(AdminResponse::Mirror(Box::new(response))), is_elsewhere)
             }
-            What::Created(_) => return,
+            RemoteRequest::Created(_) => return,
         };
+
         if is_elsewhere && self.cx.now.mono < request.until {
             member.requests.insert(sent.number, ForwardedRequest { is_sent: false, ..request });
             self.forget_controller();
             return self.network.lose_channel(self.cx, Channel::Forwarding);
         }
+
         let ticket = request.ticket;
         match response {
             Reply::Client(response) => {
@@ -177,8 +193,12 @@ impl MetadataMut<'_> {
             }
             Reply::Own(response) => self.cx.respond_admin(ticket, response, 0),
             Reply::Created(responses) => {
-                let until = self.cx.now.mono.plus_ms(KNOWN_MS_MAX);
-                let request = ForwardedRequest { what: What::Created(responses), until, ..request };
+                let until = self.cx.now.mono.plus_ms(IMAGE_WAIT_MS);
+                let request = ForwardedRequest {
+                    content: RemoteRequest::Created(responses),
+                    until,
+                    ..request
+                };
                 member.requests.insert(sent.number, request);
                 self.settle_controller_requests();
             }
@@ -189,18 +209,22 @@ impl MetadataMut<'_> {
     pub(super) fn settle_controller_requests(&mut self) {
         let Some(member) = &mut self.state.member else { return };
         let image = &self.cx.image;
-        let is_known = |response: &Result<CreatedTopic, Refusal>| {
+        let is_in_image = |response: &Result<CreatedTopic, Refusal>| {
             response.as_ref().is_ok_and(|topic| image.topic(&topic.name).is_some())
                 || response.is_err()
         };
-        let settled = member.requests.extract_if(.., |_, request| match &request.what {
-            What::Created(responses) => {
-                responses.iter().all(is_known) || request.until <= self.cx.now.mono
+
+        let settled = member.requests.extract_if(.., |_, request| match &request.content {
+            RemoteRequest::Created(responses) => {
+                responses.iter().all(is_in_image) || request.until <= self.cx.now.mono
             }
-            What::Client(_) | What::Topics(..) | What::ProducerIds | What::MirrorReport(_) => false,
+            RemoteRequest::Client(_)
+            | RemoteRequest::Topics(..)
+            | RemoteRequest::ProducerIds
+            | RemoteRequest::MirrorReport(_) => false,
         });
         for (_, request) in settled.collect::<Vec<_>>() {
-            if let What::Created(responses) = request.what {
+            if let RemoteRequest::Created(responses) = request.content {
                 self.cx.respond_admin(request.ticket, AdminResponse::CreatedTopics(responses), 0);
             }
         }
@@ -209,7 +233,9 @@ impl MetadataMut<'_> {
     /// Forgets the active controller, so that the metadata fetch discovers the new one. A member of
     /// the quorum learns it from Raft instead.
     pub(super) fn forget_controller(&mut self) {
-        if let Some(member) = self.state.member.as_mut().filter(|_| self.state.quorum.is_none()) {
+        if self.state.quorum.is_none()
+            && let Some(member) = &mut self.state.member
+        {
             member.observer.leader = None;
         }
     }
@@ -288,13 +314,15 @@ fn principal_bytes(principal: &Principal) -> Bytes {
 fn send_forwarded(
     cx: &mut Context,
     network: &mut Network,
-    number: (u64, u64),
-    what: &What,
+    number: u64,
+    content: &RemoteRequest,
     broker_epoch: i64,
 ) {
     const TO: Channel = Channel::Forwarding;
-    match what {
-        What::Client(Forwarded { frame, principal, peer }) => {
+    let call = (number, TIMEOUT_MS);
+
+    match content {
+        RemoteRequest::Client(Forwarded { frame, principal, peer }) => {
             let address = match peer {
                 IpAddr::V4(ip) => Bytes::copy_from_slice(&ip.octets()),
                 IpAddr::V6(ip) => Bytes::copy_from_slice(&ip.octets()),
@@ -304,24 +332,24 @@ fn send_forwarded(
                 request_principal: Some(principal_bytes(principal)),
                 client_host_address: address,
             };
-            network.call(cx, TO, &request, number);
+            network.call(cx, TO, &request, call);
         }
-        What::Topics(topics, mode) => {
+        RemoteRequest::Topics(topics, mode) => {
             let request = CreateTopicsRequest {
                 topics: topics.iter().map(creatable).collect(),
                 timeout_ms: i32::try_from(TIMEOUT_MS).unwrap_or(i32::MAX),
                 validate_only: *mode == Mode::Validate,
             };
-            network.call(cx, TO, &request, number);
+            network.call(cx, TO, &request, call);
         }
-        What::ProducerIds => {
+        RemoteRequest::ProducerIds => {
             let broker_id = cx.setup.node_id;
             let request = AllocateProducerIdsRequest { broker_id, broker_epoch };
-            network.call(cx, TO, &request, number);
+            network.call(cx, TO, &request, call);
         }
-        What::MirrorReport(request) => {
-            network.call(cx, TO, request, number);
+        RemoteRequest::MirrorReport(request) => {
+            network.call(cx, TO, request, call);
         }
-        What::Created(_) => {}
+        RemoteRequest::Created(_) => {}
     }
 }

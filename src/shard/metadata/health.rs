@@ -116,8 +116,8 @@ impl MetadataMut<'_> {
             if health.report != health.sent {
                 self.heartbeat_within(0);
             }
-        } else if let Some(controller) =
-            self.state.controller.as_mut().filter(|_| self.cx.is_serving())
+        } else if self.cx.is_serving()
+            && let Some(controller) = &mut self.state.controller
         {
             let report = health.report.clone();
             let is_unreachable = controller.on_own_health(self.cx.now, &mut self.cx.ops, report);
@@ -141,16 +141,17 @@ impl MetadataMut<'_> {
     fn heartbeat_within(&mut self, ms: u64) {
         let due = self.state.member.as_ref().and_then(|member| member.heartbeat);
         if due.is_none_or(|due| due > self.cx.now.mono.plus_ms(ms)) {
-            self.next_heartbeat(ms);
+            self.schedule_heartbeat(ms);
         }
     }
 
     fn observe_reachability(&mut self, timeout: StallTimeout, is_unreachable: bool) {
         let now = self.cx.now.mono;
         let fetched_at = self.cx.health.follower_fetched_at;
-        let has_follower = fetched_at.is_some_and(|at| at.plus_ms(timeout.unresponsive_ms()) > now);
+        let has_follower =
+            fetched_at.is_some_and(|time| time.plus_ms(timeout.unresponsive_ms()) > now);
         let witnessed_at = self.state.health.witnessed_at;
-        let is_responding = witnessed_at.is_some_and(|at| at.plus_ms(REDIAL_MS * 3 / 2) > now);
+        let is_responding = witnessed_at.is_some_and(|time| time.plus_ms(REDIAL_MS * 3 / 2) > now);
 
         // A broker that serves a follower may only be slow to accept or to respond. If it does
         // respond, then the network drops large packets and only empty fetches succeed.
@@ -209,10 +210,14 @@ impl MetadataMut<'_> {
     /// Whether the shards cannot learn what the controller on another node decides.
     fn is_image_stuck(&self) -> bool {
         let disk = self.cx.health.stalls.dirs.get(self.cx.metadata_dir);
-        let is_log_stalled =
-            self.state.has_quorum() && disk.is_some_and(|it| it.is_stalled && it.is_unresponsive);
-        let is_queue_full =
-            self.state.health.applied.iter().any(|it| it.counted >= it.actual + QUEUED_IMAGES_MAX);
+        let is_log_stalled = self.state.has_quorum()
+            && disk.is_some_and(|disk| disk.is_stalled && disk.is_unresponsive);
+        let is_queue_full = self
+            .state
+            .health
+            .applied
+            .iter()
+            .any(|images| images.counted >= images.actual + QUEUED_IMAGES_MAX);
         (is_log_stalled || is_queue_full) && !self.state.has_controller()
     }
 

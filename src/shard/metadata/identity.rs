@@ -18,20 +18,29 @@ impl Metadata {
         to: &ReplyTo,
         caller: Caller,
     ) -> Responder {
-        let is_authenticated = network.has_logged_in(to.client);
+        if caller.host.is_empty() || !network.has_logged_in(to.client) {
+            return Responder::default();
+        }
+
         // A caller at a controller listener must not be directed to the inter-broker listener.
-        let listener = network.listener_of(cx, to.client).filter(|_| cx.setup.manages_own_quorum());
-        let at_controller = listener.and_then(|it| cx.setup.controller_endpoint(&it.name));
-        let own = at_controller.map(route_to).or_else(|| own_route(cx));
-        let own = own.filter(|_| !caller.host.is_empty() && is_authenticated);
-        let Some(own) = own else { return Responder::default() };
+        let controller_endpoint = match network.listener_of(cx, to.client) {
+            Some(listener) if cx.setup.manages_own_quorum() => {
+                cx.setup.controller_endpoint(&listener.name)
+            }
+            Some(_) | None => None,
+        };
+        let Some(own) = controller_endpoint.map(route_to).or_else(|| own_route(cx)) else {
+            return Responder::default();
+        };
+
         let is_node = network.is_node_connection(cx, to);
         let is_same_cluster = *caller.cluster_id == *cx.cluster_id;
         // While the inter-broker listener changes, nodes also connect to the other listeners.
         if !is_node && !is_same_cluster {
             return Responder::default();
         }
-        let is_other =
+
+        let is_duplicate =
             |(id, process): &(i32, Uuid)| *id == caller.node_id && *process != caller.process_id;
         let responder = Responder {
             cluster_id: cx.cluster_id.to_string(),
@@ -42,10 +51,11 @@ impl Metadata {
             host: own.host,
             port: own.port,
             has_voters: self.identity.has_voters,
-            has_duplicate: is_same_cluster && self.identity.running.iter().any(is_other),
+            has_duplicate: is_same_cluster && self.identity.running.iter().any(is_duplicate),
             is_admitted: !self.identity.is_checking,
             is_starting: !cx.is_serving(),
         };
+
         if is_node {
             cx.send(ShardId(0), MetadataNotice::Probed(caller));
         }

@@ -16,7 +16,7 @@ use tracing::warn;
 
 use crate::logging::target;
 use crate::shard::context::{
-    AdminRequest, AdminResponse, BrokerRequest, Decided, PartitionId, Recipient,
+    AdminRequest, AdminResponse, BrokerRequest, IsrDecision, PartitionId, Recipient,
 };
 use crate::shard::metadata::registration::LEAVE_MS_MAX;
 use crate::shard::metadata::{MetadataEvent, MetadataMut, Timer};
@@ -39,20 +39,22 @@ pub(crate) struct LocalClient {
 
 impl MetadataMut<'_> {
     /// Queues a shard's ISR change for the local controller.
-    pub(super) fn propose_here(
+    pub(super) fn propose_locally(
         &mut self,
         from: ShardId,
         partition: PartitionId,
         proposal: Proposal,
     ) {
         self.state.local.proposed.insert(partition, (from, proposal));
-        self.propose_gathered();
+        self.send_local_proposals();
     }
 
-    fn propose_gathered(&mut self) {
+    /// Sends all queued ISR changes in one request, unless one is in flight.
+    fn send_local_proposals(&mut self) {
         if self.state.local.is_proposing || self.state.local.proposed.is_empty() {
             return;
         }
+
         self.state.local.is_proposing = true;
         let proposed = std::mem::take(&mut self.state.local.proposed);
         let change = |(id, (_, proposal)): (&PartitionId, &(ShardId, Proposal))| IsrChange {
@@ -63,6 +65,7 @@ impl MetadataMut<'_> {
             isr: proposal.isr.clone(),
             leader_recovery_state: 0,
         };
+
         let request = BrokerRequest::AlterPartitions {
             broker: BrokerId(self.cx.setup.node_id),
             epoch: self.cx.broker_epoch(),
@@ -77,6 +80,7 @@ impl MetadataMut<'_> {
         if self.state.local.is_leaving || self.state.is_leaving {
             return false;
         }
+
         self.state.local.is_leaving = true;
         let controller = self.state.controller.as_mut();
         if controller
@@ -93,8 +97,8 @@ impl MetadataMut<'_> {
 
     /// Schedules the controller's session check to run right away.
     pub(super) fn watch_sessions(&mut self) {
-        let at = self.cx.now.mono.plus_ms(1);
-        self.state.deadlines.reset(&mut self.state.local.watch_at, Some(at), Timer::Sessions);
+        let deadline = self.cx.now.mono.plus_ms(1);
+        self.state.deadlines.reset(&mut self.state.local.watch_at, Some(deadline), Timer::Sessions);
     }
 
     /// Runs the controller's session check and the timeout of a controlled shutdown.
@@ -103,6 +107,7 @@ impl MetadataMut<'_> {
         if self.cx.is_stopping() {
             return;
         }
+
         if self.state.local.leave_by.is_some_and(|leave_by| leave_by <= self.cx.now.mono) {
             warn!(
                 target: target::CLUSTER,
@@ -110,12 +115,17 @@ impl MetadataMut<'_> {
             );
             return self.leave();
         }
+
         let Some(controller) = &mut self.state.controller else { return };
         let wait_ms = controller.on_time(self.cx.now, &mut self.cx.ops);
         self.execute_actions();
         if self.state.local.watch_at.is_none() {
-            let at = self.cx.now.mono.plus_ms(wait_ms);
-            self.state.deadlines.reset(&mut self.state.local.watch_at, Some(at), Timer::Sessions);
+            let deadline = self.cx.now.mono.plus_ms(wait_ms);
+            self.state.deadlines.reset(
+                &mut self.state.local.watch_at,
+                Some(deadline),
+                Timer::Sessions,
+            );
         }
     }
 
@@ -133,19 +143,22 @@ impl MetadataMut<'_> {
         request: BrokerRequest,
         proposed: Option<Proposed>,
     ) {
+        self.send_to_local_controller(AdminRequest::Brokers(request), proposed);
+    }
+
+    fn send_to_local_controller(&mut self, request: AdminRequest, proposed: Option<Proposed>) {
         let key = self.state.requests.insert(proposed);
         let ticket = self.cx.ticket(key, Recipient::Metadata.item());
-        self.cx.request_from_controller(ticket, AdminRequest::Brokers(request), None);
+        self.cx.request_from_controller(ticket, request, None);
     }
 
     /// Reports the cordoned log directories to the local controller.
-    pub(super) fn cordon_here(&mut self, dirs: Vec<Uuid>) {
-        let ticket = self.cx.ticket(self.state.requests.insert(None), Recipient::Metadata.item());
-        self.cx.request_from_controller(ticket, AdminRequest::Cordon(dirs), None);
+    pub(super) fn cordon_locally(&mut self, dirs: Vec<Uuid>) {
+        self.send_to_local_controller(AdminRequest::Cordon(dirs), None);
     }
 
     /// Reports the log directory of a new or moved partition to the local controller.
-    pub(super) fn assign_here(&mut self, partition: PartitionId, directory: Uuid) {
+    pub(super) fn assign_locally(&mut self, partition: PartitionId, directory: Uuid) {
         let request = BrokerRequest::AssignReplicas {
             broker: BrokerId(self.cx.setup.node_id),
             epoch: self.cx.broker_epoch(),
@@ -164,30 +177,35 @@ impl MetadataMut<'_> {
         let changes = vec![AlterConfig { name, op, value }];
         let resources =
             vec![AlterResource { resource: ConfigResource::cluster_default(), changes }];
-        let ticket = self.cx.ticket(self.state.requests.insert(None), Recipient::Metadata.item());
         let request = AdminRequest::IncrementalAlterConfigs(resources, Mode::Apply);
-        self.cx.request_from_controller(ticket, request, None);
+        self.send_to_local_controller(request, None);
     }
 
     /// Handles the local controller's response to this broker.
     pub(crate) fn on_own_response(&mut self, key: Key, response: AdminResponse) {
+        // Only the responses to ISR changes are of interest.
         let Some(Some(proposed)) = self.state.requests.remove(key) else { return };
         self.state.local.is_proposing = false;
+
         // On failure the broker is re-registering or the log rejects writes. Leaders retry later.
-        let responses =
-            if let AdminResponse::AlteredPartitions(it) = response { it } else { Vec::new() };
+        let responses = if let AdminResponse::AlteredPartitions(results) = response {
+            results
+        } else {
+            Vec::new()
+        };
         let mut responses = responses.into_iter();
         for (partition, (shard, proposal)) in proposed {
-            let decided = match responses.next() {
-                Some(Ok(known)) => Decided::taken(&proposal, known),
+            let decision = match responses.next() {
+                Some(Ok(state)) => IsrDecision::accepted(&proposal, state),
                 Some(Err(refusal)) => {
                     let error = ErrorCode::from_code(refusal.code());
-                    Decided::refused(&proposal, error.unwrap_or(ErrorCode::UnknownServerError))
+                    IsrDecision::refused(&proposal, error.unwrap_or(ErrorCode::UnknownServerError))
                 }
-                None => Decided::refused(&proposal, ErrorCode::NotController),
+                None => IsrDecision::refused(&proposal, ErrorCode::NotController),
             };
-            self.cx.send(shard, MetadataEvent::Decided(partition, decided));
+            self.cx.send(shard, MetadataEvent::IsrDecision(partition, decision));
         }
-        self.propose_gathered();
+
+        self.send_local_proposals();
     }
 }

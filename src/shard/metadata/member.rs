@@ -29,29 +29,32 @@ pub(crate) struct Member {
     /// Whether this process has registered as a controller with the active one.
     pub(super) is_controller_registered: bool,
     /// Whether the broker asks to be fenced. The flag is cleared once it is fenced.
-    pub(super) steps_aside: bool,
+    pub(super) wants_fencing: bool,
     /// The incarnation id, which is random for each process.
     pub(super) incarnation: Uuid,
     /// The id of the metadata directory.
     pub(super) directory: Uuid,
     pub(super) own: Registration,
     /// The directory assignments of the AssignReplicasToDirs request in flight.
-    pub(super) is_assigning: Vec<(PartitionId, Uuid)>,
+    pub(super) assigning: Vec<(PartitionId, Uuid)>,
     /// The log directories that have failed since startup.
     pub(super) lost_dirs: Vec<Uuid>,
     /// The broker epoch, or -1 before the first registration.
     pub(super) epoch: i64,
+    /// When the next heartbeat is due.
     pub(super) heartbeat: Option<Mono>,
     /// The deadline of the controlled shutdown.
     pub(super) leave_by: Option<Mono>,
     /// When the last heartbeat response arrived.
-    pub(super) heard: Mono,
+    pub(super) responded_at: Mono,
     /// The number of shards that have not yet applied the image at offset `applying`.
     pub(super) shards_left: u16,
     pub(super) applying: i64,
     /// The offset up to which all shards have applied the metadata.
     pub(super) applied: i64,
-    pub(super) refused_for: Option<ErrorCode>,
+    /// The controller's error since the last successful heartbeat.
+    pub(super) last_error: Option<ErrorCode>,
+    /// The requests to the active controller, by their number.
     pub(super) requests: BTreeMap<u64, forward::ForwardedRequest>,
     pub(super) requests_begun: u64,
     /// When the oldest of the requests times out.
@@ -69,7 +72,8 @@ impl Member {
     pub(super) fn serving(
         setup: &Setup,
         image: &Arc<Image>,
-        (directory, log_dirs): (Uuid, Vec<Uuid>),
+        directory: Uuid,
+        log_dirs: Vec<Uuid>,
     ) -> Self {
         let registered = image.broker(BrokerId(setup.node_id));
         let own = Registration {
@@ -79,14 +83,15 @@ impl Member {
             previous_epoch: -1,
         };
         let offset = image.offset();
+
         Self {
             observer: Observer::of(image),
             phase: Phase::Serving,
             has_begun: true,
-            incarnation: registered.map_or(Uuid::ZERO, |it| it.incarnation_id),
+            incarnation: registered.map_or(Uuid::ZERO, |broker| broker.incarnation_id),
             directory,
             own,
-            epoch: registered.map_or(-1, |it| it.epoch),
+            epoch: registered.map_or(-1, |broker| broker.epoch),
             applying: offset,
             applied: offset,
             ..Self::new()
@@ -95,7 +100,7 @@ impl Member {
 
     /// Whether new images are sent to the shards.
     pub(super) fn is_publishing(&self) -> bool {
-        self.phase != Phase::Learning && self.phase != Phase::Left
+        self.phase != Phase::CatchingUp && self.phase != Phase::Left
     }
 }
 
@@ -110,7 +115,7 @@ impl Metadata {
 impl MetadataMut<'_> {
     /// Starts fetching the cluster's metadata. Startup continues once it has caught up. `directory`
     /// is the id of the metadata directory, if it has one.
-    pub(crate) fn learn_cluster(&mut self, directory: Option<Uuid>) {
+    pub(crate) fn start_fetching_metadata(&mut self, directory: Option<Uuid>) {
         if let Some(member) = &mut self.state.member {
             member.directory = directory.unwrap_or(Uuid::ZERO);
             self.network.open_channel(self.cx, Channel::Metadata);
@@ -135,19 +140,22 @@ impl MetadataMut<'_> {
             | Channel::Witness(_)
             | Channel::Source(..) => return None,
         };
+
         // The recorded address of this node may be one that it no longer has.
         let is_own = node == Some(BrokerId(self.cx.setup.node_id));
-        let reported = own_route(self.cx).filter(|_| is_own);
-        let reported = reported.or_else(|| self.state.probes.route_to(node?, (&host, port)));
+        let own = if is_own { own_route(self.cx) } else { None };
+        let reported = own.or_else(|| self.state.probes.route_to(node?, &host, port));
+
         let listener = self.cx.setup.quorum_listener().to_owned();
         let recorded = Route { listener, host, port };
-        Some(reported.filter(|it| can_dial(self.cx, &it.listener)).unwrap_or(recorded))
+        Some(reported.filter(|route| can_dial(self.cx, &route.listener)).unwrap_or(recorded))
     }
 
     /// Handles an event of a channel to a controller or to a probed node.
     pub(crate) fn on_peer_event(&mut self, channel: Channel, event: PeerEvent) {
         use Channel::{Controller, Forwarding, Isr, Probe, Server, Voter};
         use PeerEvent::{Lost, NeedsRoute, Ready, Response};
+
         match (channel, event) {
             (Channel::Witness(broker), event) => {
                 self.state.health.witness.on_event(self.cx, self.network, broker, &event);
@@ -168,7 +176,7 @@ impl MetadataMut<'_> {
             (Probe(number), Lost) => self.set_probe_outcome(number, None),
             (Voter(_) | Server(_), Ready) => self.send_requested(channel),
             (Voter(_) | Server(_), Response(sent, frame)) => {
-                self.on_node_response(channel, (sent, &frame));
+                self.on_node_response(channel, sent, &frame);
             }
             (Voter(_) | Server(_), Lost) => self.on_node_lost(channel),
             (Controller, Ready) => self.notify_controller(),

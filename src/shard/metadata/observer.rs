@@ -25,6 +25,7 @@ use millrace_net::messages::fetch_snapshot::{
 };
 use millrace_net::messages::vote::VoteRequest;
 use millrace_net::{ApiKey, ErrorCode};
+use millrace_quorum::LogEnd;
 use millrace_quorum::wire::TOPIC;
 use millrace_replication::controller::METADATA_VERSION;
 use millrace_replication::{BrokerId, Image, ImageDraft};
@@ -49,7 +50,7 @@ const SNAPSHOT_BYTES_MAX: u64 = 4 << 30;
 
 /// A snapshot that is being downloaded.
 #[derive(Debug)]
-struct Reading {
+struct SnapshotDownload {
     end: i64,
     epoch: i32,
     bytes: Vec<u8>,
@@ -67,13 +68,13 @@ pub(super) struct Observer {
     /// The address of the latest request.
     requested: Option<(String, u16)>,
     /// The end offset and epoch of the last batch received.
-    end: (i64, i32),
+    end: LogEnd,
     /// The end offset and epoch of the last batch replayed.
-    replayed: (i64, i32),
+    replayed: LogEnd,
     high_watermark: i64,
     /// The batches above the high watermark, each with its end offset and epoch.
-    held: VecDeque<((i64, i32), Bytes)>,
-    reading: Option<Reading>,
+    held: VecDeque<(LogEnd, Bytes)>,
+    download: Option<SnapshotDownload>,
     /// The state as of the high watermark.
     draft: ImageDraft,
     /// Whether `draft` is newer than the last published image.
@@ -89,11 +90,11 @@ impl Default for Observer {
             leader: None,
             epoch: 0,
             requested: None,
-            end: (0, 0),
-            replayed: (0, 0),
+            end: LogEnd { offset: 0, epoch: 0 },
+            replayed: LogEnd { offset: 0, epoch: 0 },
             high_watermark: -1,
             held: VecDeque::new(),
-            reading: None,
+            download: None,
             draft: ImageDraft::new(&Image::empty()),
             is_ahead: false,
             is_caught_up: false,
@@ -104,39 +105,43 @@ impl Default for Observer {
 impl Observer {
     /// Creates an observer that starts from `image`.
     pub(super) fn of(image: &Image) -> Self {
-        let end = (image.offset() + 1, 0);
+        let end = LogEnd { offset: image.offset() + 1, epoch: 0 };
         let draft = ImageDraft::new(image);
         Self { end, replayed: end, draft, is_caught_up: true, ..Self::default() }
     }
 
     /// Replays a committed batch of the local log. `end` is its end offset and epoch.
-    pub(super) fn take_committed(&mut self, end: (i64, i32), bytes: &Bytes) -> Result<(), String> {
-        if end.0 > self.replayed.0 {
-            replay(&mut self.draft, self.replayed.0, bytes)?;
-            (self.end, self.replayed, self.is_ahead) = (end, end, true);
+    pub(super) fn replay_committed(&mut self, end: LogEnd, bytes: &Bytes) -> Result<(), String> {
+        if end.offset > self.replayed.offset {
+            replay(&mut self.draft, self.replayed.offset, bytes)?;
+            self.end = end;
+            self.replayed = end;
+            self.is_ahead = true;
         }
         Ok(())
     }
 
     /// Replaces the state with a snapshot whose end offset and epoch are `end`.
-    pub(super) fn take_snapshot(&mut self, end: (i64, i32), bytes: &Bytes) -> Result<(), String> {
-        self.draft.become_image(&*snapshot::read(end.0, bytes)?);
-        (self.end, self.replayed, self.is_ahead) = (end, end, true);
+    pub(super) fn load_snapshot(&mut self, end: LogEnd, bytes: &Bytes) -> Result<(), String> {
+        self.draft.become_image(&*snapshot::read(end.offset, bytes)?);
+        self.end = end;
+        self.replayed = end;
+        self.is_ahead = true;
         self.held.clear();
         Ok(())
     }
 
     /// The end offset and epoch of the last batch replayed.
-    pub(super) const fn replayed(&self) -> (i64, i32) {
+    pub(super) const fn replayed(&self) -> LogEnd {
         self.replayed
     }
 
     /// Sets the quorum's leader. Returns true if it has changed.
     pub(super) fn follow(&mut self, leader: Option<(BrokerId, String, u16)>, epoch: i32) -> bool {
         self.epoch = epoch;
-        let is_news = self.leader != leader;
+        let has_changed = self.leader != leader;
         self.leader = leader;
-        is_news
+        has_changed
     }
 
     pub(super) const fn image(&self) -> &Image {
@@ -154,12 +159,13 @@ impl Observer {
     fn hold(&mut self, records: &Bytes) {
         for batch in BatchIter::new(records) {
             let end = batch.header.next_offset().0;
-            if batch.header.base_offset.0 < self.end.0 || !batch.is_crc_right() {
+            if batch.header.base_offset.0 < self.end.offset || !batch.is_crc_right() {
                 break;
             }
+
             let from = batch.position;
             let bytes = records.slice(from..from + batch.header.bytes_total());
-            self.end = (end, batch.header.leader_epoch.0);
+            self.end = LogEnd { offset: end, epoch: batch.header.leader_epoch.0 };
             self.held.push_back((self.end, bytes));
         }
     }
@@ -168,13 +174,15 @@ impl Observer {
     fn advance(&mut self, high_watermark: i64) -> Result<(), String> {
         self.high_watermark = self.high_watermark.max(high_watermark);
         while let Some((end, bytes)) = self.held.front()
-            && end.0 <= self.high_watermark
+            && end.offset <= self.high_watermark
         {
             replay(&mut self.draft, 0, bytes)?;
-            (self.replayed, self.is_ahead) = (*end, true);
+            self.replayed = *end;
+            self.is_ahead = true;
             self.held.pop_front();
         }
-        self.is_caught_up |= self.high_watermark >= 0 && self.end.0 >= self.high_watermark;
+
+        self.is_caught_up |= self.high_watermark >= 0 && self.end.offset >= self.high_watermark;
         Ok(())
     }
 
@@ -186,7 +194,7 @@ impl Observer {
 
     /// The last offset that the next image includes.
     pub(super) const fn offset(&self) -> i64 {
-        self.replayed.0 - 1
+        self.replayed.offset - 1
     }
 }
 
@@ -205,8 +213,8 @@ impl MetadataMut<'_> {
     pub(super) fn metadata_address(&mut self) -> Option<(String, u16)> {
         let servers = &self.cx.setup.membership()?.controllers;
         let observer = &mut self.state.member.as_mut()?.observer;
-        let known = observer.leader.as_ref().map(|(_, host, port)| (host.clone(), *port));
-        observer.requested = known.or_else(|| {
+        let leader = observer.leader.as_ref().map(|(_, host, port)| (host.clone(), *port));
+        observer.requested = leader.or_else(|| {
             observer.next_server = observer.next_server.wrapping_add(1);
             servers.get(observer.next_server % servers.len().max(1)).cloned()
         });
@@ -216,19 +224,20 @@ impl MetadataMut<'_> {
     /// Starts fetching on a new connection, after asking for the cluster id if it is unknown.
     pub(super) fn begin_metadata(&mut self) {
         // A joining node must also learn whether the peers are Kafka controllers or Millrace nodes.
-        if formatted_cluster(self.cx).is_some() && !is_joining(self.cx) {
+        if stored_cluster_id(self.cx).is_some() && !is_joining(self.cx) {
             return self.fetch_metadata();
         }
-        request_for_cluster(self.cx, self.network, CONTROLLERS);
+        describe_cluster(self.cx, self.network, CONTROLLERS);
     }
 
     /// Requests the next batches, or the next chunk of a snapshot.
     pub(crate) fn fetch_metadata(&mut self) {
         let replica_id = self.cx.setup.node_id;
-        let cluster_id = formatted_cluster(self.cx);
+        let cluster_id = stored_cluster_id(self.cx);
         let Some(member) = &self.state.member else { return };
         let observer = &member.observer;
-        if let Some(Reading { end, epoch, bytes }) = &observer.reading {
+
+        if let Some(SnapshotDownload { end, epoch, bytes }) = &observer.download {
             let partition = PartitionSnapshot {
                 partition: 0,
                 current_leader_epoch: observer.epoch,
@@ -248,11 +257,12 @@ impl MetadataMut<'_> {
             self.network.call(self.cx, Channel::Metadata, &request, (0, TIMEOUT_MS));
             return;
         }
+
         let partition = FetchPartition {
             partition: 0,
             current_leader_epoch: observer.epoch,
-            fetch_offset: observer.end.0,
-            last_fetched_epoch: observer.end.1,
+            fetch_offset: observer.end.offset,
+            last_fetched_epoch: observer.end.epoch,
             log_start_offset: -1,
             partition_max_bytes: BYTES_MAX,
             replica_directory_id: member.directory,
@@ -279,62 +289,77 @@ impl MetadataMut<'_> {
     /// Handles a DescribeCluster, Fetch or FetchSnapshot response.
     pub(super) fn on_metadata_response(&mut self, sent: Sent, frame: &Bytes) {
         if sent.key == ApiKey::DescribeCluster {
-            let response = sent.response::<DescribeClusterRequest>(frame);
-            // A controller may share its listener with a broker.
-            let wrong = ErrorCode::MismatchedEndpointType.code();
-            if response.as_ref().is_some_and(|response| response.error_code == wrong)
-                && sent.number != u64::from(BROKERS.unsigned_abs())
-            {
-                return request_for_cluster(self.cx, self.network, BROKERS);
-            }
-            let Some(response) = response.filter(|response| response.error_code == 0) else {
-                return self.network.lose_channel(self.cx, Channel::Metadata);
-            };
-            if formatted_cluster(self.cx).is_some_and(|id| id != response.cluster_id) {
-                return self.cx.fail(of_another_cluster(self.cx));
-            }
-            self.cx.cluster_id = Arc::from(&*response.cluster_id);
-            if is_joining(self.cx) && sent.number == u64::from(BROKERS.unsigned_abs()) {
-                if self.network.version_for::<VoteRequest>(Channel::Metadata).is_none() {
-                    return self.cx.fail("the address in --join does not offer the controller APIs to this node. It must be \
-                         an inter-broker listener; with a certificate of its own, this node must be in \
-                         millrace.node.principals of the others. If the controllers have listeners of their \
-                         own, set process.roles, controller.quorum.bootstrap.servers and \
-                         controller.listener.names instead of --join".to_owned());
-                }
-                self.network.close_channel(self.cx, Channel::Metadata);
-                return self.state.events.push_back(MetadataEvent::Joined);
-            }
-            return self.fetch_metadata();
+            return self.on_cluster_described(sent, frame);
         }
+
         let result = if sent.key == ApiKey::FetchSnapshot {
             sent.response::<FetchSnapshotRequest>(frame).map(|mut response| {
                 let nodes = response.node_endpoints.iter();
-                let nodes = nodes.map(|it| (it.node_id, it.host.clone(), it.port)).collect();
+                let nodes =
+                    nodes.map(|node| (node.node_id, node.host.clone(), node.port)).collect();
                 let topic = response.topics.pop();
-                let part = topic.and_then(|mut topic| topic.partitions.pop());
-                self.on_snapshot_piece(response.error_code, part, nodes)
+                let partition = topic.and_then(|mut topic| topic.partitions.pop());
+                self.on_snapshot_piece(response.error_code, partition, nodes)
             })
         } else {
-            sent.response::<FetchRequest>(frame).map(|it| self.on_metadata_batches(it))
+            sent.response::<FetchRequest>(frame).map(|response| self.on_metadata_batches(response))
         };
+
         match result.unwrap_or(Next::Elsewhere) {
             Next::More => self.fetch_metadata(),
             Next::Elsewhere => self.network.lose_channel(self.cx, Channel::Metadata),
             Next::End(reason) => self.cx.fail(reason),
         }
+
         self.publish_metadata();
-        self.maybe_end_learning();
+        self.maybe_report_caught_up();
+    }
+
+    /// Takes the cluster id from a DescribeCluster response. The request's number is its endpoint type.
+    fn on_cluster_described(&mut self, sent: Sent, frame: &Bytes) {
+        let response = sent.response::<DescribeClusterRequest>(frame);
+        let describes_brokers = sent.number == u64::from(BROKERS.unsigned_abs());
+
+        // A controller may share its listener with a broker.
+        let mismatch = ErrorCode::MismatchedEndpointType.code();
+        if !describes_brokers
+            && response.as_ref().is_some_and(|response| response.error_code == mismatch)
+        {
+            return describe_cluster(self.cx, self.network, BROKERS);
+        }
+        let Some(response) = response.filter(|response| response.error_code == 0) else {
+            return self.network.lose_channel(self.cx, Channel::Metadata);
+        };
+
+        if stored_cluster_id(self.cx).is_some_and(|id| id != response.cluster_id) {
+            return self.cx.fail(wrong_cluster_message(self.cx));
+        }
+        self.cx.cluster_id = Arc::from(&*response.cluster_id);
+        if !is_joining(self.cx) || !describes_brokers {
+            return self.fetch_metadata();
+        }
+
+        if self.network.version_for::<VoteRequest>(Channel::Metadata).is_none() {
+            let reason = "the address in --join does not offer the controller APIs to this node. \
+                 It must be an inter-broker listener; with a certificate of its own, this node \
+                 must be in millrace.node.principals of the others. If the controllers have \
+                 listeners of their own, set process.roles, controller.quorum.bootstrap.servers \
+                 and controller.listener.names instead of --join";
+            return self.cx.fail(reason.to_owned());
+        }
+        self.network.close_channel(self.cx, Channel::Metadata);
+        self.state.events.push_back(MetadataEvent::Joined);
     }
 
     /// Lets startup continue once the metadata has caught up.
-    pub(super) fn maybe_end_learning(&mut self) {
+    pub(super) fn maybe_report_caught_up(&mut self) {
         let is_caught_up = self.state.quorum_log().is_some_and(|log| log.quorum().is_caught_up());
         let Some(member) = &mut self.state.member else { return };
         member.observer.is_caught_up |= is_caught_up;
+
         // A new quorum elects a leader before the bootstrap records are written.
         let is_founded = member.observer.image().feature_level(METADATA_VERSION) > 0;
-        if member.phase == Phase::Learning
+        if member.phase == Phase::CatchingUp
             && member.observer.is_caught_up
             && is_founded
             && !self.state.probes.is_checking()
@@ -349,34 +374,44 @@ impl MetadataMut<'_> {
 
     fn on_metadata_batches(&mut self, mut response: FetchResponse) -> Next {
         if response.error_code == ErrorCode::InconsistentClusterId.code() {
-            return Next::End(of_another_cluster(self.cx));
+            return Next::End(wrong_cluster_message(self.cx));
         }
+
         let nodes = response.node_endpoints.iter();
         let nodes: Nodes = nodes
-            .map(|it| (it.node_id, it.host.clone(), u16::try_from(it.port).unwrap_or(0)))
+            .map(|node| (node.node_id, node.host.clone(), u16::try_from(node.port).unwrap_or(0)))
             .collect();
         let topic = response.responses.pop();
         let Some(mut data) = topic.and_then(|mut topic| topic.partitions.pop()) else {
             return Next::Elsewhere;
         };
-        let leader = (data.current_leader.leader_id, data.current_leader.leader_epoch);
+        let leader = &data.current_leader;
         let Some(observer) = self.state.member.as_mut().map(|member| &mut member.observer) else {
             return Next::Elsewhere;
         };
+
         if response.error_code != 0 || data.error_code != 0 {
-            return observer.on_refused(data.error_code, leader, &nodes);
+            return observer.on_refused(
+                data.error_code,
+                leader.leader_id,
+                leader.leader_epoch,
+                &nodes,
+            );
         }
-        observer.on_found(leader);
+
+        observer.on_leader_found(leader.leader_id, leader.leader_epoch);
         if data.snapshot_id.end_offset >= 0 {
             let PartitionData { snapshot_id, .. } = data;
-            let (end, epoch) = (snapshot_id.end_offset, snapshot_id.epoch);
-            observer.reading = Some(Reading { end, epoch, bytes: Vec::new() });
+            let end = snapshot_id.end_offset;
+            let epoch = snapshot_id.epoch;
+            observer.download = Some(SnapshotDownload { end, epoch, bytes: Vec::new() });
             return Next::More;
         }
         if data.diverging_epoch.end_offset >= 0 {
             observer.drop_held();
             return Next::More;
         }
+
         observer.hold(&data.records.take().unwrap_or_default());
         match observer.advance(data.high_watermark) {
             Ok(()) => Next::More,
@@ -391,39 +426,53 @@ impl MetadataMut<'_> {
     fn on_snapshot_piece(
         &mut self,
         error_code: i16,
-        part: Option<ResponsePartitionSnapshot>,
+        partition: Option<ResponsePartitionSnapshot>,
         nodes: Nodes,
     ) -> Next {
         let observer = self.state.member.as_mut().map(|member| &mut member.observer);
-        let (Some(observer), Some(part)) = (observer, part) else { return Next::Elsewhere };
-        let Some(mut reading) = observer.reading.take() else { return Next::More };
-        let gone = [ErrorCode::SnapshotNotFound.code(), ErrorCode::PositionOutOfRange.code()];
-        if gone.contains(&part.error_code) {
+        let (Some(observer), Some(partition)) = (observer, partition) else {
+            return Next::Elsewhere;
+        };
+        let Some(mut download) = observer.download.take() else { return Next::More };
+
+        let outdated_errors =
+            [ErrorCode::SnapshotNotFound.code(), ErrorCode::PositionOutOfRange.code()];
+        if outdated_errors.contains(&partition.error_code) {
             // The next Fetch response names a newer snapshot.
             return Next::More;
         }
-        if error_code != 0 || part.error_code != 0 {
-            let leader = (part.current_leader.leader_id, part.current_leader.leader_epoch);
-            return observer.on_refused(part.error_code, leader, &nodes);
+        if error_code != 0 || partition.error_code != 0 {
+            let leader = &partition.current_leader;
+            return observer.on_refused(
+                partition.error_code,
+                leader.leader_id,
+                leader.leader_epoch,
+                &nodes,
+            );
         }
-        let size = u64::try_from(part.size).unwrap_or(u64::MAX);
+
+        // A negative size is rejected like one that is too large.
+        let size = u64::try_from(partition.size).unwrap_or(u64::MAX);
         if size > SNAPSHOT_BYTES_MAX {
             return Next::End(format!(
                 "the cluster's snapshot has {size} bytes, which exceeds the limit"
             ));
         }
-        let records = part.unaligned_records;
-        let is_next = part.position == i64::try_from(reading.bytes.len()).unwrap_or(-1);
+
+        let records = partition.unaligned_records;
+        let is_next = partition.position == i64::try_from(download.bytes.len()).unwrap_or(-1);
         if records.is_empty() || !is_next {
             return Next::Elsewhere;
         }
-        reading.bytes.extend_from_slice(&records);
-        if (reading.bytes.len() as u64) < size {
-            observer.reading = Some(reading);
+
+        download.bytes.extend_from_slice(&records);
+        if (download.bytes.len() as u64) < size {
+            observer.download = Some(download);
             return Next::More;
         }
-        let Reading { end, epoch, bytes } = reading;
-        match observer.take_snapshot((end, epoch), &Bytes::from(bytes)) {
+
+        let SnapshotDownload { end, epoch, bytes } = download;
+        match observer.load_snapshot(LogEnd { offset: end, epoch }, &Bytes::from(bytes)) {
             Ok(()) => Next::More,
             Err(error) => {
                 Next::End(format!("the cluster's snapshot {end} cannot be read: {error}"))
@@ -447,7 +496,7 @@ pub(crate) enum Next {
 
 impl Observer {
     /// Records that the node that responded is the leader.
-    fn on_found(&mut self, (id, epoch): (i32, i32)) {
+    fn on_leader_found(&mut self, id: i32, epoch: i32) {
         self.epoch = self.epoch.max(epoch);
         if self.leader.is_none()
             && let Some((host, port)) = self.requested.clone()
@@ -458,12 +507,13 @@ impl Observer {
 
     /// Handles an error from a node that is not the leader or is in another epoch. The response
     /// carries the leader that the node knows.
-    fn on_refused(&mut self, error: i16, (id, epoch): (i32, i32), nodes: &Nodes) -> Next {
+    fn on_refused(&mut self, error: i16, id: i32, epoch: i32, nodes: &Nodes) -> Next {
         let is_newer = epoch > self.epoch;
         self.epoch = self.epoch.max(epoch);
         if is_newer && error == ErrorCode::FencedLeaderEpoch.code() {
             return Next::More;
         }
+
         let node = nodes.iter().find(|(node, ..)| *node == id && id >= 0);
         self.leader = node.map(|(id, host, port)| (BrokerId(*id), host.clone(), *port));
         Next::Elsewhere
@@ -472,16 +522,16 @@ impl Observer {
     /// Forgets the leader after the connection has failed.
     pub(super) fn on_lost(&mut self) {
         self.leader = None;
-        self.reading = None;
+        self.download = None;
     }
 }
 
 /// Returns the cluster id stored in the log directories, if any.
-fn formatted_cluster(cx: &Context) -> Option<String> {
-    Some(cx.cluster_id.to_string()).filter(|id| !id.is_empty())
+fn stored_cluster_id(cx: &Context) -> Option<String> {
+    if cx.cluster_id.is_empty() { None } else { Some(cx.cluster_id.to_string()) }
 }
 
-fn request_for_cluster(cx: &mut Context, network: &mut Network, endpoint_type: i8) {
+fn describe_cluster(cx: &mut Context, network: &mut Network, endpoint_type: i8) {
     let request = DescribeClusterRequest { endpoint_type, ..Default::default() };
     let number = u64::from(endpoint_type.unsigned_abs());
     if !network.call(cx, Channel::Metadata, &request, (number, TIMEOUT_MS)) {
@@ -494,10 +544,10 @@ pub(crate) fn is_joining(cx: &Context) -> bool {
     cx.setup.membership().is_some_and(|membership| membership.is_joining)
 }
 
-fn of_another_cluster(cx: &Context) -> String {
+fn wrong_cluster_message(cx: &Context) -> String {
     format!(
         "the controllers belong to another cluster than the log directories ({}); correct \
          controller.quorum.bootstrap.servers or --join, or use other log directories",
-        Arc::clone(&cx.cluster_id)
+        cx.cluster_id
     )
 }

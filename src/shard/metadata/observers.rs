@@ -19,9 +19,9 @@ use millrace_replication::BrokerId;
 use millrace_wire::Uuid;
 
 use crate::shard::context::{
-    Context, Follow, Found, MetadataLogRequest, MetadataLogResponse, Piece, Standing,
+    Context, Follow, Found, MetadataLogRequest, MetadataLogResponse, Piece, QuorumStatus,
 };
-use crate::shard::metadata::controller::{Controller, snapshot};
+use crate::shard::metadata::controller::snapshot;
 use crate::shard::metadata::quorum::{QuorumListener, refuse_node};
 use crate::shard::metadata::{Metadata, MetadataMut, MetadataReply, Timer};
 
@@ -32,30 +32,45 @@ const OBSERVER_MS_MAX: u64 = 300_000;
 /// The most observers that are tracked. Any others are still served.
 const OBSERVERS_MAX: usize = 4_096;
 /// How long a node's request to become a voter stays valid.
-const WANTED_MS: u64 = 3_000;
+const CANDIDACY_MS: u64 = 3_000;
 
+/// A snapshot that observers are reading.
 #[derive(Debug)]
-struct Kept {
+struct CachedSnapshot {
+    /// The end offset and the epoch.
     id: (i64, i32),
     bytes: Bytes,
-    used: Mono,
+    used_at: Mono,
+}
+
+/// An observer's last fetch.
+#[derive(Debug)]
+struct Progress {
+    fetched_at: Mono,
+    state: ReplicaState,
+}
+
+impl Progress {
+    fn is_recent(&self, now: Mono) -> bool {
+        now < self.fetched_at.plus_ms(OBSERVER_MS_MAX)
+    }
 }
 
 /// The controller's state for serving observers.
 #[derive(Debug, Default)]
 pub(super) struct Observers {
-    /// The time of each observer's last fetch, and its progress.
-    known: BTreeMap<(i32, Uuid), (Mono, ReplicaState)>,
+    /// The progress of each observer, by node id and metadata directory id.
+    progress: BTreeMap<(i32, Uuid), Progress>,
     /// The parked fetches of observers that have caught up.
     waiting: Vec<(Ticket, Follow)>,
     /// The fetches that wait for a disk read.
     reading: Vec<(Ticket, Follow)>,
-    snapshot: Option<Kept>,
+    snapshot: Option<CachedSnapshot>,
     deadline: Option<Mono>,
     /// The high watermark when parked fetches were last woken.
     reported: i64,
     /// The nodes that asked to become voters, and when they last did.
-    wanting: BTreeMap<BrokerId, Mono>,
+    candidates: BTreeMap<BrokerId, Mono>,
 }
 
 impl Metadata {
@@ -71,12 +86,12 @@ impl Metadata {
 
 impl MetadataMut<'_> {
     /// Handles another node's request for the metadata log on shard 0.
-    pub(super) fn on_metadata_request(&mut self, ticket: Ticket, query: MetadataLogRequest) {
-        if let MetadataLogRequest::Quorum(request) = query {
+    pub(super) fn on_metadata_request(&mut self, ticket: Ticket, request: MetadataLogRequest) {
+        if let MetadataLogRequest::Quorum(request) = request {
             return self.on_vote_request(ticket, *request);
         }
         if self.state.has_quorum() {
-            return match query.for_quorum(self.cx.now.mono) {
+            return match request.for_quorum(self.cx.now.mono) {
                 Some(request) => self.on_node_request(ticket, request),
                 None => self.describe_quorum_to(ticket),
             };
@@ -84,7 +99,8 @@ impl MetadataMut<'_> {
         if self.state.controller.is_none() {
             return self.refer_to_controller(ticket);
         }
-        match query {
+
+        match request {
             MetadataLogRequest::Log(follow) if self.needs_controller_quorum(&follow) => {
                 if self.begin_quorum(QuorumListener::Controller) {
                     self.release_observers();
@@ -98,11 +114,12 @@ impl MetadataMut<'_> {
                 respond_to_observer(self.cx, ticket, response);
             }
             MetadataLogRequest::Observers => {
-                let found = Found::Quorum(Box::new(self.state.observers.standing(self.cx)));
-                respond_to_observer(self.cx, ticket, Ok(found));
+                let payload = Found::Quorum(Box::new(self.state.observers.quorum_status(self.cx)));
+                respond_to_observer(self.cx, ticket, Ok(payload));
             }
             MetadataLogRequest::Quorum(_) => {}
         }
+
         self.set_observers_deadline();
     }
 
@@ -112,7 +129,7 @@ impl MetadataMut<'_> {
         follow.is_at_controller
             && follow.node.0 >= 0
             && self.cx.setup.controller_quorum.membership.is_ok()
-            && self.state.observers.known.keys().all(|(id, _)| *id < 0)
+            && self.state.observers.progress.keys().all(|(id, _)| *id < 0)
     }
 
     /// Handles a Raft request about the voter set or the leadership.
@@ -122,29 +139,39 @@ impl MetadataMut<'_> {
             && is_controller
             && self.cx.setup.controller_role().is_none()
         {
-            let (id, is_wanted) = (voter.id, *ack == Ack::Committed);
+            let id = voter.id;
+            let is_explicit = *ack == Ack::Committed;
+
             // A client cannot see the inter-broker address, so `millrace cluster` sends none.
-            let registered = self.cx.image.broker(id).filter(|_| voter.endpoints.is_empty());
-            let endpoint = registered.and_then(|it| it.endpoint(self.cx.setup.quorum_listener()));
-            voter.endpoints.extend(endpoint.map(|it| (it.name.clone(), it.host.clone(), it.port)));
-            if is_wanted && !self.state.has_quorum() && endpoint.is_none() {
+            let registered =
+                if voter.endpoints.is_empty() { self.cx.image.broker(id) } else { None };
+            let endpoint =
+                registered.and_then(|broker| broker.endpoint(self.cx.setup.quorum_listener()));
+            voter.endpoints.extend(
+                endpoint
+                    .map(|endpoint| (endpoint.name.clone(), endpoint.host.clone(), endpoint.port)),
+            );
+            if is_explicit && !self.state.has_quorum() && endpoint.is_none() {
                 return refuse_node(self.cx, ticket, Fault::UnsupportedVersion);
             }
-            let is_welcome = is_wanted || self.takes_voter(self.cx.now.mono, id);
+
+            let is_accepted = is_explicit || self.accepts_voter(self.cx.now.mono, id);
             if !self.state.has_quorum()
-                && is_welcome
+                && is_accepted
                 && self.begin_quorum(QuorumListener::InterBroker)
             {
                 self.release_observers();
-            } else if self.state.has_quorum() && is_welcome {
+            } else if self.state.has_quorum() && is_accepted {
                 return self.on_node_request(ticket, request);
             }
             // The joining node retries.
             return refuse_node(self.cx, ticket, Fault::RequestTimedOut);
         }
+
         if self.state.has_quorum() {
             return self.on_node_request(ticket, request);
         }
+
         // This node is the only voter, and only joining nodes change that. An explicit change gets
         // the error that Kafka returns for a static voter set.
         let is_change = matches!(request, Request::RemoveVoter(_) | Request::UpdateVoter { .. });
@@ -157,13 +184,14 @@ impl MetadataMut<'_> {
     }
 
     /// Whether a joining node may become a voter now.
-    fn takes_voter(&mut self, now: Mono, id: BrokerId) -> bool {
+    fn accepts_voter(&mut self, now: Mono, id: BrokerId) -> bool {
         let voters =
             self.state.quorum_log().map(|log| log.quorum().voters().clone()).unwrap_or_default();
-        let wanting = &mut self.state.observers.wanting;
-        wanting.insert(id, now);
-        wanting.retain(|id, at| at.plus_ms(WANTED_MS) > now && voters.by_id(*id).is_none());
-        adds_voter(voters.all.len(), wanting.len())
+
+        let candidates = &mut self.state.observers.candidates;
+        candidates.insert(id, now);
+        candidates.retain(|id, at| at.plus_ms(CANDIDACY_MS) > now && voters.by_id(*id).is_none());
+        adds_voter(voters.all.len(), candidates.len())
     }
 
     /// Fails all pending fetches, so that the observers retry and the quorum serves them.
@@ -184,38 +212,38 @@ impl MetadataMut<'_> {
     }
 
     fn describe_quorum_to(&mut self, ticket: Ticket) {
-        let (mono, wall) = (self.cx.now.mono, self.cx.now.wall.0);
-        let described = self.state.quorum_log().map(|log| {
-            let voters = log.quorum().voters().all.clone();
-            log.quorum().describe(mono).map(|it| (it, voters))
-        });
-        let Some(Ok((described, nodes))) = described else {
+        let mono = self.cx.now.mono;
+        let wall = self.cx.now.wall.0;
+        let Some(log) = self.state.quorum_log() else { return self.refer_to_controller(ticket) };
+        let Ok(described) = log.quorum().describe(mono) else {
             return self.refer_to_controller(ticket);
         };
-        let since = |at: Option<Mono>| {
+
+        let timestamp = |at: Option<Mono>| {
             let age_ms = at.map(|at| i64::try_from(mono.since(at) / 1_000_000).unwrap_or(0));
             age_ms.map_or(-1, |age_ms| wall - age_ms)
         };
-        let observer = |it: millrace_quorum::ReplicaDescription| ReplicaState {
-            replica_id: it.key.id.0,
-            replica_directory_id: it.key.directory_id,
-            log_end_offset: it.log_end_offset,
-            last_fetch_timestamp: since(it.last_fetch),
-            last_caught_up_timestamp: since(it.last_caught_up),
+        let replica_state = |replica: millrace_quorum::ReplicaDescription| ReplicaState {
+            replica_id: replica.key.id.0,
+            replica_directory_id: replica.key.directory_id,
+            log_end_offset: replica.log_end_offset,
+            last_fetch_timestamp: timestamp(replica.last_fetch),
+            last_caught_up_timestamp: timestamp(replica.last_caught_up),
         };
         let listener = |(name, host, port)| Listener { name, host, port };
-        let nodes = nodes.into_iter().map(|voter| Node {
+        let nodes = log.quorum().voters().all.iter().cloned().map(|voter| Node {
             node_id: voter.id.0,
             listeners: voter.endpoints.into_iter().map(listener).collect(),
         });
-        let standing = Standing {
+
+        let status = QuorumStatus {
             high_watermark: described.high_watermark,
-            voters: described.voters.into_iter().map(observer).collect(),
-            observers: described.observers.into_iter().map(observer).collect(),
+            voters: described.voters.into_iter().map(replica_state).collect(),
+            observers: described.observers.into_iter().map(replica_state).collect(),
             nodes: nodes.collect(),
         };
         let leader = (described.leader.0, described.epoch);
-        let found = Found::Quorum(Box::new(standing));
+        let found = Found::Quorum(Box::new(status));
         let response = MetadataLogResponse { leader, ..MetadataLogResponse::of(found) };
         self.cx.send(ticket.origin, MetadataReply::Log(ticket, response));
     }
@@ -224,46 +252,50 @@ impl MetadataMut<'_> {
         if let Err(error) = check_epoch(self.cx, follow.epoch) {
             return respond_to_observer(self.cx, ticket, Err(error));
         }
-        let Some(log) = self.state.controller.as_mut().and_then(Controller::log_mut) else {
-            return;
-        };
-        let (start, mark) = (log.log_start_offset().0, log.high_watermark().0);
-        self.state.observers.note(self.cx, &follow, mark);
-        if follow.offset < start {
-            let found = self.snapshot_to_read().map(|id| Found::InSnapshot(id.0, id.1));
-            return respond_to_observer(self.cx, ticket, found);
+
+        let Some(controller) = &mut self.state.controller else { return };
+        let Some(log) = controller.log() else { return };
+        let log_start = log.log_start_offset().0;
+        let high_watermark = log.high_watermark().0;
+        self.state.observers.record_fetch(self.cx, &follow, high_watermark);
+
+        if follow.offset < log_start {
+            let payload = self.snapshot_to_read().map(|(end, epoch)| Found::InSnapshot(end, epoch));
+            return respond_to_observer(self.cx, ticket, payload);
         }
-        if let Some((epoch, end)) = parted(log, &follow) {
+        if let Some((epoch, end)) = divergence(log, &follow) {
             return respond_to_observer(self.cx, ticket, Ok(Found::Diverging(epoch, end)));
         }
-        if follow.offset >= mark {
-            let is_news = follow.high_watermark < mark;
-            if !is_news && self.cx.now.mono < follow.until && !self.cx.is_stopping() {
+
+        if follow.offset >= high_watermark {
+            let has_advanced = follow.high_watermark < high_watermark;
+            if !has_advanced && self.cx.now.mono < follow.until && !self.cx.is_stopping() {
                 return self.state.observers.waiting.push((ticket, follow));
             }
-            let found = Found::Log { plan: None, high_watermark: mark, log_start: start };
-            return respond_to_observer(self.cx, ticket, Ok(found));
+            let payload = Found::Log { plan: None, high_watermark, log_start };
+            return respond_to_observer(self.cx, ticket, Ok(payload));
         }
+
         let request = ReadRequest {
             offset: Offset(follow.offset),
-            limit: Offset(mark),
+            limit: Offset(high_watermark),
             bytes_max: follow.bytes_max,
             at_least_one_batch: true,
             skips_aborted: false,
             ticket: ticket.pack(),
         };
-        let outcome = log.read(self.cx.now, request, &mut self.cx.ops);
-        if matches!(outcome, ReadOutcome::Pending) {
-            return self.state.observers.reading.push((ticket, follow));
+        match controller.read_log(self.cx.now, &mut self.cx.ops, request) {
+            Some(ReadOutcome::Pending) => self.state.observers.reading.push((ticket, follow)),
+            Some(outcome) => self.respond_to_metadata_read(ticket, outcome),
+            None => debug_assert!(false, "the controller owns the log"),
         }
-        self.respond_to_metadata_read(ticket, outcome);
     }
 
     fn respond_to_metadata_read(&mut self, ticket: Ticket, outcome: ReadOutcome) {
-        let Some(log) = self.state.controller.as_mut().and_then(Controller::log_mut) else {
-            return;
-        };
-        let (log_start, high_watermark) = (log.log_start_offset().0, log.high_watermark().0);
+        let Some(log) = self.state.standalone_log() else { return };
+        let log_start = log.log_start_offset().0;
+        let high_watermark = log.high_watermark().0;
+
         let plan = match outcome {
             ReadOutcome::Ready(plan) => Some(plan),
             ReadOutcome::Empty => None,
@@ -275,11 +307,11 @@ impl MetadataMut<'_> {
     }
 
     /// Responds to the fetch whose disk read has completed.
-    pub(super) fn on_metadata_found(&mut self, ticket: u64, outcome: ReadOutcome) {
+    pub(super) fn on_observer_read_ready(&mut self, ticket: u64, outcome: ReadOutcome) {
         let ticket = Ticket::unpack(ticket);
         let reading = &mut self.state.observers.reading;
-        if let Some(at) = reading.iter().position(|(waiting, _)| *waiting == ticket) {
-            reading.swap_remove(at);
+        if let Some(index) = reading.iter().position(|(waiting, _)| *waiting == ticket) {
+            reading.swap_remove(index);
             self.respond_to_metadata_read(ticket, outcome);
         }
     }
@@ -289,17 +321,18 @@ impl MetadataMut<'_> {
         if self.state.observers.waiting.is_empty() {
             return;
         }
-        let log = self.state.controller.as_mut().and_then(Controller::log_mut);
-        let mark = log.map_or(0, |log| log.high_watermark().0);
-        if std::mem::replace(&mut self.state.observers.reported, mark) != mark {
+
+        let high_watermark = self.state.standalone_log().map_or(0, |log| log.high_watermark().0);
+        if self.state.observers.reported != high_watermark {
+            self.state.observers.reported = high_watermark;
             self.retry_observer_requests(|_| true);
         }
     }
 
-    fn retry_observer_requests(&mut self, is_meant: impl Fn(&Follow) -> bool) {
-        let meant: Vec<_> =
-            self.state.observers.waiting.extract_if(.., |it| is_meant(&it.1)).collect();
-        for (ticket, follow) in meant {
+    fn retry_observer_requests(&mut self, is_due: impl Fn(&Follow) -> bool) {
+        let due: Vec<_> =
+            self.state.observers.waiting.extract_if(.., |(_, follow)| is_due(follow)).collect();
+        for (ticket, follow) in due {
             self.serve_observer(ticket, follow);
         }
         self.set_observers_deadline();
@@ -309,77 +342,96 @@ impl MetadataMut<'_> {
     pub(super) fn on_observers_due(&mut self) {
         self.state.observers.deadline = None;
         let now = self.cx.now.mono;
-        self.state.observers.snapshot.take_if(|it| it.used.plus_ms(SNAPSHOT_MS_MAX) <= now);
+        self.state
+            .observers
+            .snapshot
+            .take_if(|snapshot| snapshot.used_at.plus_ms(SNAPSHOT_MS_MAX) <= now);
         self.retry_observer_requests(|follow| follow.until <= now);
     }
 
     fn set_observers_deadline(&mut self) {
         let waiting = self.state.observers.waiting.iter().map(|(_, follow)| follow.until);
-        let kept = self.state.observers.snapshot.iter().map(|it| it.used.plus_ms(SNAPSHOT_MS_MAX));
-        let deadline = waiting.chain(kept).min();
+        let cached = self
+            .state
+            .observers
+            .snapshot
+            .iter()
+            .map(|snapshot| snapshot.used_at.plus_ms(SNAPSHOT_MS_MAX));
+        let deadline = waiting.chain(cached).min();
         self.state.deadlines.reset(&mut self.state.observers.deadline, deadline, Timer::Observers);
     }
 
     /// Returns the id of the snapshot for a lagging observer, and builds one if necessary.
     fn snapshot_to_read(&mut self) -> Result<(i64, i32), ErrorCode> {
         let now = self.cx.now.mono;
-        let Some(controller) = &mut self.state.controller else {
+        let Some(controller) = &self.state.controller else {
             return Err(ErrorCode::NotLeaderOrFollower);
         };
-        let image = std::sync::Arc::clone(&controller.image);
-        let Some(log) = controller.log_mut() else { return Err(ErrorCode::BrokerNotAvailable) };
-        if let Some(kept) = &mut self.state.observers.snapshot
-            && kept.id.0 >= log.log_start_offset().0
+        let image = &controller.image;
+        let Some(log) = controller.log() else { return Err(ErrorCode::BrokerNotAvailable) };
+
+        if let Some(cached) = &mut self.state.observers.snapshot
+            && cached.id.0 >= log.log_start_offset().0
         {
-            kept.used = now;
-            return Ok(kept.id);
+            cached.used_at = now;
+            return Ok(cached.id);
         }
+
         let epoch = log.epochs().latest().map_or(0, |latest| latest.epoch.0);
         let id = (image.offset() + 1, epoch);
         // No snapshot is possible during a metadata transaction. The observer retries.
         let bytes =
-            snapshot::write(&image, self.cx.now.wall).ok_or(ErrorCode::BrokerNotAvailable)?;
-        self.state.observers.snapshot = Some(Kept { id, bytes, used: now });
+            snapshot::write(image, self.cx.now.wall).ok_or(ErrorCode::BrokerNotAvailable)?;
+        self.state.observers.snapshot = Some(CachedSnapshot { id, bytes, used_at: now });
         Ok(id)
     }
 
     fn snapshot_piece(&mut self, piece: Piece) -> Result<Found, ErrorCode> {
         check_epoch(self.cx, piece.epoch)?;
-        let kept = self.state.observers.snapshot.as_mut().filter(|kept| kept.id == piece.id);
-        let kept = kept.ok_or(ErrorCode::SnapshotNotFound)?;
-        kept.used = self.cx.now.mono;
-        let from = usize::try_from(piece.position).ok().filter(|from| *from < kept.bytes.len());
+        let cached = self.state.observers.snapshot.as_mut().filter(|cached| cached.id == piece.id);
+        let cached = cached.ok_or(ErrorCode::SnapshotNotFound)?;
+        cached.used_at = self.cx.now.mono;
+
+        let from = usize::try_from(piece.position).ok().filter(|from| *from < cached.bytes.len());
         let from = from.ok_or(ErrorCode::PositionOutOfRange)?;
-        let length = usize::try_from(piece.bytes_max).unwrap_or(usize::MAX);
-        let to = from.saturating_add(length.max(1)).min(kept.bytes.len());
-        let size = i64::try_from(kept.bytes.len()).unwrap_or(i64::MAX);
-        Ok(Found::Piece(kept.bytes.slice(from..to), size))
+        let length = piece.bytes_max as usize;
+        let to = from.saturating_add(length.max(1)).min(cached.bytes.len());
+        let size = i64::try_from(cached.bytes.len()).unwrap_or(i64::MAX);
+        Ok(Found::Piece(cached.bytes.slice(from..to), size))
     }
 }
 
 impl Observers {
     /// Records an observer's fetch offset.
-    fn note(&mut self, cx: &Context, follow: &Follow, mark: i64) {
-        if self.known.len() >= OBSERVERS_MAX {
-            self.known.retain(|_, it| cx.now.mono < it.0.plus_ms(OBSERVER_MS_MAX));
+    fn record_fetch(&mut self, cx: &Context, follow: &Follow, high_watermark: i64) {
+        if self.progress.len() >= OBSERVERS_MAX {
+            self.progress.retain(|_, progress| progress.is_recent(cx.now.mono));
         }
-        if self.known.len() >= OBSERVERS_MAX && !self.known.contains_key(&follow.node) {
+        if self.progress.len() >= OBSERVERS_MAX && !self.progress.contains_key(&follow.node) {
             return;
         }
+
         let now_ms = cx.now.wall.0;
-        let before = self.known.get(&follow.node).map_or(-1, |it| it.1.last_caught_up_timestamp);
+        let caught_up_ms = self
+            .progress
+            .get(&follow.node)
+            .map_or(-1, |progress| progress.state.last_caught_up_timestamp);
         let state = ReplicaState {
             replica_id: follow.node.0,
             replica_directory_id: follow.node.1,
             log_end_offset: follow.offset,
             last_fetch_timestamp: now_ms,
-            last_caught_up_timestamp: if follow.offset >= mark { now_ms } else { before },
+            last_caught_up_timestamp: if follow.offset >= high_watermark {
+                now_ms
+            } else {
+                caught_up_ms
+            },
         };
-        self.known.insert(follow.node, (cx.now.mono, state));
+        self.progress.insert(follow.node, Progress { fetched_at: cx.now.mono, state });
     }
 
     /// Describes a single node as a quorum. Its image holds only committed records.
-    fn standing(&self, cx: &Context) -> Standing {
+    fn quorum_status(&self, cx: &Context) -> QuorumStatus {
         let voter = ReplicaState {
             replica_id: cx.setup.node_id,
             // A static quorum does not identify its voters by directory id.
@@ -393,31 +445,32 @@ impl Observers {
             host: endpoint.host.clone(),
             port: endpoint.port,
         });
-        let recent = self.known.values().filter(|it| cx.now.mono < it.0.plus_ms(OBSERVER_MS_MAX));
-        Standing {
+
+        let recent = self.progress.values().filter(|progress| progress.is_recent(cx.now.mono));
+        QuorumStatus {
             high_watermark: voter.log_end_offset,
             voters: vec![voter],
-            observers: recent.map(|it| it.1.clone()).collect(),
+            observers: recent.map(|progress| progress.state.clone()).collect(),
             nodes: vec![Node { node_id: cx.setup.node_id, listeners: listeners.collect() }],
         }
     }
 }
 
 /// Returns the epoch and its end offset at which an observer's log diverges, if it does.
-fn parted(log: &Log, follow: &Follow) -> Option<(i32, i64)> {
+fn divergence(log: &Log, follow: &Follow) -> Option<(i32, i64)> {
     if follow.offset == 0 || follow.last_epoch < 0 {
         return None;
     }
     // A log that starts after a snapshot has no epochs before its first record.
     let end = log.epoch_end(LeaderEpoch(follow.last_epoch))?;
-    let is_parted = end.epoch.0 < follow.last_epoch || end.end_offset.0 < follow.offset;
-    is_parted.then_some((end.epoch.0, end.end_offset.0))
+    let has_diverged = end.epoch.0 < follow.last_epoch || end.end_offset.0 < follow.offset;
+    has_diverged.then_some((end.epoch.0, end.end_offset.0))
 }
 
-fn respond_to_observer(cx: &mut Context, ticket: Ticket, found: Result<Found, ErrorCode>) {
+fn respond_to_observer(cx: &mut Context, ticket: Ticket, result: Result<Found, ErrorCode>) {
     let leader = (cx.setup.node_id, cx.metadata_epoch.0);
-    let (error, found) = match found {
-        Ok(found) => (ErrorCode::None, found),
+    let (error, found) = match result {
+        Ok(payload) => (ErrorCode::None, payload),
         Err(error) => (error, Found::Nothing),
     };
     let response = MetadataLogResponse { error, leader, address: None, found };

@@ -36,8 +36,10 @@ use crate::shard::network::{Channel, Network, Route, Sent, can_dial, greeting};
 const INTERVAL_MS: u64 = 500;
 /// A process that does not reply within this time no longer counts as running, ms.
 const TIMEOUT_MS: u64 = 5_000;
-/// How long startup waits for silent addresses: after another node has replied, and before.
-const START_WAIT_MS: (u64, u64) = (1_000, 3_000);
+/// How long startup waits for silent addresses while no node has replied, ms.
+const START_WAIT_MS: u64 = 3_000;
+/// The same wait after another node has replied.
+const START_WAIT_AFTER_REPLY_MS: u64 = 1_000;
 /// How long the address of a node that probes this one stays a target, ms.
 const CALLER_MS: u64 = 10_000;
 /// The request number of a probe. The greeting of a channel has number 0.
@@ -81,17 +83,20 @@ impl Probes {
         self.all.values().filter_map(|probe| probe.reply.as_ref())
     }
 
-    /// The route that node `id` reports. If two processes claim the id, the one at `recorded` wins.
-    pub(super) fn route_to(&self, id: BrokerId, recorded: (&str, u16)) -> Option<Route> {
-        let claims = self.replies().filter(|it| it.node_id == id.0);
-        let best = claims.min_by_key(|it| (it.host.as_str(), it.port) != recorded)?;
+    /// The route that node `id` reports. If two processes claim the id, the one at the recorded
+    /// `host` and `port` wins.
+    pub(super) fn route_to(&self, id: BrokerId, host: &str, port: u16) -> Option<Route> {
+        let claims = self.replies().filter(|reply| reply.node_id == id.0);
+        let best = claims.min_by_key(|reply| reply.host != host || reply.port != port)?;
         Some(Route { listener: best.listener.clone(), host: best.host.clone(), port: best.port })
     }
 
     /// Whether node `id` responds. Unless `directory` is zero, it must have that metadata directory.
     pub(super) fn reaches(&self, network: &Network, id: BrokerId, directory: Uuid) -> bool {
         self.all.iter().any(|(number, probe)| match &probe.reply {
-            Some(it) => it.node_id == id.0 && [Uuid::ZERO, it.directory_id].contains(&directory),
+            Some(reply) => {
+                reply.node_id == id.0 && [Uuid::ZERO, reply.directory_id].contains(&directory)
+            }
             // Apache Kafka and older versions do not identify themselves.
             None => probe.expected_id == id.0 && network.peers().is_ready(Channel::Probe(*number)),
         })
@@ -99,7 +104,7 @@ impl Probes {
 
     /// The id of the metadata directory of node `id`, if a probe reaches that node.
     pub(super) fn directory_of(&self, id: BrokerId) -> Option<Uuid> {
-        self.replies().find(|it| it.node_id == id.0).map(|it| it.directory_id)
+        self.replies().find(|reply| reply.node_id == id.0).map(|reply| reply.directory_id)
     }
 }
 
@@ -107,11 +112,11 @@ impl MetadataMut<'_> {
     /// Starts probing. `checks_duplicates` holds Raft traffic until a duplicate is ruled out.
     pub(super) fn start_probes(&mut self, checks_duplicates: bool) {
         self.state.probes.checks_since = checks_duplicates.then_some(self.cx.now.mono);
-        self.state.deadlines.reset(
-            &mut self.state.probes.deadline,
-            Some(self.cx.now.mono),
-            Timer::Probes,
-        );
+        self.schedule_probes(self.cx.now.mono);
+    }
+
+    fn schedule_probes(&mut self, deadline: Mono) {
+        self.state.deadlines.reset(&mut self.state.probes.deadline, Some(deadline), Timer::Probes);
     }
 
     /// Brings the set of probes up to date and repeats their requests.
@@ -122,37 +127,37 @@ impl MetadataMut<'_> {
         }
         if self.state.quorum_log().is_none() {
             // The voters are not known before the metadata log is open.
-            let soon = self.cx.now.mono.plus_ms(10);
-            return self.state.deadlines.reset(
-                &mut self.state.probes.deadline,
-                Some(soon),
-                Timer::Probes,
-            );
+            return self.schedule_probes(self.cx.now.mono.plus_ms(10));
         }
+
         let now = self.cx.now.mono;
-        self.state.probes.callers.retain(|_, (_, at)| at.plus_ms(CALLER_MS) > now);
+        self.state.probes.callers.retain(|_, (_, probed_at)| probed_at.plus_ms(CALLER_MS) > now);
         self.update_probes();
         for number in self.state.probes.all.keys().copied().collect::<Vec<_>>() {
             self.send_probe(number);
         }
+
         self.after_probe();
         self.publish_view();
-        let next = now.plus_ms(INTERVAL_MS);
-        self.state.deadlines.reset(&mut self.state.probes.deadline, Some(next), Timer::Probes);
+        self.schedule_probes(now.plus_ms(INTERVAL_MS));
     }
 
+    /// Closes the probes of addresses that are no longer targets, and opens those of new targets.
     fn update_probes(&mut self) {
         let mut wanted = self.probe_targets();
         let mut obsolete = Vec::new();
         self.state.probes.all.retain(|number, probe| {
-            let expected_id = wanted.remove(&probe.route);
-            probe.expected_id = expected_id.unwrap_or(-1);
-            obsolete.extend(expected_id.is_none().then_some(*number));
-            expected_id.is_some()
+            let Some(expected_id) = wanted.remove(&probe.route) else {
+                obsolete.push(*number);
+                return false;
+            };
+            probe.expected_id = expected_id;
+            true
         });
         for number in obsolete {
             self.network.close_channel(self.cx, Channel::Probe(number));
         }
+
         for (route, expected_id) in wanted {
             self.state.probes.last_number += 1;
             let number = self.state.probes.last_number;
@@ -170,10 +175,14 @@ impl MetadataMut<'_> {
             host: host.to_owned(),
             port,
         };
-        let configured = self.cx.setup.membership().into_iter().flat_map(|it| &it.controllers);
+
+        let configured =
+            self.cx.setup.membership().into_iter().flat_map(|membership| &membership.controllers);
         let configured = configured.map(|(host, port)| route(own_listener, host, *port));
         let callers = self.state.probes.callers.values().map(|(route, _)| route.clone());
-        let mut targets: BTreeMap<_, _> = configured.chain(callers).map(|it| (it, -1)).collect();
+        let mut targets: BTreeMap<_, _> =
+            configured.chain(callers).map(|target| (target, -1)).collect();
+
         let voters = self.state.quorum_log().map_or(&[][..], |log| &log.quorum().voters().all);
         for voter in voters {
             let mut endpoints = voter.endpoints.iter();
@@ -182,20 +191,23 @@ impl MetadataMut<'_> {
                 targets.insert(route(name, host, *port), voter.id.0);
             }
         }
+
         if self.cx.setup.controller_role().is_none() {
             // Without voters, the first node is the controller and all nodes probe each other.
             let probes_all = self.state.controller.is_some() || voters.is_empty();
             for broker in self.cx.image.brokers() {
                 let is_wanted = probes_all || voters.iter().any(|voter| voter.id == broker.id);
-                if let Some(it) = broker.endpoint(own_listener).filter(|_| is_wanted) {
-                    targets.insert(route(own_listener, &it.host, it.port), broker.id.0);
+                if is_wanted && let Some(endpoint) = broker.endpoint(own_listener) {
+                    targets.insert(route(own_listener, &endpoint.host, endpoint.port), broker.id.0);
                 }
             }
         }
+
+        // The node's own address is probed only to detect a duplicate.
         let own = own_route(self.cx);
-        targets.retain(|it, _| {
-            (self.state.probes.is_checking() || Some(it) != own.as_ref())
-                && can_dial(self.cx, &it.listener)
+        targets.retain(|target, _| {
+            (self.state.probes.is_checking() || Some(target) != own.as_ref())
+                && can_dial(self.cx, &target.listener)
         });
         targets
     }
@@ -209,6 +221,7 @@ impl MetadataMut<'_> {
         if !self.network.peers().is_quiet(channel) {
             return;
         }
+
         let is_joined = self.cx.setup.controller_role().is_none();
         let caller = Caller {
             cluster_id: self.cx.cluster_id.to_string(),
@@ -231,52 +244,65 @@ impl MetadataMut<'_> {
         let Some(reply) = sent.response::<ApiVersionsRequest>(frame) else {
             return self.network.lose_channel(self.cx, Channel::Probe(number));
         };
-        let reply = Some(reply.responder).filter(|it| {
-            it.node_id >= 0
-                && *it.cluster_id == *self.cx.cluster_id
-                && it.process_id != self.state.identity.process_id
-        });
-        self.set_probe_outcome(number, reply);
+
+        let responder = reply.responder;
+        let is_peer = responder.node_id >= 0
+            && *responder.cluster_id == *self.cx.cluster_id
+            && responder.process_id != self.state.identity.process_id;
+        self.set_probe_outcome(number, is_peer.then_some(responder));
     }
 
     pub(super) fn set_probe_outcome(&mut self, number: u32, reply: Option<Responder>) {
         if let Some(probe) = self.state.probes.all.get_mut(&number) {
-            (probe.reply, probe.has_outcome) = (reply, true);
+            probe.reply = reply;
+            probe.has_outcome = true;
         }
         self.after_probe();
     }
 
     /// Probes a node of this cluster that has probed this one.
     pub(crate) fn probe_back(&mut self, caller: &Caller) {
-        let (listener, host) = (caller.listener.clone(), caller.host.clone());
-        let route = Route { listener, host, port: caller.port };
+        let route = Route {
+            listener: caller.listener.clone(),
+            host: caller.host.clone(),
+            port: caller.port,
+        };
+
         // A caller matters only as a route to a voter or, without voters, to the first node.
         let Some(voters) = self.state.quorum_log().map(|log| log.quorum().voters()) else { return };
         let is_needed = voters.all.is_empty() || voters.by_id(BrokerId(caller.node_id)).is_some();
         if is_needed && caller.node_id != self.cx.setup.node_id {
-            let before =
+            let previous =
                 self.state.probes.callers.insert(caller.node_id, (route, self.cx.now.mono));
-            if before.is_none() && !self.cx.is_stopping() {
+            if previous.is_none() && !self.cx.is_stopping() {
                 self.update_probes();
             }
         }
     }
 
+    /// Publishes what the probes have found, and ends the check for a duplicate once it is decided.
     fn after_probe(&mut self) {
         self.publish_identity();
         let Some(since) = self.state.probes.checks_since else { return };
+
         let node_id = self.cx.setup.node_id;
-        let twin = self.state.probes.replies().find(|it| it.node_id == node_id);
-        if let Some(twin) = twin {
+        let duplicate = self.state.probes.replies().find(|reply| reply.node_id == node_id);
+        if let Some(duplicate) = duplicate {
             let reason = format!(
                 "node {node_id} of this cluster is already running at {}:{}, and two processes must not run \
                  as one node. If this data directory is a copy, start the node on an empty directory and \
                  without node.id",
-                twin.host, twin.port
+                duplicate.host, duplicate.port
             );
             return self.cx.fail_all(reason);
         }
-        let witness = self.state.probes.replies().find(|it| it.has_duplicate).map(|it| it.node_id);
+
+        let witness = self
+            .state
+            .probes
+            .replies()
+            .find(|reply| reply.has_duplicate)
+            .map(|reply| reply.node_id);
         if let Some(witness) = witness {
             if !std::mem::replace(&mut self.state.probes.has_logged_duplicate, true) {
                 warn!(
@@ -287,8 +313,9 @@ impl MetadataMut<'_> {
             }
             return;
         }
+
         let has_reply = self.state.probes.replies().next().is_some();
-        let wait_ms = if has_reply { START_WAIT_MS.0 } else { START_WAIT_MS.1 };
+        let wait_ms = if has_reply { START_WAIT_AFTER_REPLY_MS } else { START_WAIT_MS };
         let is_complete = self.state.probes.all.values().all(|probe| probe.has_outcome);
         if is_complete || since.plus_ms(wait_ms) <= self.cx.now.mono {
             self.state.probes.checks_since = None;
@@ -304,9 +331,10 @@ impl MetadataMut<'_> {
             .state
             .probes
             .replies()
-            .filter(|it| it.is_admitted)
-            .map(|it| (it.node_id, it.process_id))
+            .filter(|reply| reply.is_admitted)
+            .map(|reply| (reply.node_id, reply.process_id))
             .collect();
+
         // A first node with Kafka's settings lists itself as a voter before it has a quorum. It would
         // take its disk for a stale copy if a node that has joined it reported that voter.
         let setup = &self.cx.setup;
@@ -318,7 +346,7 @@ impl MetadataMut<'_> {
 
         let identity = Identity {
             process_id: self.state.identity.process_id,
-            directory_id: self.state.member.as_ref().map_or(Uuid::ZERO, |it| it.directory),
+            directory_id: self.state.member.as_ref().map_or(Uuid::ZERO, |member| member.directory),
             has_voters,
             is_checking: self.state.probes.is_checking(),
             running,

@@ -11,7 +11,7 @@ use millrace_net::messages::alter_partition::{
 use millrace_replication::BrokerId;
 use millrace_replication::isr::Proposal;
 
-use crate::shard::context::{Decided, PartitionId};
+use crate::shard::context::{IsrDecision, PartitionId};
 use crate::shard::metadata::local_controller::Proposed;
 use crate::shard::metadata::{MetadataEvent, MetadataMut};
 use crate::shard::network::{Channel, Sent};
@@ -33,7 +33,7 @@ impl MetadataMut<'_> {
             member.proposals.waiting.insert(partition, (from, proposal));
             self.propose_all();
         } else {
-            self.propose_here(from, partition, proposal);
+            self.propose_locally(from, partition, proposal);
         }
     }
 
@@ -45,6 +45,7 @@ impl MetadataMut<'_> {
         if !is_ready || !proposals.requested.is_empty() || proposals.waiting.is_empty() {
             return;
         }
+
         proposals.requested = std::mem::take(&mut proposals.waiting);
         let mut topics: Vec<TopicData> = Vec::new();
         for (id, (_, proposal)) in &proposals.requested {
@@ -63,6 +64,7 @@ impl MetadataMut<'_> {
                 None => topics.push(TopicData { topic_id: id.topic, partitions: vec![partition] }),
             }
         }
+
         let request = AlterPartitionRequest {
             broker_id: self.cx.setup.node_id,
             broker_epoch: member.epoch,
@@ -88,17 +90,19 @@ impl MetadataMut<'_> {
             self.forget_controller();
             return self.network.lose_channel(self.cx, Channel::Isr);
         };
+
         let Some(member) = &mut self.state.member else { return };
         let mut requested = std::mem::take(&mut member.proposals.requested);
         for topic in response.topics {
             for partition in topic.partitions {
                 let id = PartitionId { topic: topic.topic_id, index: partition.partition_index };
                 if let Some((shard, proposal)) = requested.remove(&id) {
-                    let decided = Decided::new(&proposal, partition);
-                    self.cx.send(shard, MetadataEvent::Decided(id, decided));
+                    let decision = IsrDecision::new(&proposal, partition);
+                    self.cx.send(shard, MetadataEvent::IsrDecision(id, decision));
                 }
             }
         }
+
         self.propose_all();
     }
 }

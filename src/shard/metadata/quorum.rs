@@ -49,6 +49,8 @@ use crate::shard::network::{Channel, Sent};
 const TIMEOUT_MS: u64 = 5_000;
 /// How long a joining node follows before it asks to become a voter, and between such requests.
 const INTRODUCTION_MS: u64 = 300;
+/// The channels from a broker to the active controller.
+const CONTROLLER_CHANNELS: [Channel; 3] = [Channel::Controller, Channel::Forwarding, Channel::Isr];
 /// The default name of the controller listener in Apache Kafka.
 const KAFKAS_LISTENER: &str = "CONTROLLER";
 
@@ -58,17 +60,19 @@ pub(crate) struct QuorumNode {
     stage: Stage,
     /// The Raft events that have not been handled yet.
     events: VecDeque<Event>,
+    /// Whether `settle_quorum` is running. Handling an event can call it again.
     is_settling: bool,
     /// The pending request to each node. There is at most one per channel.
-    requested: BTreeMap<Channel, Requested>,
+    requested: BTreeMap<Channel, PendingRequest>,
+    /// The bootstrap servers.
     servers: Vec<(String, u16)>,
     /// The epoch in which this node leads, and the offset of its first record in that epoch.
     leads: Option<(i32, i64)>,
     /// The most recent leader other than this node.
-    before: Option<BrokerId>,
+    previous_leader: Option<BrokerId>,
     deadline: Option<Mono>,
     /// The bytes committed since the last snapshot.
-    bytes: u64,
+    bytes_since_snapshot: u64,
     /// The voters that were last logged.
     reported: Vec<i32>,
 }
@@ -80,7 +84,7 @@ enum Stage {
 }
 
 #[derive(Debug)]
-struct Requested {
+struct PendingRequest {
     call: u64,
     address: Address,
     /// The request, until it is sent.
@@ -114,7 +118,8 @@ pub(crate) fn has_quorum(setup: &Setup, image: &Image) -> bool {
 pub(super) fn is_joined_quorum(setup: &Setup, voters: &[Voter]) -> bool {
     let mut controllers = View::of(&setup.statics).list("controller.listener.names");
     controllers.push(KAFKAS_LISTENER.to_owned());
-    let is_controllers = |name: &str| controllers.iter().any(|it| it.eq_ignore_ascii_case(name));
+    let is_controllers =
+        |name: &str| controllers.iter().any(|listener| listener.eq_ignore_ascii_case(name));
     let is_node = |voter: &Voter| voter.endpoints.iter().any(|(name, ..)| !is_controllers(name));
     voters.iter().any(is_node)
 }
@@ -138,18 +143,20 @@ impl MetadataMut<'_> {
     /// Opens this node's copy of the metadata log. Startup continues once it has all committed
     /// records.
     ///
-    /// - `known`: the local metadata, committed or not. It supplies the other nodes' last
+    /// - `stored`: the local metadata, committed or not. It supplies the other nodes' last
     ///   addresses.
     /// - `log`: the log, if it is already open.
-    pub(crate) fn start_in_quorum(&mut self, directory: Uuid, known: &Image, log: Option<Log>) {
+    pub(crate) fn start_in_quorum(&mut self, directory: Uuid, stored: &Image, log: Option<Log>) {
         self.state.controller = None;
         let member = self.state.member.get_or_insert_with(|| Box::new(Member::new()));
         member.directory = directory;
-        let others = known.brokers().filter(|broker| broker.id.0 != self.cx.setup.node_id);
+
+        let others = stored.brokers().filter(|broker| broker.id.0 != self.cx.setup.node_id);
         let others = others.filter_map(|broker| broker.endpoint(self.cx.setup.quorum_listener()));
         let servers = others.map(|endpoint| (endpoint.host.clone(), endpoint.port)).collect();
         let voters = configured_voters(&self.cx.setup);
-        self.open_quorum_log((directory, voters), (servers, log));
+        self.open_quorum_log(directory, voters, servers, log);
+
         let servers = self.state.quorum.iter().flat_map(|quorum| &quorum.servers);
         let mut servers: Vec<String> =
             servers.map(|(host, port)| format!("{host}:{port}")).collect();
@@ -160,9 +167,10 @@ impl MetadataMut<'_> {
             "looking for the quorum at {}; clients wait until it is found",
             servers.join(" or ")
         );
+
         // Until the quorum is reached, requests are authorized with the last known metadata.
-        let known = Arc::new(known.clone());
-        self.cx.send_all(|| MetadataNotice::Known(Arc::clone(&known)));
+        let stored = Arc::new(stored.clone());
+        self.cx.send_all(|| MetadataNotice::StoredImage(Arc::clone(&stored)));
         self.report_control(Control::Elsewhere);
         self.start_probes(true);
     }
@@ -182,6 +190,7 @@ impl MetadataMut<'_> {
         if !self.cx.is_serving() || self.state.is_leaving || self.state.local.is_leaving {
             return false;
         }
+
         let Some(controller) = &mut self.state.controller else { return false };
         let directory = controller.directory();
         let image = Arc::clone(&controller.image);
@@ -192,7 +201,7 @@ impl MetadataMut<'_> {
         }
 
         let directories = self.cx.directory_ids.iter().flatten().copied().collect();
-        let member = Member::serving(&self.cx.setup, &image, (directory, directories));
+        let member = Member::serving(&self.cx.setup, &image, directory, directories);
         self.state.member = Some(Box::new(member));
         let mut voters = configured_voters(&self.cx.setup);
         if voters.all.is_empty() {
@@ -200,26 +209,39 @@ impl MetadataMut<'_> {
             voters = Voters { kraft_version: 1, all: own.into_iter().collect() };
         }
 
-        self.open_quorum_log((directory, voters), (Vec::new(), Some(log)));
+        self.open_quorum_log(directory, voters, Vec::new(), Some(log));
         self.report_control(Control::Elected);
         self.start_probes(false);
-        self.network.open_channel(self.cx, Channel::Controller);
-        self.network.open_channel(self.cx, Channel::Forwarding);
-        self.network.open_channel(self.cx, Channel::Isr);
+        self.open_controller_channels();
         self.execute_actions();
         true
     }
 
+    /// Connects this node's broker to the active controller.
+    pub(super) fn open_controller_channels(&mut self) {
+        for channel in CONTROLLER_CHANNELS {
+            self.network.open_channel(self.cx, channel);
+        }
+    }
+
     fn open_quorum_log(
         &mut self,
-        (directory, configured): (Uuid, Voters),
-        (mut servers, log): (Vec<(String, u16)>, Option<Log>),
+        directory: Uuid,
+        configured: Voters,
+        mut servers: Vec<(String, u16)>,
+        log: Option<Log>,
     ) {
         let Some(own) = own_voter(&self.cx.setup, directory) else {
             return self.cx.fail("the inter-broker listener is not advertised".to_owned());
         };
-        let named = self.cx.setup.membership().into_iter().flat_map(|it| it.controllers.clone());
-        servers.extend(named);
+
+        let controllers = self
+            .cx
+            .setup
+            .membership()
+            .into_iter()
+            .flat_map(|membership| membership.controllers.clone());
+        servers.extend(controllers);
         let address = |(host, port): &(String, u16)| Address { host: host.clone(), port: *port };
         let quorum = Config {
             bootstrap_servers: servers.iter().map(address).collect(),
@@ -234,6 +256,7 @@ impl MetadataMut<'_> {
             configured,
             seed: self.cx.random.u64(),
         };
+
         let starting = match log {
             Some(log) => Starting::adopt(spec, log, &mut self.cx.ops),
             None => Starting::open(spec, &mut self.cx.ops),
@@ -245,9 +268,9 @@ impl MetadataMut<'_> {
             requested: BTreeMap::new(),
             servers,
             leads: None,
-            before: None,
+            previous_leader: None,
             deadline: None,
-            bytes: 0,
+            bytes_since_snapshot: 0,
             reported: Vec::new(),
         }));
     }
@@ -301,6 +324,7 @@ impl MetadataMut<'_> {
         if self.state.quorum.as_ref().is_none_or(|quorum| quorum.is_settling) {
             return;
         }
+
         loop {
             while let Some(event) = self.next_quorum_event() {
                 self.on_quorum_event(event);
@@ -308,28 +332,32 @@ impl MetadataMut<'_> {
             self.find_leader();
             self.maybe_keep_snapshot();
             self.publish_metadata();
-            self.maybe_end_learning();
+            self.maybe_report_caught_up();
             if !self.settle_change() {
                 break;
             }
         }
+
         self.report_voters();
         let Some(quorum) = &mut self.state.quorum else { return };
         quorum.is_settling = false;
+
         let next = match &quorum.stage {
             Stage::Opening(starting) => starting.next_deadline(),
             Stage::Open(log) => log.next_deadline(),
         };
         // A deadline that is already due would make the timer loop run forever.
-        let next = next.map(|at| at.max(self.cx.now.mono.plus_ms(1)));
+        let next = next.map(|deadline| deadline.max(self.cx.now.mono.plus_ms(1)));
         self.state.deadlines.reset(&mut quorum.deadline, next, Timer::Quorum);
     }
 
     /// Logs changes of the voter set, so that operators know which nodes may be stopped.
     fn report_voters(&mut self) {
-        let log = self.state.quorum_log().filter(|log| log.quorum().is_caught_up());
-        let voters = log.map(|log| log.quorum().voters().all.iter().map(|voter| voter.id.0));
-        let Some(voters) = voters.map(Iterator::collect::<Vec<i32>>) else { return };
+        let Some(log) = self.state.quorum_log().filter(|log| log.quorum().is_caught_up()) else {
+            return;
+        };
+        let voters: Vec<i32> = log.quorum().voters().all.iter().map(|voter| voter.id.0).collect();
+
         let Some(quorum) = &mut self.state.quorum else { return };
         if !voters.is_empty() && quorum.reported != voters {
             let names: Vec<String> = voters.iter().map(ToString::to_string).collect();
@@ -339,11 +367,13 @@ impl MetadataMut<'_> {
         }
     }
 
+    /// Takes the next Raft event, and updates the controller's view of the log's end.
     fn next_quorum_event(&mut self) -> Option<Event> {
         let quorum = self.state.quorum.as_mut()?;
         quorum.is_settling = true;
         let events = quorum.log()?.take_events();
         quorum.events.extend(events);
+
         let next_offset = quorum.log()?.quorum().log().end().offset;
         let event = quorum.events.pop_front();
         if let Some(controller) = &mut self.state.controller {
@@ -355,7 +385,7 @@ impl MetadataMut<'_> {
     fn on_quorum_event(&mut self, event: Event) {
         match event {
             Event::Send { call, to, address, request } => {
-                self.request_from_node((call, to), address, request);
+                self.request_from_node(call, to, address, request);
             }
             Event::Reply { ticket, known, response, content } => {
                 respond_to_node(self.cx, Ticket::unpack(ticket), Said { known, response, content });
@@ -363,21 +393,23 @@ impl MetadataMut<'_> {
             Event::Loaded(id, bytes) => self.load_snapshot(id, &bytes),
             Event::Committed(batch) => {
                 let Some(member) = &mut self.state.member else { return };
-                let end = (batch.next_offset, batch.epoch);
-                if let Err(error) = member.observer.take_committed(end, &batch.bytes) {
+                let end = LogEnd { offset: batch.next_offset, epoch: batch.epoch };
+                if let Err(error) = member.observer.replay_committed(end, &batch.bytes) {
                     return self.cx.fail_all(format!(
                         "the cluster's metadata cannot be read at offset {}: {error}",
                         batch.base_offset
                     ));
                 }
+
                 let Some(quorum) = &mut self.state.quorum else { return };
-                quorum.bytes += batch.bytes.len() as u64;
+                quorum.bytes_since_snapshot += batch.bytes.len() as u64;
                 if quorum.leads.is_some_and(|leads| leads <= (batch.epoch, batch.base_offset)) {
-                    self.control();
+                    self.start_controlling();
                 }
+
                 if let Some(controller) = &mut self.state.controller {
-                    if let Some(member) =
-                        self.state.member.as_ref().filter(|_| !batch.controls.is_empty())
+                    if !batch.controls.is_empty()
+                        && let Some(member) = &self.state.member
                     {
                         controller.take_quorum_of(member.observer.image());
                     }
@@ -393,7 +425,7 @@ impl MetadataMut<'_> {
             Event::Follow { leader, .. } => {
                 if let Some(quorum) = &mut self.state.quorum {
                     quorum.leads = None;
-                    quorum.before = leader.or(quorum.before);
+                    quorum.previous_leader = leader.or(quorum.previous_leader);
                 }
                 self.stop_controlling();
             }
@@ -403,32 +435,41 @@ impl MetadataMut<'_> {
 
     fn load_snapshot(&mut self, id: LogEnd, bytes: &Bytes) {
         let Some(member) = &mut self.state.member else { return };
-        if id.offset <= member.observer.replayed().0 {
+        if id.offset <= member.observer.replayed().offset {
             return;
         }
-        if let Err(error) = member.observer.take_snapshot((id.offset, id.epoch), bytes) {
+
+        if let Err(error) = member.observer.load_snapshot(id, bytes) {
             let end = id.offset;
             self.cx.fail_all(format!("the cluster's snapshot {end} cannot be read: {error}"));
         }
     }
 
     /// Starts or resumes the controller, once this node leads and has replayed the whole log.
-    fn control(&mut self) {
+    fn start_controlling(&mut self) {
         if let Some(controller) = &mut self.state.controller {
-            return controller.go_on(self.cx.now, &mut self.cx.ops);
+            return controller.resume(self.cx.now, &mut self.cx.ops);
         }
         let (Some(member), Some(quorum)) = (&self.state.member, &mut self.state.quorum) else {
             return;
         };
+
         let image = Arc::new(member.observer.image().clone());
         let next_offset = quorum.log().map_or(0, |log| log.quorum().log().end().offset);
-        let (seed, now) = (self.cx.random.u64(), (self.cx.now, quorum.before.take()));
-        let mut controller = Controller::leading(&self.cx.setup, seed, image, now);
+        let seed = self.cx.random.u64();
+        let mut controller = Controller::leading(
+            &self.cx.setup,
+            seed,
+            image,
+            self.cx.now,
+            quorum.previous_leader.take(),
+        );
         controller.set_next_offset(next_offset);
-        let formatted = self.state.formatted.clone();
-        controller.activate(self.cx.now, &mut self.cx.ops, formatted);
+        let bootstrap_records = self.state.bootstrap_records.clone();
+        controller.activate(self.cx.now, &mut self.cx.ops, bootstrap_records);
         self.state.controller = Some(controller);
         self.update_mutation_quotas(&self.cx.image.quota_entities());
+
         info!(
             target: target::CONTROLLER,
             "this node is now the active controller and controls the cluster"
@@ -442,7 +483,7 @@ impl MetadataMut<'_> {
         let Some(mut controller) = self.state.controller.take() else { return };
         info!(target: target::CONTROLLER, "this node is no longer the active controller");
         self.report_control(Control::Elsewhere);
-        for action in controller.give_up() {
+        for action in controller.resign() {
             self.execute(action);
         }
     }
@@ -453,11 +494,12 @@ impl MetadataMut<'_> {
         let Some(quorum) = self.state.quorum_log().map(MetadataLog::quorum) else { return };
         let leader = quorum.known_leader().map(|(id, address)| (id, address.host, address.port));
         let epoch = quorum.epoch();
+
         let Some(member) = &mut self.state.member else { return };
         let id = leader.as_ref().map_or(BrokerId::NONE, |(id, ..)| *id);
         if member.observer.follow(leader, epoch) {
             self.cx.send_all(|| MetadataMessage::ActiveController(id));
-            for channel in [Channel::Controller, Channel::Forwarding, Channel::Isr] {
+            for channel in CONTROLLER_CHANNELS {
                 self.network.lose_channel(self.cx, channel);
                 self.network.set_channel_deadline(channel, Some(self.cx.now.mono));
             }
@@ -469,6 +511,7 @@ impl MetadataMut<'_> {
         let Some(quorum) = &mut self.state.quorum else { return };
         let epoch = quorum.leads.map_or(-1, |(epoch, _)| epoch);
         let Some(log) = quorum.log() else { return };
+
         match log.append(self.cx.now, &mut self.cx.ops, (epoch, batch)) {
             Ok(base_offset) => {
                 assert_eq!(base_offset, expected, "the batch is not at the planned offset");
@@ -501,12 +544,14 @@ impl MetadataMut<'_> {
     /// are not being published. Returns true if a change was completed.
     fn settle_change(&mut self) -> bool {
         let Some(member) = &self.state.member else { return false };
-        let (applied, is_publishing) = (member.applied, member.is_publishing());
+        let applied = member.applied;
+        let is_publishing = member.is_publishing();
         let Some(controller) = &mut self.state.controller else { return false };
-        let is_known = |offset| offset <= applied || !is_publishing;
-        if !controller.awaits().is_some_and(is_known) {
+        let is_applied = |offset| offset <= applied || !is_publishing;
+        if !controller.awaited_offset().is_some_and(is_applied) {
             return false;
         }
+
         controller.on_applied(self.cx.now, &mut self.cx.ops);
         self.execute_actions();
         true
@@ -516,52 +561,62 @@ impl MetadataMut<'_> {
         let (Some(member), Some(quorum)) = (&self.state.member, &mut self.state.quorum) else {
             return;
         };
-        if quorum.bytes < self.cx.setup.metadata_snapshot_bytes {
+        if quorum.bytes_since_snapshot < self.cx.setup.metadata_snapshot_bytes {
             return;
         }
-        let (offset, epoch) = member.observer.replayed();
+
+        let end = member.observer.replayed();
         // No snapshot is possible during a metadata transaction.
         let Some(bytes) = snapshot::write(member.observer.image(), self.cx.now.wall) else {
             return;
         };
-        quorum.bytes = 0;
+
+        quorum.bytes_since_snapshot = 0;
         if let Some(log) = quorum.log() {
-            log.keep_snapshot(&mut self.cx.ops, LogEnd { offset, epoch }, bytes);
+            log.keep_snapshot(&mut self.cx.ops, end, bytes);
         }
     }
 
     /// Passes a node's request to Raft. The response goes to the shard that received the request.
     pub(super) fn on_node_request(&mut self, ticket: Ticket, request: Request) {
-        let log = self.state.quorum.as_mut().and_then(|quorum| quorum.log());
-        let Some(log) = log.filter(|_| !self.state.probes.is_checking()) else {
-            return refuse_node(self.cx, ticket, Fault::BrokerNotAvailable);
-        };
-        log.on_request(self.cx.now, &mut self.cx.ops, (ticket.pack(), request));
-        self.settle_quorum();
+        if !self.state.probes.is_checking()
+            && let Some(log) = self.state.quorum.as_deref_mut().and_then(QuorumNode::log)
+        {
+            log.on_request(self.cx.now, &mut self.cx.ops, (ticket.pack(), request));
+            self.settle_quorum();
+        } else {
+            refuse_node(self.cx, ticket, Fault::BrokerNotAvailable);
+        }
     }
 
+    /// Sends a Raft request to the voter `to`, or without one to the bootstrap server at `address`.
     fn request_from_node(
         &mut self,
-        (call, to): (u64, Option<BrokerId>),
+        call: u64,
+        to: Option<BrokerId>,
         address: Address,
         request: Request,
     ) {
         let Some(quorum) = &mut self.state.quorum else { return };
-        let place = || {
-            let is_it =
-                |(host, port): &(String, u16)| *host == address.host && *port == address.port;
-            quorum.servers.iter().position(is_it).unwrap_or(0)
+        let is_at_address =
+            |(host, port): &(String, u16)| *host == address.host && *port == address.port;
+        let channel = match to {
+            Some(voter) => Channel::Voter(voter),
+            None => Channel::Server(quorum.servers.iter().position(is_at_address).unwrap_or(0)),
         };
-        let channel = to.map_or_else(|| Channel::Server(place()), Channel::Voter);
-        let requested = Requested { call, address, request: Some(request) };
-        let has_given_up = quorum.requested.insert(channel, requested).is_some();
+
+        let requested = PendingRequest { call, address, request: Some(request) };
+        let replaces_request = quorum.requested.insert(channel, requested).is_some();
         if self.state.probes.is_checking() {
             return;
         }
+
         // A late reply to the previous request would block the channel, so it is reopened. A
         // connection attempt in progress is kept.
         let route = self.route_of(channel);
-        if has_given_up && !route.is_some_and(|it| self.network.peers().is_dialing(channel, &it)) {
+        if replaces_request
+            && !route.is_some_and(|route| self.network.peers().is_dialing(channel, &route))
+        {
             self.network.close_channel(self.cx, channel);
         }
         self.network.open_channel(self.cx, channel);
@@ -579,48 +634,64 @@ impl MetadataMut<'_> {
         if !self.network.peers().is_ready(channel) {
             return;
         }
+
         let cluster_id = Arc::clone(&self.cx.cluster_id);
         let requested =
             self.state.quorum.as_mut().and_then(|quorum| quorum.requested.get_mut(&channel));
         let Some(requested) = requested else { return };
-        let (call, Some(request)) = (requested.call, requested.request.take()) else { return };
+        let Some(request) = requested.request.take() else { return };
+        let call = requested.call;
+
         let is_pre_vote = matches!(request, Request::Vote { kind: VoteKind::Pre, .. });
         let knows_pre_votes =
             self.network.version_for::<VoteRequest>(channel) >= Some(PRE_VOTE_FROM);
-        let with = (call, TIMEOUT_MS);
+        let options = (call, TIMEOUT_MS);
         let listener = self.cx.setup.quorum_listener();
         let is_sent = match requests::write(&cluster_id, listener, request) {
             _ if is_pre_vote && !knows_pre_votes => false,
-            Message::Vote(it) => self.network.call(self.cx, channel, &it, with),
-            Message::BeginQuorumEpoch(it) => self.network.call(self.cx, channel, &it, with),
-            Message::EndQuorumEpoch(it) => self.network.call(self.cx, channel, &it, with),
-            Message::Fetch(it) => self.network.call(self.cx, channel, &it, with),
-            Message::FetchSnapshot(it) => self.network.call(self.cx, channel, &it, with),
-            Message::AddRaftVoter(it) => self.network.call(self.cx, channel, &it, with),
-            Message::RemoveRaftVoter(it) => self.network.call(self.cx, channel, &it, with),
-            Message::UpdateRaftVoter(it) => self.network.call(self.cx, channel, &it, with),
-            Message::ApiVersions(it) => self.network.call(self.cx, channel, &it, with),
+            Message::Vote(request) => self.network.call(self.cx, channel, &request, options),
+            Message::BeginQuorumEpoch(request) => {
+                self.network.call(self.cx, channel, &request, options)
+            }
+            Message::EndQuorumEpoch(request) => {
+                self.network.call(self.cx, channel, &request, options)
+            }
+            Message::Fetch(request) => self.network.call(self.cx, channel, &request, options),
+            Message::FetchSnapshot(request) => {
+                self.network.call(self.cx, channel, &request, options)
+            }
+            Message::AddRaftVoter(request) => {
+                self.network.call(self.cx, channel, &request, options)
+            }
+            Message::RemoveRaftVoter(request) => {
+                self.network.call(self.cx, channel, &request, options)
+            }
+            Message::UpdateRaftVoter(request) => {
+                self.network.call(self.cx, channel, &request, options)
+            }
+            Message::ApiVersions(request) => self.network.call(self.cx, channel, &request, options),
         };
+
         if !is_sent {
             // The peer is too old to support the request.
             let fault = Some(Fault::UnsupportedVersion);
             let known = Known { fault, epoch: -1, leader: None, address: None };
-            self.take_response_of(channel, (call, known, ResponseBody::Nothing));
+            self.deliver_response(channel, call, known, ResponseBody::Nothing);
         }
     }
 
-    pub(super) fn on_node_response(&mut self, channel: Channel, (sent, frame): (Sent, &Bytes)) {
+    pub(super) fn on_node_response(&mut self, channel: Channel, sent: Sent, frame: &Bytes) {
         match responses::read(frame, (sent.key, sent.version)) {
-            Ok((known, response)) => self.take_response_of(channel, (sent.number, known, response)),
+            Ok((known, body)) => self.deliver_response(channel, sent.number, known, body),
             Err(_) => self.network.lose_channel(self.cx, channel),
         }
     }
 
-    fn take_response_of(&mut self, channel: Channel, response: (u64, Known, ResponseBody)) {
+    fn deliver_response(&mut self, channel: Channel, call: u64, known: Known, body: ResponseBody) {
         let Some(quorum) = &mut self.state.quorum else { return };
         quorum.requested.remove(&channel);
         if let Some(log) = quorum.log() {
-            log.on_response(self.cx.now, &mut self.cx.ops, response);
+            log.on_response(self.cx.now, &mut self.cx.ops, (call, known, body));
         }
         self.settle_quorum();
     }
@@ -658,13 +729,18 @@ fn quorum_config(setup: &Setup, own: Voter) -> Config {
 /// Returns this node's voter record. Its first endpoint is the quorum listener.
 fn own_voter(setup: &Setup, directory_id: Uuid) -> Option<Voter> {
     let first = setup.quorum_endpoint()?;
-    let others = setup.controller_endpoints.iter().filter(|it| *it != first);
-    let others = others.filter(|_| setup.controller_role().is_some());
-    let endpoints = std::iter::once(first).chain(others);
+    let mut endpoints = vec![first];
+    if setup.controller_role().is_some() {
+        endpoints.extend(setup.controller_endpoints.iter().filter(|endpoint| *endpoint != first));
+    }
+
     Some(Voter {
         id: BrokerId(setup.node_id),
         directory_id,
-        endpoints: endpoints.map(|it| (it.name.clone(), it.host.clone(), it.port)).collect(),
+        endpoints: endpoints
+            .iter()
+            .map(|endpoint| (endpoint.name.clone(), endpoint.host.clone(), endpoint.port))
+            .collect(),
         kraft_versions: (0, 1),
     })
 }
@@ -686,13 +762,13 @@ pub(crate) fn metadata_log_config() -> LogConfig {
     }
 }
 
-fn respond_to_node(cx: &mut Context, ticket: Ticket, said: Said) {
-    let response = MetadataLogResponse::of(Found::Said(Box::new(said)));
+fn respond_to_node(cx: &mut Context, ticket: Ticket, response: Said) {
+    let response = MetadataLogResponse::of(Found::Said(Box::new(response)));
     cx.send(ticket.origin, MetadataReply::Log(ticket, response));
 }
 
 pub(super) fn refuse_node(cx: &mut Context, ticket: Ticket, fault: Fault) {
     let known = Known { fault: Some(fault), epoch: -1, leader: None, address: None };
-    let said = Said { known, response: Response::Nothing, content: <_>::default() };
-    respond_to_node(cx, ticket, said);
+    let response = Said { known, response: Response::Nothing, content: <_>::default() };
+    respond_to_node(cx, ticket, response);
 }

@@ -1,13 +1,13 @@
 //! The broker lifecycle under a quorum: registration, unfencing and controlled shutdown.
 //!
 //! ```text
-//! Learning ── caught up, logs open ──▶ Registering ── broker epoch ──▶ Fenced
+//! CatchingUp ─ caught up, logs open ─▶ Registering ── broker epoch ──▶ Fenced
 //!                                           ▲                            │ unfenced by
 //!                                           └── stale epoch ──┐          ▼ a heartbeat
 //! Left ◀── leaderships moved ── Leaving ◀── stop requested ───┴────── Serving
 //! ```
 //!
-//! A controller-only node goes from `Learning` to `Controlling` and then to `Left`.
+//! A controller-only node goes from `CatchingUp` to `Controlling` and then to `Left`.
 //!
 //! Source: KIP-631, Kafka's `BrokerLifecycleManager`.
 
@@ -44,7 +44,7 @@ const ASSIGNMENTS_MAX: usize = 2_250;
 /// How long a controlled shutdown waits for leaderships to move. Kafka uses the same value.
 pub(super) const LEAVE_MS_MAX: u64 = 300_000;
 /// How long a controlled shutdown waits for a silent controller, which may have stopped too.
-const UNHEARD_MS_MAX: u64 = 10_000;
+const SILENCE_MS_MAX: u64 = 10_000;
 /// How long a controlled shutdown waits if this node is in the quorum and knows it has no leader.
 const LEADERLESS_MS_MAX: u64 = 3_000;
 
@@ -52,7 +52,7 @@ const LEADERLESS_MS_MAX: u64 = 3_000;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Phase {
     #[default]
-    Learning,
+    CatchingUp,
     Controlling,
     Registering,
     Fenced,
@@ -64,18 +64,20 @@ pub(super) enum Phase {
 impl MetadataMut<'_> {
     /// Starts the registration with the controller, once the logs are open.
     pub(super) fn join_cluster(&mut self, own: Registration) {
-        let claimed = self.cx.setup.membership().and_then(|it| it.incarnation);
+        let claimed = self.cx.setup.membership().and_then(|membership| membership.incarnation);
         let incarnation = claimed.unwrap_or_else(|| self.cx.random.uuid());
         let Some(member) = &mut self.state.member else { return };
-        (member.phase, member.own, member.incarnation) = (Phase::Registering, own, incarnation);
+        member.phase = Phase::Registering;
+        member.own = own;
+        member.incarnation = incarnation;
+
         if !self.cx.setup.has_broker() {
             member.phase = Phase::Controlling;
             self.cx.send_all(|| MetadataNotice::Serve);
-            self.next_heartbeat(heartbeat_ms(self.cx));
+            self.schedule_heartbeat(heartbeat_ms(self.cx));
         }
-        self.network.open_channel(self.cx, Channel::Controller);
-        self.network.open_channel(self.cx, Channel::Forwarding);
-        self.network.open_channel(self.cx, Channel::Isr);
+
+        self.open_controller_channels();
         self.publish_metadata();
         self.notify_controller();
     }
@@ -88,6 +90,7 @@ impl MetadataMut<'_> {
         {
             return;
         }
+
         match self.state.member.as_ref().map(|member| member.phase) {
             Some(Phase::Registering) => self.register_with_controller(),
             Some(Phase::Fenced | Phase::Serving | Phase::Leaving) => {
@@ -95,7 +98,7 @@ impl MetadataMut<'_> {
                     self.send_heartbeat();
                 }
             }
-            Some(Phase::Learning | Phase::Controlling | Phase::Left) | None => {}
+            Some(Phase::CatchingUp | Phase::Controlling | Phase::Left) | None => {}
         }
     }
 
@@ -113,6 +116,7 @@ impl MetadataMut<'_> {
             port: endpoint.port,
             security_protocol: endpoint.security_protocol,
         });
+
         let request = BrokerRegistrationRequest {
             broker_id: self.cx.setup.node_id,
             cluster_id: self.cx.cluster_id.to_string(),
@@ -130,25 +134,28 @@ impl MetadataMut<'_> {
     /// Reports partitions whose log directory differs from the metadata. Returns true if sent.
     pub(super) fn assign_directories(&mut self) -> bool {
         let Some(member) = &mut self.state.member else { return false };
-        if member.own.assigned.is_empty() || !member.is_assigning.is_empty() {
+        if member.own.assigned.is_empty() || !member.assigning.is_empty() {
             return false;
         }
+
         // Only the last directory of a partition that was moved several times counts.
         let count = member.own.assigned.len().min(ASSIGNMENTS_MAX);
         let latest: BTreeMap<_, _> = member.own.assigned.drain(..count).collect();
-        member.is_assigning = latest.into_iter().collect();
+        member.assigning = latest.into_iter().collect();
+
         let mut directories: Vec<DirectoryData> = Vec::new();
-        for (PartitionId { topic, index }, id) in &member.is_assigning {
-            let at = directories.iter().position(|directory| directory.id == *id);
-            let at = at.unwrap_or_else(|| {
+        for (PartitionId { topic, index }, id) in &member.assigning {
+            let position = directories.iter().position(|directory| directory.id == *id);
+            let position = position.unwrap_or_else(|| {
                 directories.push(DirectoryData { id: *id, topics: Vec::new() });
                 directories.len() - 1
             });
             let partition = PartitionData { partition_index: *index };
-            directories[at]
+            directories[position]
                 .topics
                 .push(TopicData { topic_id: *topic, partitions: vec![partition] });
         }
+
         let request = AssignReplicasToDirsRequest {
             broker_id: self.cx.setup.node_id,
             broker_epoch: member.epoch,
@@ -162,11 +169,12 @@ impl MetadataMut<'_> {
         let health = self.state.health.for_heartbeat();
         // Apache Kafka and earlier versions ignore `is_sick`, and need the request to be fenced.
         let is_dispensable = health.is_sick && !is_last_replica(self.cx);
+
         let request = BrokerHeartbeatRequest {
             broker_id: self.cx.setup.node_id,
             broker_epoch: member.epoch,
             current_metadata_offset: member.applied,
-            want_fence: member.steps_aside || is_dispensable,
+            want_fence: member.wants_fencing || is_dispensable,
             want_shut_down: member.phase == Phase::Leaving,
             offline_log_dirs: member.lost_dirs.clone(),
             cordoned_log_dirs: cordoned_ids(self.cx),
@@ -188,34 +196,37 @@ impl MetadataMut<'_> {
     }
 
     /// Asks to be fenced in the next heartbeat, because a disk is full.
-    pub(crate) fn on_step_aside(&mut self) {
-        let Some(member) = self.state.member.as_mut().filter(|it| it.phase == Phase::Serving)
+    pub(crate) fn request_fencing(&mut self) {
+        let Some(member) =
+            self.state.member.as_mut().filter(|member| member.phase == Phase::Serving)
         else {
             return;
         };
-        if !std::mem::replace(&mut member.steps_aside, true) {
+
+        if !std::mem::replace(&mut member.wants_fencing, true) {
             warn!(
                 target: target::CLUSTER,
                 "a disk is full; moving partition leadership to other brokers"
             );
-            self.next_heartbeat(0);
+            self.schedule_heartbeat(0);
         }
     }
 
-    pub(super) fn next_heartbeat(&mut self, after_ms: u64) {
+    pub(super) fn schedule_heartbeat(&mut self, after_ms: u64) {
         let Some(member) = &mut self.state.member else { return };
-        let at = self.cx.now.mono.plus_ms(after_ms);
-        self.state.deadlines.reset(&mut member.heartbeat, Some(at), Timer::Heartbeat);
+        let deadline = self.cx.now.mono.plus_ms(after_ms);
+        self.state.deadlines.reset(&mut member.heartbeat, Some(deadline), Timer::Heartbeat);
     }
 
     pub(super) fn on_heartbeat_due(&mut self) {
         let Some(member) = &mut self.state.member else { return };
         member.heartbeat = None;
+
         let is_leaderless = self.state.quorum.is_some() && member.observer.leader.is_none();
-        let unheard_ms = if is_leaderless { LEADERLESS_MS_MAX } else { UNHEARD_MS_MAX };
-        let is_unheard = member.heard.plus_ms(unheard_ms) <= self.cx.now.mono;
+        let silence_ms = if is_leaderless { LEADERLESS_MS_MAX } else { SILENCE_MS_MAX };
+        let is_silent = member.responded_at.plus_ms(silence_ms) <= self.cx.now.mono;
         if member.phase == Phase::Leaving
-            && (is_unheard || member.leave_by.is_some_and(|leave_by| leave_by <= self.cx.now.mono))
+            && (is_silent || member.leave_by.is_some_and(|leave_by| leave_by <= self.cx.now.mono))
         {
             warn!(
                 target: target::CLUSTER,
@@ -224,43 +235,15 @@ impl MetadataMut<'_> {
             );
             return self.leave();
         }
+
         self.notify_controller();
-        self.next_heartbeat(heartbeat_ms(self.cx));
+        self.schedule_heartbeat(heartbeat_ms(self.cx));
     }
 
     /// Handles the response to a registration, directory assignment or heartbeat.
     pub(super) fn on_controller_response(&mut self, sent: Sent, frame: &Bytes) {
-        let error = if sent.key == ApiKey::BrokerRegistration {
-            sent.response::<BrokerRegistrationRequest>(frame).map(|response| {
-                if response.error_code == 0 {
-                    self.on_registered(response.broker_epoch);
-                }
-                response.error_code
-            })
-        } else if sent.key == ApiKey::ControllerRegistration {
-            sent.response::<ControllerRegistrationRequest>(frame).map(|response| {
-                if let Some(member) =
-                    self.state.member.as_mut().filter(|_| response.error_code == 0)
-                {
-                    member.is_controller_registered = true;
-                    self.notify_controller();
-                }
-                response.error_code
-            })
-        } else if sent.key == ApiKey::AssignReplicasToDirs {
-            sent.response::<AssignReplicasToDirsRequest>(frame).map(|response| {
-                self.on_directories_assigned(response.error_code == 0);
-                response.error_code
-            })
-        } else {
-            sent.response::<BrokerHeartbeatRequest>(frame).map(|response| {
-                if response.error_code == 0 {
-                    self.on_heartbeat(response.is_fenced, response.should_shut_down);
-                    self.on_health_acknowledged(response.is_unreachable);
-                }
-                response.error_code
-            })
-        };
+        let error = self.apply_controller_response(sent, frame);
+
         match error.and_then(ErrorCode::from_code) {
             Some(ErrorCode::None) => {}
             Some(error) => self.on_controller_refusal(sent.key, error),
@@ -268,10 +251,42 @@ impl MetadataMut<'_> {
         }
     }
 
+    /// Applies a response and returns its error code, or `None` if it cannot be decoded.
+    fn apply_controller_response(&mut self, sent: Sent, frame: &Bytes) -> Option<i16> {
+        if sent.key == ApiKey::BrokerRegistration {
+            let response = sent.response::<BrokerRegistrationRequest>(frame)?;
+            if response.error_code == 0 {
+                self.on_registered(response.broker_epoch);
+            }
+            Some(response.error_code)
+        } else if sent.key == ApiKey::ControllerRegistration {
+            let response = sent.response::<ControllerRegistrationRequest>(frame)?;
+            if response.error_code == 0
+                && let Some(member) = &mut self.state.member
+            {
+                member.is_controller_registered = true;
+                self.notify_controller();
+            }
+            Some(response.error_code)
+        } else if sent.key == ApiKey::AssignReplicasToDirs {
+            let response = sent.response::<AssignReplicasToDirsRequest>(frame)?;
+            self.on_directories_assigned(response.error_code == 0);
+            Some(response.error_code)
+        } else {
+            let response = sent.response::<BrokerHeartbeatRequest>(frame)?;
+            if response.error_code == 0 {
+                self.on_heartbeat(response.is_fenced, response.should_shut_down);
+                self.on_health_acknowledged(response.is_unreachable);
+            }
+            Some(response.error_code)
+        }
+    }
+
     fn on_controller_refusal(&mut self, key: ApiKey, error: ErrorCode) {
         let Some(member) = &mut self.state.member else { return };
-        let is_first = member.refused_for.replace(error) != Some(error);
+        let is_first = member.last_error.replace(error) != Some(error);
         let retry_ms = heartbeat_ms(self.cx);
+
         #[expect(clippy::wildcard_enum_match_arm, reason = "other errors are handled alike")]
         match error {
             ErrorCode::NotController => {
@@ -288,13 +303,13 @@ impl MetadataMut<'_> {
                         self.cx.setup.node_id
                     );
                 }
-                self.next_heartbeat(retry_ms);
+                self.schedule_heartbeat(retry_ms);
             }
             ErrorCode::StaleBrokerEpoch => {
                 if member.phase != Phase::Leaving {
                     member.phase = Phase::Registering;
                 }
-                self.next_heartbeat(retry_ms);
+                self.schedule_heartbeat(retry_ms);
             }
             _ if key == ApiKey::BrokerRegistration => {
                 self.cx.fail(format!(
@@ -303,7 +318,7 @@ impl MetadataMut<'_> {
                     error.name()
                 ));
             }
-            _ => self.next_heartbeat(retry_ms),
+            _ => self.schedule_heartbeat(retry_ms),
         }
     }
 
@@ -311,34 +326,38 @@ impl MetadataMut<'_> {
         let Some(member) = &mut self.state.member else { return };
         member.epoch = epoch;
         member.phase = if self.cx.is_serving() { Phase::Serving } else { Phase::Fenced };
-        self.next_heartbeat(SOON_MS);
+        self.schedule_heartbeat(SOON_MS);
     }
 
     fn on_heartbeat(&mut self, is_fenced: bool, should_shut_down: bool) {
         let regular_ms = heartbeat_ms(self.cx);
         let Some(member) = &mut self.state.member else { return };
-        (member.refused_for, member.heard) = (None, self.cx.now.mono);
-        member.steps_aside &= !is_fenced;
+        member.last_error = None;
+        member.responded_at = self.cx.now.mono;
+        member.wants_fencing &= !is_fenced;
+
         match member.phase {
             Phase::Leaving if should_shut_down => self.leave(),
             Phase::Fenced if !is_fenced => {
                 member.phase = Phase::Serving;
                 self.cx.send_all(|| MetadataNotice::Serve);
-                self.next_heartbeat(regular_ms);
+                self.schedule_heartbeat(regular_ms);
             }
-            Phase::Fenced | Phase::Leaving => self.next_heartbeat(SOON_MS * 10),
-            Phase::Serving if is_fenced && !self.state.health.is_sick() || member.steps_aside => {
-                self.next_heartbeat(SOON_MS * 10);
+            Phase::Fenced | Phase::Leaving => self.schedule_heartbeat(SOON_MS * 10),
+            Phase::Serving
+                if (is_fenced && !self.state.health.is_sick()) || member.wants_fencing =>
+            {
+                self.schedule_heartbeat(SOON_MS * 10);
             }
             Phase::Serving
             | Phase::Registering
-            | Phase::Learning
+            | Phase::CatchingUp
             | Phase::Controlling
             | Phase::Left => {
                 let is_waiting =
                     !member.own.assigned.is_empty() || self.state.collected.is_unsent();
                 let wait_ms = if is_waiting { SOON_MS } else { regular_ms };
-                self.next_heartbeat(wait_ms);
+                self.schedule_heartbeat(wait_ms);
             }
         }
     }
@@ -346,7 +365,7 @@ impl MetadataMut<'_> {
     /// Ends the directory assignment in flight. One that has not succeeded is sent again.
     pub(super) fn on_directories_assigned(&mut self, has_succeeded: bool) {
         let Some(member) = &mut self.state.member else { return };
-        let assigned = std::mem::take(&mut member.is_assigning);
+        let assigned = std::mem::take(&mut member.assigning);
         if !has_succeeded {
             member.own.assigned.splice(..0, assigned);
         } else if matches!(member.phase, Phase::Serving | Phase::Leaving) {
@@ -357,29 +376,34 @@ impl MetadataMut<'_> {
 
     /// Reports the cordoned log directories to the controller, if the metadata has others.
     pub(crate) fn report_cordoned(&mut self) {
-        let Some(ids) = cordoned_ids(self.cx).filter(|_| self.cx.is_serving()) else { return };
-        self.cx.counters.log_dirs_cordoned.set(ids.len() as u64);
-        let Some(own) = self.cx.image.broker(BrokerId(self.cx.setup.node_id)) else { return };
-        let known = own.cordoned_log_dirs.as_deref().unwrap_or_default();
-        if known.len() == ids.len() && ids.iter().all(|id| known.contains(id)) {
+        if !self.cx.is_serving() {
             return;
         }
+        let Some(ids) = cordoned_ids(self.cx) else { return };
+        self.cx.counters.log_dirs_cordoned.set(ids.len() as u64);
+
+        let Some(own) = self.cx.image.broker(BrokerId(self.cx.setup.node_id)) else { return };
+        let recorded = own.cordoned_log_dirs.as_deref().unwrap_or_default();
+        if recorded.len() == ids.len() && ids.iter().all(|id| recorded.contains(id)) {
+            return;
+        }
+
         if self.state.member.is_some() {
-            self.next_heartbeat(0);
+            self.schedule_heartbeat(0);
         } else {
-            self.cordon_here(ids);
+            self.cordon_locally(ids);
         }
     }
 
     /// Reports the log directory of a new or moved partition to the controller.
-    pub(crate) fn on_directory_chosen(&mut self, chosen: (PartitionId, Uuid)) {
+    pub(crate) fn on_directory_chosen(&mut self, id: PartitionId, directory: Uuid) {
         if let Some(member) = &mut self.state.member {
-            member.own.assigned.push(chosen);
+            member.own.assigned.push((id, directory));
             if member.phase == Phase::Serving && member.own.assigned.len() == 1 {
-                self.next_heartbeat(SOON_MS);
+                self.schedule_heartbeat(SOON_MS);
             }
         } else {
-            self.assign_here(chosen.0, chosen.1);
+            self.assign_locally(id, directory);
         }
     }
 
@@ -393,27 +417,32 @@ impl MetadataMut<'_> {
             return self.request_local_shutdown();
         }
         let Some(member) = &mut self.state.member else {
+            // The other shards keep serving until shard 0 sends `MetadataNotice::Leave`.
             return !std::mem::replace(&mut self.state.is_leaving, true);
         };
+
         let hands_over = View::of(&self.cx.setup.statics).flag("controlled.shutdown.enable");
-        if member.phase == Phase::Controlling || member.phase == Phase::Serving && !hands_over {
+        if member.phase == Phase::Controlling || (member.phase == Phase::Serving && !hands_over) {
             self.leave();
             return true;
         }
         if member.phase != Phase::Serving {
             return false;
         }
+
         member.phase = Phase::Leaving;
         member.leave_by = Some(self.cx.now.mono.plus_ms(LEAVE_MS_MAX));
-        member.heard = self.cx.now.mono;
-        self.next_heartbeat(0);
+        member.responded_at = self.cx.now.mono;
+        self.schedule_heartbeat(0);
         true
     }
 
+    /// Ends the controlled shutdown: the node leaves the quorum, and all shards stop.
     pub(super) fn leave(&mut self) {
         if let Some(member) = &mut self.state.member {
             member.phase = Phase::Left;
         }
+
         self.leave_quorum();
         self.network.close_all_channels(self.cx);
         self.cx.send_all(|| MetadataNotice::Leave);
@@ -426,15 +455,17 @@ impl MetadataMut<'_> {
         if !member.is_publishing() || !member.observer.is_ahead || member.shards_left > 0 {
             return;
         }
+
         let registered = member.observer.image().broker(BrokerId(self.cx.setup.node_id));
         if member.epoch >= 0
-            && registered.is_some_and(|it| {
-                it.epoch > member.epoch && it.incarnation_id != member.incarnation
+            && registered.is_some_and(|broker| {
+                broker.epoch > member.epoch && broker.incarnation_id != member.incarnation
             })
         {
             // From here on, the metadata for this id describes the other process and its logs.
             return self.cx.fail_all("another process has taken this broker's node.id".to_owned());
         }
+
         member.applying = member.observer.offset();
         member.shards_left = shards;
         let (image, delta) = member.observer.take_image();
@@ -449,6 +480,7 @@ impl MetadataMut<'_> {
         if member.shards_left > 0 {
             return;
         }
+
         member.applied = member.applying;
         let is_awaited = member.phase == Phase::Fenced;
         self.publish_metadata();
@@ -462,12 +494,15 @@ impl MetadataMut<'_> {
 
 /// Returns the ids of the cordoned log directories, or `None` if the cluster cannot record them.
 fn cordoned_ids(cx: &Context) -> Option<Vec<Uuid>> {
-    let ids = cx.cordoned_log_dirs().into_iter().filter_map(|dir| *cx.directory_ids.get(dir)?);
-    can_cordon(&cx.image).then(|| ids.collect())
+    if !can_cordon(&cx.image) {
+        return None;
+    }
+    Some(cx.cordoned_log_dirs().into_iter().filter_map(|dir| *cx.directory_ids.get(dir)?).collect())
 }
 
 fn heartbeat_ms(cx: &Context) -> u64 {
-    let configured = || View::of(&cx.setup.statics).unsigned("broker.heartbeat.interval.ms");
-    let membership = cx.setup.membership();
-    membership.map_or_else(configured, |membership| membership.heartbeat_ms)
+    match cx.setup.membership() {
+        Some(membership) => membership.heartbeat_ms,
+        None => View::of(&cx.setup.statics).unsigned("broker.heartbeat.interval.ms"),
+    }
 }

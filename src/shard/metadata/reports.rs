@@ -35,6 +35,7 @@ impl CollectedReports {
     /// The reports for the heartbeat that is being sent.
     pub(super) fn for_heartbeat(&mut self) -> Vec<ReplicaState> {
         self.is_unsent = false;
+
         let epoch = |&(epoch, start_offset): &(i32, i64)| EpochStart { epoch, start_offset };
         let state = |report: &ReplicaReport| ReplicaState {
             topic_id: report.topic,
@@ -57,14 +58,16 @@ impl MetadataMut<'_> {
         if self.cx.is_stopping() {
             return;
         }
+
         if self.state.member.is_none() {
-            let (broker, epoch) = (BrokerId(self.cx.setup.node_id), self.cx.broker_epoch());
+            let broker = BrokerId(self.cx.setup.node_id);
+            let epoch = self.cx.broker_epoch();
             let reports = self.state.collected.all().cloned().collect();
             let request = BrokerRequest::Report { broker, epoch, reports };
             self.request_from_local_controller(request, None);
         } else if is_new {
             self.state.collected.is_unsent = true;
-            self.next_heartbeat(0);
+            self.schedule_heartbeat(0);
         }
     }
 }

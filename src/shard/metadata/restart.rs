@@ -16,6 +16,7 @@ impl Metadata {
         if cx.id != ShardId(0) || !cx.has_peers {
             return;
         }
+
         let blocker = partition_blocker(cx)
             .or_else(|| self.quorum_blocker(cx))
             .or_else(|| self.pending_vote_blocker(cx));
@@ -27,27 +28,34 @@ impl Metadata {
         if quorum.leader().is_none() {
             return Some("the cluster has no active controller".to_owned());
         }
+
         let voters = &quorum.voters().all;
-        let down: Vec<_> = voters.iter().filter(|it| !self.is_voting(cx, it)).collect();
+        let down: Vec<_> = voters.iter().filter(|voter| !self.is_voting(cx, voter)).collect();
         let first = down.first()?.id;
         let has_spare = voters.len() - down.len() > quorum.voters().majority();
-        (!has_spare)
-            .then(|| format!("voter {first} is down, and the quorum cannot spare another voter"))
+        if has_spare {
+            return None;
+        }
+        Some(format!("voter {first} is down, and the quorum cannot spare another voter"))
     }
 
     /// Nodes that use `--join` become voters a few seconds after they register. Until there are
     /// three voters, the controller must not be restarted.
     fn pending_vote_blocker(&self, cx: &Context) -> Option<String> {
         let drained = cx.view().list("millrace.drained.nodes");
-        let nodes = cx.image.live_brokers().filter(|it| !drained.contains(&it.id.to_string()));
+        let nodes =
+            cx.image.live_brokers().filter(|broker| !drained.contains(&broker.id.to_string()));
         let voters = self.quorum_log().map_or(0, |log| log.quorum().voters().all.len());
-        (cx.setup.manages_own_quorum() && voters < 3 && nodes.count() >= 3)
-            .then(|| "the quorum has fewer than three voters".to_owned())
+        let is_pending = cx.setup.manages_own_quorum() && voters < 3 && nodes.count() >= 3;
+        if !is_pending {
+            return None;
+        }
+        Some("the quorum has fewer than three voters".to_owned())
     }
 
     /// Whether a voter is running with the metadata directory that the voter set records.
     fn is_voting(&self, cx: &Context, voter: &Voter) -> bool {
-        let is_unfenced = cx.image.broker(voter.id).map(|it| !it.fenced);
+        let is_unfenced = cx.image.broker(voter.id).map(|broker| !broker.fenced);
         match self.probes.directory_of(voter.id) {
             Some(directory) => voter.directory_id == Uuid::ZERO || voter.directory_id == directory,
             // Apache Kafka and older versions do not identify themselves.
@@ -58,14 +66,20 @@ impl Metadata {
     /// Whether this node has regained what its restart cost the cluster. A partition without a
     /// leader may never get one, and a replica that is being added was not in sync before.
     fn is_caught_up(&self, cx: &Context) -> bool {
-        let own = BrokerId(cx.setup.node_id);
+        let own_id = BrokerId(cx.setup.node_id);
         let wants_vote = self.quorum_log().is_some_and(|log| log.quorum().wants_vote());
-        if self.is_vote_due(cx) || wants_vote && self.pending_vote_blocker(cx).is_some() {
+        if self.is_vote_due(cx) || (wants_vote && self.pending_vote_blocker(cx).is_some()) {
             return false;
         }
-        let all = cx.image.topics().flat_map(|topic| topic.partitions());
-        all.filter(|it| it.leader != BrokerId::NONE && it.replicas.contains(&own))
-            .all(|it| it.isr.contains(&own) || it.adding_replicas.contains(&own))
+
+        let partitions = cx.image.topics().flat_map(|topic| topic.partitions());
+        partitions
+            .filter(|partition| {
+                partition.leader != BrokerId::NONE && partition.replicas.contains(&own_id)
+            })
+            .all(|partition| {
+                partition.isr.contains(&own_id) || partition.adding_replicas.contains(&own_id)
+            })
     }
 
     /// Updates the gauges of the health checks, after a check of this shard's replicas.
@@ -74,9 +88,10 @@ impl Metadata {
         if cx.id == ShardId(0) && cx.is_serving() && cx.counters.caught_up.get() == 0 {
             cx.counters.caught_up.set(u64::from(!cx.has_peers || self.is_caught_up(cx)));
         }
+
         if cx.id == ShardId(0) && cx.has_peers {
-            let all = cx.image.topics().flat_map(|topic| topic.partitions());
-            let leaderless = all.filter(|it| it.leader == BrokerId::NONE);
+            let partitions = cx.image.topics().flat_map(|topic| topic.partitions());
+            let leaderless = partitions.filter(|partition| partition.leader == BrokerId::NONE);
             cx.counters.partitions_leaderless.set(leaderless.count() as u64);
             self.publish_restart_blocker(cx);
         }
@@ -84,9 +99,14 @@ impl Metadata {
 }
 
 fn partition_blocker(cx: &Context) -> Option<String> {
-    let all = cx.image.topics().flat_map(|topic| topic.partitions());
-    let count =
-        all.filter(|it| it.leader == BrokerId::NONE || it.isr.len() < it.replicas.len()).count();
-    (count > 0)
-        .then(|| format!("{count} partitions of the cluster are under-replicated or offline"))
+    let partitions = cx.image.topics().flat_map(|topic| topic.partitions());
+    let count = partitions
+        .filter(|partition| {
+            partition.leader == BrokerId::NONE || partition.isr.len() < partition.replicas.len()
+        })
+        .count();
+    if count == 0 {
+        return None;
+    }
+    Some(format!("{count} partitions of the cluster are under-replicated or offline"))
 }

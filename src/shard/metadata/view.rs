@@ -20,22 +20,28 @@ impl MetadataMut<'_> {
         if cx.id != ShardId(0) {
             return;
         }
+
         let mut view = ClusterView {
             id: Arc::clone(&cx.cluster_id),
             image: Arc::clone(&cx.image),
             log_dirs: (0..cx.setup.log_dirs.len()).map(|dir| log_dir(cx, dir)).collect(),
             ..ClusterView::default()
         };
+
         if let Some(log) = self.state.quorum_log() {
             self.add_quorum(log.quorum(), &mut view);
         } else if cx.is_member() {
             let ((id, epoch), address) = self.known_controller();
-            (view.controller, view.epoch) = (address.map(|_| BrokerId(id)), epoch);
+            view.controller = address.map(|_| BrokerId(id));
+            view.epoch = epoch;
             let voters = cx.image.quorum().voters.as_ref();
-            view.voters = voters.and_then(|it| read_kraft_voters(it).ok()).unwrap_or_default();
+            view.voters =
+                voters.and_then(|encoded| read_kraft_voters(encoded).ok()).unwrap_or_default();
         } else {
-            (view.controller, view.epoch) = (Some(BrokerId(cx.setup.node_id)), cx.metadata_epoch.0);
+            view.controller = Some(BrokerId(cx.setup.node_id));
+            view.epoch = cx.metadata_epoch.0;
         }
+
         // If a reader holds the lock right now, the next checkpoint interval publishes the view.
         cx.counters.cluster.publish(Arc::new(view));
     }
@@ -44,31 +50,34 @@ impl MetadataMut<'_> {
         let reaches = |id: BrokerId, directory| {
             id.0 == self.cx.setup.node_id || self.state.probes.reaches(self.network, id, directory)
         };
+
         let voters = quorum.voters();
-        let reachable = voters.all.iter().filter(|it| reaches(it.id, it.directory_id)).count();
+        let reachable =
+            voters.all.iter().filter(|voter| reaches(voter.id, voter.directory_id)).count();
         // After each failed election, a node follows its last leader again, even a dead one.
         let is_following = quorum.role() == RoleName::Follower
             && (voters.all.is_empty() || reachable >= voters.majority());
         view.controller = quorum.leader().filter(|id| {
-            quorum.role() == RoleName::Leader || is_following && reaches(*id, Uuid::ZERO)
+            quorum.role() == RoleName::Leader || (is_following && reaches(*id, Uuid::ZERO))
         });
+
         view.epoch = quorum.epoch();
         view.voters.clone_from(&voters.all);
         view.voters_reachable = (!voters.all.is_empty()).then_some(reachable);
-        view.voter_lag = quorum.describe(self.cx.now.mono).ok().and_then(|it| {
-            let slowest = it.voters.iter().map(|voter| voter.log_end_offset.max(0)).min()?;
-            Some((it.high_watermark - slowest).max(0))
+        view.voter_lag = quorum.describe(self.cx.now.mono).ok().and_then(|described| {
+            let slowest = described.voters.iter().map(|voter| voter.log_end_offset.max(0)).min()?;
+            Some((described.high_watermark - slowest).max(0))
         });
     }
 }
 
 fn log_dir(cx: &Context, dir: usize) -> LogDirReport {
     let is_online = cx.directory_ids.get(dir).is_none_or(Option::is_some);
-    let space = cx.disk_space.get(dir).copied().flatten().filter(|_| is_online);
+    let space = if is_online { cx.disk_space.get(dir).copied().flatten() } else { None };
     let signed = |bytes| i64::try_from(bytes).unwrap_or(i64::MAX);
     LogDirReport {
         path: cx.setup.log_dirs[dir].name.clone(),
-        size: space.map_or(-1, |it| signed(it.bytes_total)),
-        free: space.map_or(-1, |it| signed(it.bytes_usable)),
+        size: space.map_or(-1, |space| signed(space.bytes_total)),
+        free: space.map_or(-1, |space| signed(space.bytes_usable)),
     }
 }

@@ -80,13 +80,13 @@ impl Witness {
     }
 
     fn update_targets(&mut self, cx: &mut Context, network: &mut Network) {
-        let me = BrokerId(cx.setup.node_id);
+        let own_id = BrokerId(cx.setup.node_id);
         // A broker lacks the listener while a rolling restart changes it.
         let dialable =
-            cx.image.brokers().filter(|it| it.endpoint(&cx.setup.inter_broker).is_some());
+            cx.image.brokers().filter(|broker| broker.endpoint(&cx.setup.inter_broker).is_some());
         let wanted: Vec<BrokerId> = dialable
             .map(|broker| broker.id)
-            .filter(|broker| witnesses(&cx.image, *broker).any(|witness| witness == me))
+            .filter(|broker| witnesses(&cx.image, *broker).any(|witness| witness == own_id))
             .collect();
 
         for (broker, _) in self.targets.extract_if(.., |broker, _| !wanted.contains(broker)) {

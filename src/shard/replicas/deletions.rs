@@ -21,6 +21,22 @@ pub(super) struct Deletion {
     until: Mono,
 }
 
+impl Deletion {
+    /// Returns the response, or `None` if the request keeps waiting.
+    fn result(&self, cx: &Context, role: &Role, log_start: i64) -> Option<Result<i64, ErrorCode>> {
+        let Role::Leading(leading) = role else { return Some(Err(ErrorCode::NotLeaderOrFollower)) };
+
+        let deleted_to = leading.deleted_to(&cx.image, log_start);
+        if deleted_to >= self.offset {
+            Some(Ok(deleted_to))
+        } else if self.until <= cx.now.mono {
+            Some(Err(ErrorCode::RequestTimedOut))
+        } else {
+            None
+        }
+    }
+}
+
 impl Replicas {
     /// Responds to a local deletion once all live replicas have applied it. After `wait_ms` the
     /// request times out, but the deletion continues.
@@ -29,13 +45,14 @@ impl Replicas {
         cx: &mut Context,
         id: PartitionId,
         ticket: Ticket,
-        (result, wait_ms): (Result<i64, ErrorCode>, u64),
+        result: Result<i64, ErrorCode>,
+        wait_ms: u64,
     ) {
-        let replica = self.partitions.get_mut(id).and_then(|it| it.replica.as_mut());
+        let replica = self.partitions.get_mut(id).and_then(|partition| partition.replica.as_mut());
         if let (Ok(offset), Some(replica)) = (result, replica) {
             let until = cx.now.mono.plus_ms(wait_ms);
             replica.deletions.push(Deletion { ticket, offset, until });
-            self.reports.is_healthy = false;
+            self.reports.request_full_check();
             self.settle_deletions(cx, id);
         } else {
             cx.respond(ticket, OwnerResponse::DeletedRecords(result));
@@ -45,30 +62,18 @@ impl Replicas {
     /// Responds to the deletions that have completed, failed or timed out.
     pub(super) fn settle_deletions(&mut self, cx: &mut Context, id: PartitionId) {
         let Some(partition) = self.partitions.get_mut(id) else { return };
-        let Some(replica) = partition.replica.as_mut().filter(|it| !it.deletions.is_empty()) else {
+        let Some(replica) =
+            partition.replica.as_mut().filter(|replica| !replica.deletions.is_empty())
+        else {
             return;
         };
+
         let log_start = partition.log.log_start_offset().0;
-        let result = |deletion: &Deletion| match &replica.role {
-            Role::Leading(leading) => {
-                let deleted_to = leading.deleted_to(&cx.image, log_start);
-                let is_late = deletion.until <= cx.now.mono;
-                let late = is_late.then_some(Err(ErrorCode::RequestTimedOut));
-                if deleted_to >= deletion.offset { Some(Ok(deleted_to)) } else { late }
-            }
-            Role::Following { .. } | Role::Waiting => Some(Err(ErrorCode::NotLeaderOrFollower)),
-        };
-        let results: Vec<_> = replica.deletions.iter().map(|it| (*it, result(it))).collect();
-        replica.deletions.clear();
-        let mut settled = Vec::new();
-        for (deletion, result) in results {
-            match result {
-                Some(result) => settled.push((deletion.ticket, result)),
+        for deletion in std::mem::take(&mut replica.deletions) {
+            match deletion.result(cx, &replica.role, log_start) {
+                Some(result) => cx.respond(deletion.ticket, OwnerResponse::DeletedRecords(result)),
                 None => replica.deletions.push(deletion),
             }
-        }
-        for (ticket, result) in settled {
-            cx.respond(ticket, OwnerResponse::DeletedRecords(result));
         }
     }
 }

@@ -16,8 +16,9 @@ use bytes::Bytes;
 use millrace_engine::{
     BatchIter, BatchView, LeaderEpoch, Log, Offset, ProducerRules, TimestampPlan, ValidatedBatch,
 };
-use millrace_io::deadlines::earliest;
-use millrace_io::slab::Key;
+use millrace_io::deadlines::{Deadlines, earliest};
+use millrace_io::slab::{Key, Slab};
+use millrace_io::ticket::REQUESTS_MAX;
 use millrace_io::{Mono, WallMs};
 use millrace_net::fetch_response::{ReplicaData, ReplicaResponse, TOPIC_IDS_FROM};
 use millrace_net::fetch_session::ClientSession;
@@ -27,7 +28,7 @@ use millrace_net::messages::list_offsets::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
 };
 use millrace_net::{ApiKey, ErrorCode};
-use millrace_replication::{BrokerId, Image};
+use millrace_replication::BrokerId;
 use tracing::error;
 
 use crate::logging::target;
@@ -64,7 +65,7 @@ enum State {
     /// The replica cannot write or is incomplete, so only the leader's start offset is requested.
     Trimming,
     /// The partition backs off until this time.
-    Resting(Mono),
+    BackingOff(Mono),
 }
 
 /// The state of fetching from one leader.
@@ -83,21 +84,44 @@ struct Fetcher {
     /// The request in flight omits a partition whose producers wait for this broker.
     is_outdated: bool,
     /// The backoff after a partition error. It grows up to `replica.fetch.backoff.ms`.
-    rest_ms: u64,
+    backoff_ms: u64,
     wake_at: Option<Mono>,
     session: ClientSession,
 }
 
 /// The fetchers of one shard.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Followers {
     fetchers: BTreeMap<BrokerId, Fetcher>,
     by_partition: BTreeMap<PartitionId, BrokerId>,
+    /// The leader of each fetch response whose batches are being appended.
+    requests: Slab<BrokerId>,
     /// An empty vector, kept for decoding responses.
     spare: Vec<ReplicaData>,
 }
 
 impl Followers {
+    pub(super) fn new() -> Self {
+        Self {
+            fetchers: BTreeMap::new(),
+            by_partition: BTreeMap::new(),
+            requests: Slab::new(REQUESTS_MAX),
+            spare: Vec::new(),
+        }
+    }
+
+    pub(super) fn check_invariants(&self) {
+        let mut followed = 0;
+        for (leader, fetcher) in &self.fetchers {
+            followed += fetcher.partitions.len();
+            for id in fetcher.partitions.keys() {
+                debug_assert_eq!(self.by_partition.get(id), Some(leader), "{id:?}");
+            }
+            debug_assert!(fetcher.requested.keys().all(|id| fetcher.partitions.contains_key(id)));
+        }
+        debug_assert_eq!(followed, self.by_partition.len());
+    }
+
     /// Makes the next fetch examine a partition, because its log has changed.
     pub(super) fn activate(&mut self, id: PartitionId) {
         self.state_mut(id);
@@ -110,34 +134,37 @@ impl Followers {
         fetcher.active.push(id);
         Some((leader, fetcher.partitions.get_mut(&id)?))
     }
-}
 
-impl Replicas {
     /// Starts fetching a partition from `leader`.
-    pub(super) fn start_following(
+    pub(super) fn start(
         &mut self,
         cx: &Context,
         network: &mut Network,
-        id: PartitionId,
+        deadlines: &mut Deadlines<Timer>,
+        partition: &Partition,
         leader: BrokerId,
     ) {
-        self.followers.by_partition.insert(id, leader);
-        let fetcher = self.followers.fetchers.entry(leader).or_default();
+        let id = partition.id;
+        let previous_leader = self.by_partition.insert(id, leader);
+        debug_assert!(previous_leader.is_none(), "{id:?} is already being followed");
+
+        let fetcher = self.fetchers.entry(leader).or_default();
         fetcher.partitions.insert(id, State::Fetching);
         fetcher.active.push(id);
-        fetcher.rest_ms = SOON_MS;
-        let has_moved = self.partitions.get(id).is_some_and(|it| it.log.spec().leader_epoch.0 > 0);
-        fetcher.is_outdated |= fetcher.is_requesting && has_moved;
+        fetcher.backoff_ms = SOON_MS;
+        let has_changed_leader = partition.log.spec().leader_epoch.0 > 0;
+        fetcher.is_outdated |= fetcher.is_requesting && has_changed_leader;
+
         // A timer starts the fetch, because the same image may add thousands more partitions.
-        let at = cx.now.mono.plus_ms(if fetcher.is_requesting { SOON_MS } else { 0 });
-        self.deadlines.reset(&mut fetcher.wake_at, Some(at), Timer::Follow(leader));
+        let deadline = cx.now.mono.plus_ms(if fetcher.is_requesting { SOON_MS } else { 0 });
+        deadlines.reset(&mut fetcher.wake_at, Some(deadline), Timer::Follow(leader));
         network.open_channel(cx, Channel::Leader(leader));
     }
 
     /// Stops fetching a partition that has no leader, is led by this broker, or was removed.
-    pub(super) fn stop_following(&mut self, id: PartitionId) {
-        if let Some(leader) = self.followers.by_partition.remove(&id)
-            && let Some(fetcher) = self.followers.fetchers.get_mut(&leader)
+    pub(super) fn stop(&mut self, id: PartitionId) {
+        if let Some(leader) = self.by_partition.remove(&id)
+            && let Some(fetcher) = self.fetchers.get_mut(&leader)
         {
             fetcher.partitions.remove(&id);
             fetcher.active.push(id);
@@ -146,19 +173,43 @@ impl Replicas {
         }
     }
 
+    /// Rechecks a leader's throttled partitions, because their throttle may have changed.
+    pub(super) fn wake(
+        &mut self,
+        cx: &Context,
+        deadlines: &mut Deadlines<Timer>,
+        leader: BrokerId,
+    ) {
+        if let Some(fetcher) = self.fetchers.get_mut(&leader) {
+            let deadline = cx.now.mono.plus_ms(SOON_MS);
+            deadlines.reset(&mut fetcher.wake_at, Some(deadline), Timer::Follow(leader));
+        }
+    }
+
+    /// Resets a fetcher whose connection was lost. Fetching resumes after the reconnect.
+    pub(super) fn on_leader_lost(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        leader: BrokerId,
+    ) {
+        let Some(fetcher) = self.fetchers.get_mut(&leader) else { return };
+        fetcher.is_requesting = false;
+        fetcher.session = ClientSession::default();
+
+        if fetcher.partitions.is_empty() && fetcher.appending == 0 {
+            self.fetchers.remove(&leader);
+            network.close_channel(cx, Channel::Leader(leader));
+        }
+    }
+}
+
+impl Replicas {
     /// Starts fetching once this broker is unfenced. Before that, another process may hold the
     /// broker id, and a fetch would be attributed to it.
     pub(super) fn begin_following(&mut self, cx: &mut Context, network: &mut Network) {
         for leader in self.followers.fetchers.keys().copied().collect::<Vec<_>>() {
             self.follow(cx, network, leader);
-        }
-    }
-
-    /// Rechecks a leader's throttled partitions, because their throttle may have changed.
-    pub(super) fn wake_fetcher(&mut self, cx: &Context, leader: BrokerId) {
-        if let Some(fetcher) = self.followers.fetchers.get_mut(&leader) {
-            let at = cx.now.mono.plus_ms(SOON_MS);
-            self.deadlines.reset(&mut fetcher.wake_at, Some(at), Timer::Follow(leader));
         }
     }
 
@@ -173,38 +224,45 @@ impl Replicas {
         if !is_free || !network.peers().is_ready(channel) {
             return;
         }
+
         if fetcher.partitions.is_empty() {
             self.followers.fetchers.remove(&leader);
             return network.close_channel(cx, channel);
         }
         if cx.health.condition != NodeCondition::Healthy {
             // A fetch would make the leader add this replica to the ISR that it is leaving.
-            let later = cx.now.mono.plus_ms(cx.setup.replicas.backoff_ms.max(SOON_MS));
+            let later = backoff_deadline(cx);
             return self.deadlines.reset(&mut fetcher.wake_at, Some(later), Timer::Follow(leader));
         }
-        let held_ms = self.held_ms(cx, cx.now.mono, Side::Follower);
-        let me = BrokerId(cx.setup.node_id);
-        let Some(fetcher) = self.followers.fetchers.get_mut(&leader) else { return };
+
         if fetcher.session.needs_full_fetch() || self.reports.has_unwritable() {
             fetcher.active.extend(fetcher.partitions.keys());
         }
         fetcher.active.sort_unstable();
         fetcher.active.dedup();
-        let (now, mut wake_at, mut seeking) = (cx.now.mono, None, Vec::new());
-        let mut wake_by = |at| wake_at = earliest([wake_at, Some(at)]);
-        let stays_out = |id| stays_out_of_isr(&self.partitions, &self.reports, &cx.image, (me, id));
+
+        // Each active partition is fetched, needs ListOffsets first, or waits until `wake_at`.
+        let now = cx.now.mono;
+        let throttle_ms = self.throttles.delay_ms(cx, Side::Follower);
+        let mut seeking = Vec::new();
+        let mut wake_at = None;
+        let mut wake_by = |deadline| wake_at = earliest([wake_at, Some(deadline)]);
         for &id in &fetcher.active {
             let Some(state) = fetcher.partitions.get_mut(&id) else { continue };
-            if matches!(*state, State::Resting(until) if until <= now) {
+            if matches!(*state, State::BackingOff(until) if until <= now) {
                 *state = State::Fetching;
             }
-            let is_unwritable = self.reports.has_unwritable() && stays_out(id);
+            let is_unwritable = self.reports.has_unwritable()
+                && stays_out_of_isr(cx, &self.partitions, &self.reports, id);
             if *state == State::Fetching && (is_unwritable || self.rebuilds.is_withdrawn(id)) {
                 *state = State::Trimming;
             }
-            match (*state, self.partitions.get(id).filter(|it| !it.has_failed)) {
-                (State::Fetching, Some(it)) if held_ms > 0 && it.is_held() => {
-                    wake_by(now.plus_ms(held_ms));
+
+            match (*state, self.partitions.get(id).filter(|partition| !partition.has_failed)) {
+                (State::Fetching, Some(partition))
+                    if throttle_ms > 0 && partition.is_throttled() =>
+                {
+                    wake_by(now.plus_ms(throttle_ms));
                 }
                 // Records from the previous leader or from clients may still wait for the disk.
                 (State::Fetching, Some(Partition { log, .. }))
@@ -212,23 +270,25 @@ impl Replicas {
                 {
                     wake_by(now.plus_ms(SOON_MS));
                 }
-                (State::Fetching, Some(it)) => {
-                    fetcher.requested.insert(id, position_of(cx, id, &it.log));
+                (State::Fetching, Some(partition)) => {
+                    fetcher.requested.insert(id, position_of(cx, id, &partition.log));
                     continue;
                 }
-                (State::Resting(until), _) => wake_by(until),
+                (State::BackingOff(until), _) => wake_by(until),
                 (State::Seeking(timestamp), _) => seeking.push((id, timestamp)),
                 (State::Trimming, _) => seeking.push((id, EARLIEST)),
                 (State::Truncating | State::Fetching, _) => {}
             }
             fetcher.requested.remove(&id);
         }
+
         let has_requested = if seeking.is_empty() {
             fetcher.fetch(cx, network, &self.partitions, channel, wake_at)
         } else {
             seek(cx, network, leader, &seeking)
         };
-        (fetcher.is_requesting, fetcher.is_outdated) = (has_requested, false);
+        fetcher.is_requesting = has_requested;
+        fetcher.is_outdated = false;
         if !has_requested {
             self.deadlines.reset(&mut fetcher.wake_at, wake_at, Timer::Follow(leader));
         }
@@ -264,67 +324,81 @@ impl Replicas {
             fetcher.is_requesting = false;
         }
         if sent.key == ApiKey::ListOffsets {
-            self.on_sought(cx, network, leader, sent, frame);
-        } else {
-            let spare = std::mem::take(&mut self.followers.spare);
-            let version = sent.version.max(TOPIC_IDS_FROM);
-            let Ok(mut response) = ReplicaResponse::read_into(spare, frame, version) else {
-                return network.lose_channel(cx, Channel::Leader(leader));
-            };
-            let session = self.followers.fetchers.get_mut(&leader).map(|it| &mut it.session);
-            if session.is_some_and(|it| !it.on_response(response.error_code, response.session_id)) {
-                return self.follow(cx, network, leader);
-            }
-            if response.error_code != 0 {
-                return network.lose_channel(cx, Channel::Leader(leader));
-            }
-            let is_refused = response.partitions.iter().any(|it| it.error_code != 0);
-            let key = self.requests.insert(leader);
-            for data in response.partitions.drain(..) {
-                let id = PartitionId { topic: data.topic_id, index: data.index };
-                self.take_from_leader(cx, (key, leader), id, &data);
-            }
-            self.followers.spare = response.partitions;
-            if let Some(fetcher) = self.followers.fetchers.get_mut(&leader).filter(|_| is_refused) {
-                fetcher.rest_ms = fetcher.rest_ms.saturating_mul(2);
-            }
-            let appending = self.followers.fetchers.get(&leader).map_or(0, |it| it.appending);
-            if appending == 0 {
-                self.requests.remove(key);
-            }
+            self.on_offsets_listed(cx, network, leader, sent, frame);
+            return self.follow(cx, network, leader);
+        }
+
+        let spare = std::mem::take(&mut self.followers.spare);
+        let version = sent.version.max(TOPIC_IDS_FROM);
+        let Ok(mut response) = ReplicaResponse::read_into(spare, frame, version) else {
+            return network.lose_channel(cx, Channel::Leader(leader));
+        };
+
+        let session = self.followers.fetchers.get_mut(&leader).map(|fetcher| &mut fetcher.session);
+        if session
+            .is_some_and(|session| !session.on_response(response.error_code, response.session_id))
+        {
+            // The leader has lost the session, so the next fetch lists all partitions.
+            return self.follow(cx, network, leader);
+        }
+        if response.error_code != 0 {
+            return network.lose_channel(cx, Channel::Leader(leader));
+        }
+
+        let is_refused = response.partitions.iter().any(|data| data.error_code != 0);
+        let key = self.followers.requests.insert(leader);
+        for data in response.partitions.drain(..) {
+            let id = PartitionId { topic: data.topic_id, index: data.index };
+            self.apply_fetched_partition(cx, key, leader, id, &data);
+        }
+        self.followers.spare = response.partitions;
+
+        if is_refused && let Some(fetcher) = self.followers.fetchers.get_mut(&leader) {
+            fetcher.backoff_ms = fetcher.backoff_ms.saturating_mul(2);
+        }
+        let appending = self.followers.fetchers.get(&leader).map_or(0, |fetcher| fetcher.appending);
+        if appending == 0 {
+            self.followers.requests.remove(key);
         }
         self.follow(cx, network, leader);
     }
 
-    fn take_from_leader(
+    /// Applies one partition of a fetch response. `key` identifies the response in its appends.
+    fn apply_fetched_partition(
         &mut self,
         cx: &mut Context,
-        (key, leader): (Key, BrokerId),
+        key: Key,
+        leader: BrokerId,
         id: PartitionId,
         data: &ReplicaData,
     ) {
-        let rest_ms = cx.setup.replicas.backoff_ms;
+        let backoff_ms = cx.setup.replicas.backoff_ms;
         let is_skipping = self.tiering.is_some() && self.skips_to_tier_end(cx, id, data);
         let ticket = cx.ticket(key, Recipient::Followers.item());
+
+        // The partition may have been deleted since the request was sent.
         let Some(partition) = self.partitions.get_mut(id) else { return };
         let end = partition.log.log_end_offset();
         let Some(fetcher) = self.followers.fetchers.get_mut(&leader) else { return };
         // The partition's leader may have changed since the request was sent.
         let Some(state) = fetcher.partitions.get_mut(&id) else { return };
         fetcher.active.push(id);
-        let pause_ms = fetcher.rest_ms.min(rest_ms);
-        let is_response = fetcher.requested.get(&id).is_some_and(|it| it.fetch_offset == end.0);
-        if *state != State::Fetching || partition.has_failed || !is_response {
+
+        let pause_ms = fetcher.backoff_ms.min(backoff_ms);
+        let is_expected =
+            fetcher.requested.get(&id).is_some_and(|position| position.fetch_offset == end.0);
+        if *state != State::Fetching || partition.has_failed || !is_expected {
             return;
         }
+
         if is_skipping {
-            *state = State::Resting(cx.now.mono.plus_ms(5 * SOON_MS));
+            *state = State::BackingOff(cx.now.mono.plus_ms(5 * SOON_MS));
             return;
         }
         let out_of_range = data.error_code == ErrorCode::OffsetOutOfRange.code();
         if data.error_code != 0 {
             let until = cx.now.mono.plus_ms(pause_ms);
-            *state = if out_of_range { State::Seeking(EARLIEST) } else { State::Resting(until) };
+            *state = if out_of_range { State::Seeking(EARLIEST) } else { State::BackingOff(until) };
             return;
         }
         if let Some((epoch, end)) = data.diverging {
@@ -332,6 +406,7 @@ impl Replicas {
             let leader_high_watermark = data.high_watermark;
             return self.truncate(cx, id, Divergence { offset, leader_high_watermark });
         }
+
         let is_compacted = partition.log.spec().config.cleanup_compact;
         if is_compacted && !partition.may_continue(cx, fetcher.requested_at, data) {
             return self.on_mismatch(cx, id, Mismatch::BehindCompaction);
@@ -339,37 +414,41 @@ impl Replicas {
         if is_compacted && self.rebuilds.lacks_start(id, &partition.log, data.log_start_offset) {
             return self.on_mismatch(cx, id, Mismatch::MissingStart);
         }
+
         let mut appended = 0;
         for batch in batches(&data.records) {
             let is_next = partition.log.takes(&batch.header);
             // A batch from a later epoch than the request's is another leader's. It is refetched.
-            let is_its = batch.header.leader_epoch <= partition.log.spec().leader_epoch;
-            if !is_next || !is_its {
+            let is_from_leader = batch.header.leader_epoch <= partition.log.spec().leader_epoch;
+            if !is_next || !is_from_leader {
                 break;
             }
             if !is_compacted && batch.header.base_offset > partition.log.log_end_offset() {
                 self.rebuilds.on_gap_copied(id);
             }
             if partition.log.append_replica(cx.now, &batch, ticket.pack(), &mut cx.ops).is_err() {
-                *state = State::Resting(cx.now.mono.plus_ms(rest_ms));
+                *state = State::BackingOff(cx.now.mono.plus_ms(backoff_ms));
                 break;
             }
             appended += 1;
         }
         fetcher.appending += appended;
+
         let is_rejected = appended == 0 && !data.records.is_empty() && *state == State::Fetching;
         if let Some(replica) = &mut partition.replica
             && let Role::Following { high_watermark, is_ahead, rejected_fetches, .. } =
                 &mut replica.role
         {
-            (*high_watermark, *is_ahead) = (data.high_watermark, false);
+            *high_watermark = data.high_watermark;
+            *is_ahead = false;
             if appended > 0 {
                 *rejected_fetches = 0;
             }
-            if replica.held_sides.as_follower {
-                self.note_use(cx, cx.now.mono, Side::Follower, data.records.len());
+            if replica.throttled_sides.as_follower {
+                self.throttles.charge(cx, Side::Follower, data.records.len());
             }
         }
+
         self.partitions.touch_id(id);
         self.advance_replica(cx, id);
         self.follow_log_start(cx, id, data.log_start_offset);
@@ -381,18 +460,22 @@ impl Replicas {
     /// Backs off after a fetch with an invalid first batch, which a retry would return again.
     fn on_fetch_rejected(&mut self, cx: &mut Context, leader: BrokerId, id: PartitionId) {
         let Some(partition) = self.partitions.get_mut(id) else { return };
-        let role = partition.replica.as_mut().map(|it| &mut it.role);
+        let role = partition.replica.as_mut().map(|replica| &mut replica.role);
         let Some(Role::Following { rejected_fetches, .. }) = role else { return };
-        let before = std::mem::replace(rejected_fetches, rejected_fetches.saturating_add(1));
-        let pause_ms =
-            cx.setup.replicas.backoff_ms.max(SOON_MS) << before.min(BACKOFF_DOUBLINGS_MAX);
+
+        let earlier_rejections = *rejected_fetches;
+        *rejected_fetches = earlier_rejections.saturating_add(1);
+        let pause_ms = cx.setup.replicas.backoff_ms.max(SOON_MS)
+            << earlier_rejections.min(BACKOFF_DOUBLINGS_MAX);
         if let Some((_, state)) = self.followers.state_mut(id) {
-            *state = State::Resting(cx.now.mono.plus_ms(pause_ms));
+            *state = State::BackingOff(cx.now.mono.plus_ms(pause_ms));
         }
+
         // A single rejection may be due to a leader epoch that this broker has yet to learn.
-        cx.counters.replica_corrupt_fetches.add(u64::from(before > 0));
-        if before == 1 {
-            let (topic, offset) = (&partition.topic, partition.log.log_end_offset());
+        cx.counters.replica_corrupt_fetches.add(u64::from(earlier_rejections > 0));
+        if earlier_rejections == 1 {
+            let topic = &partition.topic;
+            let offset = partition.log.log_end_offset();
             error!(
                 target: target::REPLICATION,
                 partition = %format_args!("{topic}-{}", id.index),
@@ -407,7 +490,7 @@ impl Replicas {
         let is_permitted = self.permit_truncation(cx, id, divergence);
         let Some((_, state)) = self.followers.state_mut(id) else { return };
         if !is_permitted {
-            *state = State::Resting(cx.now.mono.plus_ms(cx.setup.replicas.backoff_ms.max(SOON_MS)));
+            *state = State::BackingOff(backoff_deadline(cx));
         } else if let Some(partition) = self.partitions.touch_id(id) {
             let log = &partition.log;
             if log.spec().config.tier.is_some() && divergence.offset < log.local_start_offset().0 {
@@ -434,17 +517,18 @@ impl Replicas {
 
     /// Handles the successful or failed append of a replicated batch.
     pub(crate) fn on_replicated(&mut self, cx: &mut Context, network: &mut Network, key: Key) {
-        let Some(&leader) = self.requests.get(key) else { return };
+        // The appends of the tier have no request.
+        let Some(&leader) = self.followers.requests.get(key) else { return };
         let Some(fetcher) = self.followers.fetchers.get_mut(&leader) else { return };
         fetcher.appending = fetcher.appending.saturating_sub(1);
         if fetcher.appending == 0 {
-            self.requests.remove(key);
+            self.followers.requests.remove(key);
             self.follow(cx, network, leader);
         }
     }
 
     /// Handles the ListOffsets response for partitions whose fetch offset was out of range.
-    fn on_sought(
+    fn on_offsets_listed(
         &mut self,
         cx: &mut Context,
         network: &mut Network,
@@ -459,22 +543,22 @@ impl Replicas {
             let Some(topic_id) = cx.image.topic(&topic.name).map(|topic| topic.id) else {
                 continue;
             };
-            for found in topic.partitions {
-                let id = PartitionId { topic: topic_id, index: found.partition_index };
+            for listed in topic.partitions {
+                let id = PartitionId { topic: topic_id, index: listed.partition_index };
                 let Some(partition) = self.partitions.get_mut(id) else { continue };
-                let followed = self.followers.state_mut(id).filter(|it| it.0 == leader);
+                let followed =
+                    self.followers.state_mut(id).filter(|(current, _)| *current == leader);
                 let Some((_, state @ (State::Seeking(_) | State::Trimming))) = followed else {
                     continue;
                 };
+
                 let end = partition.log.log_end_offset();
-                let offset = Offset(found.offset);
-                if found.error_code != 0 || found.offset < 0 {
-                    *state = State::Resting(cx.now.mono.plus_ms(1_000));
+                let offset = Offset(listed.offset);
+                if listed.error_code != 0 || listed.offset < 0 {
+                    *state = State::BackingOff(cx.now.mono.plus_ms(1_000));
                 } else if *state == State::Trimming {
                     // Records that were deleted on the leader free space here, too.
-                    *state = State::Resting(
-                        cx.now.mono.plus_ms(cx.setup.replicas.backoff_ms.max(SOON_MS)),
-                    );
+                    *state = State::BackingOff(backoff_deadline(cx));
                     let log_start = offset.min(partition.log.high_watermark());
                     self.follow_log_start(cx, id, log_start.0);
                 } else if *state == State::Seeking(EARLIEST) && offset > end {
@@ -502,11 +586,12 @@ impl Replicas {
         network: &mut Network,
         id: PartitionId,
     ) {
+        // The partition may have been deleted or recreated during the checkpoint write.
         let Some(partition) = self.partitions.get_mut(id) else { return };
-        if !std::mem::take(&mut partition.is_truncated) {
+        if !partition.end_truncation() {
             return;
         }
-        partition.is_ready = true;
+
         if partition.replica.is_none() {
             self.events.push_back(ReplicaEvent::Readable(id));
             self.wake_partition(cx, id);
@@ -517,21 +602,6 @@ impl Replicas {
         {
             *state = State::Fetching;
             self.follow(cx, network, leader);
-        }
-    }
-
-    /// Resets a fetcher whose connection was lost. Fetching resumes after the reconnect.
-    pub(super) fn on_leader_lost(
-        &mut self,
-        cx: &mut Context,
-        network: &mut Network,
-        leader: BrokerId,
-    ) {
-        let Some(fetcher) = self.followers.fetchers.get_mut(&leader) else { return };
-        (fetcher.is_requesting, fetcher.session) = (false, ClientSession::default());
-        if fetcher.partitions.is_empty() && fetcher.appending == 0 {
-            self.followers.fetchers.remove(&leader);
-            network.close_channel(cx, Channel::Leader(leader));
         }
     }
 }
@@ -550,25 +620,30 @@ impl Fetcher {
         if self.requested.is_empty() {
             return false;
         }
+
         self.requested_at = cx.now.wall;
         let changes = self.active.iter().map(|id| (id.topic, id.index, self.requested.get(id)));
         let request = self.session.request(changes);
+
         // A partition that is paused, or that the throttle may pause, is examined by every fetch.
         self.active.retain(|id| {
             if self.requested.contains_key(id) {
-                partitions.get(*id).is_some_and(Partition::is_held)
+                partitions.get(*id).is_some_and(Partition::is_throttled)
             } else {
                 self.partitions.contains_key(id)
             }
         });
-        let (limits, replica_id) = (cx.setup.replicas, cx.setup.node_id);
+
+        let limits = cx.setup.replicas;
+        let replica_id = cx.setup.node_id;
         let wait_ms =
-            until.and_then(|at| i32::try_from(at.since(cx.now.mono) / 1_000_000 + 1).ok());
+            until.and_then(|until| i32::try_from(until.since(cx.now.mono) / 1_000_000 + 1).ok());
         request.replica_id = replica_id;
         request.replica_state = ReplicaState { replica_id, replica_epoch: cx.broker_epoch() };
         request.max_wait_ms = limits.wait_ms_max.min(wait_ms.unwrap_or(i32::MAX));
         request.min_bytes = limits.bytes_min;
         request.max_bytes = network.peers().fetch_bytes_max(cx);
+
         let timeout_ms = limits.timeout_ms + u64::try_from(request.max_wait_ms).unwrap_or(0);
         network.call(cx, channel, request, (0, timeout_ms))
     }
@@ -576,8 +651,12 @@ impl Fetcher {
 
 impl Partition {
     /// Whether the follower throttle can delay the partition. A caught-up replica is never delayed.
-    fn is_held(&self) -> bool {
-        let role = self.replica.as_ref().filter(|it| it.held_sides.as_follower).map(|it| &it.role);
+    fn is_throttled(&self) -> bool {
+        let role = self
+            .replica
+            .as_ref()
+            .filter(|replica| replica.throttled_sides.as_follower)
+            .map(|replica| &replica.role);
         let end = self.log.log_end_offset().0;
         matches!(role, Some(Role::Following { high_watermark, .. }) if *high_watermark > end)
     }
@@ -588,30 +667,26 @@ impl Partition {
         catch_up.on_request(requested_at);
         catch_up.admits(cx.now.wall, &self.log, &data.records, Offset(data.high_watermark))
     }
+}
 
-    /// Whether a truncation of the log is in progress or has failed partway.
-    pub(crate) fn is_half_truncated(&self) -> bool {
-        self.is_truncated && (self.log.is_being_truncated() || self.log.has_failed())
-    }
-
-    /// Keeps the partition from taking a role until [`Replicas::on_truncated`].
-    pub(super) fn begin_truncation(&mut self) {
-        self.is_ready = false;
-        self.is_truncated = self.replica.is_some() || self.log.spec().config.is_mirrored;
-    }
+/// Returns the end of a pause of `replica.fetch.backoff.ms`.
+fn backoff_deadline(cx: &Context) -> Mono {
+    cx.now.mono.plus_ms(cx.setup.replicas.backoff_ms.max(SOON_MS))
 }
 
 /// Whether a replica cannot write and is outside the ISR. It does not fetch, because that would
 /// make the leader add it.
 fn stays_out_of_isr(
+    cx: &Context,
     partitions: &Partitions,
     reports: &Reports,
-    image: &Image,
-    (me, id): (BrokerId, PartitionId),
+    id: PartitionId,
 ) -> bool {
-    let known = || image.topic_by_id(id.topic)?.partition(id.index);
-    partitions.get(id).is_some_and(|it| !it.has_failed && reports.is_unwritable(it))
-        && known().is_some_and(|it| !it.isr.contains(&me))
+    let own_id = BrokerId(cx.setup.node_id);
+    partitions
+        .get(id)
+        .is_some_and(|partition| !partition.has_failed && reports.is_unwritable(partition))
+        && cx.partition_metadata(id).is_some_and(|metadata| !metadata.isr.contains(&own_id))
 }
 
 /// Returns the offset up to which `log` can equal that of a leader whose `epoch` ends at `end`.
@@ -645,8 +720,12 @@ pub(crate) fn batches(records: &Bytes) -> impl Iterator<Item = ValidatedBatch> {
         let BatchView { header, position, .. } = valid.next()?;
         // The checksum does not cover the base offset.
         let is_ordered =
-            valid.peek().is_none_or(|it| header.next_offset() <= it.header.base_offset);
-        is_ordered.then(|| ValidatedBatch {
+            valid.peek().is_none_or(|next| header.next_offset() <= next.header.base_offset);
+        if !is_ordered {
+            return None;
+        }
+
+        Some(ValidatedBatch {
             header,
             bytes: records.slice(position..position + header.bytes_total()),
             timestamps: TimestampPlan::Keep,
@@ -665,7 +744,7 @@ fn seek(
     let mut topics = Vec::new();
     for (id, timestamp) in ids {
         let Some(topic) = cx.image.topic_by_id(id.topic) else { continue };
-        let epoch = topic.partition(id.index).map_or(-1, |it| it.leader_epoch);
+        let epoch = topic.partition(id.index).map_or(-1, |partition| partition.leader_epoch);
         topics.push(ListOffsetsTopic {
             name: topic.name.to_string(),
             partitions: vec![ListOffsetsPartition {
@@ -675,6 +754,7 @@ fn seek(
             }],
         });
     }
+
     let request = ListOffsetsRequest {
         replica_id: cx.setup.node_id,
         isolation_level: 0,

@@ -81,9 +81,9 @@ impl Replicas {
         delta: &ImageDelta,
     ) {
         debug_assert!(self.image_changes.is_empty(), "the previous image is not applied yet");
-        self.reports.is_healthy = false;
+        self.reports.request_full_check();
         for topic in &delta.deleted_topics {
-            self.drop_cleaned(cx, &topic.name);
+            self.cleaner_checkpoints.remove_topic(cx, &topic.name);
         }
 
         // Deletions come first, because a new topic may have the name of a deleted one.
@@ -103,7 +103,7 @@ impl Replicas {
 
         if delta.broker_settings_changed {
             self.image_changes.push_topics(Action::Reconfigure, cx.image.topics());
-            self.hasten_compaction(cx);
+            self.compactions().end_backoff(cx);
         } else {
             let topics = delta.reconfigured_topics().filter_map(|name| cx.image.topic(name));
             self.image_changes.push_topics(Action::Reconfigure, topics);
@@ -119,7 +119,7 @@ impl Replicas {
 
     pub(super) fn on_image_changes_due(&mut self, cx: &mut Context, network: &mut Network) {
         // A deletion must not free the name of a directory that a move is renaming.
-        if self.is_switching_dirs() {
+        if self.moves.is_switching_dirs() {
             return self.deadlines.add(cx.now.mono.plus_ms(1), Timer::ImageChanges);
         }
 

@@ -18,22 +18,16 @@ use millrace_replication::{BrokerId, Image};
 
 use crate::metrics::counters::Stage;
 use crate::shard::context::{
-    Acks, AppendFailure, Appended, Context, Decided, FetchMessage, OwnerRequest, OwnerResponse,
-    PartitionId, PartitionRead,
+    Acks, Appended, Context, FetchMessage, IsrDecision, OwnerRequest, OwnerResponse, PartitionId,
+    PartitionRead,
 };
 use crate::shard::network::Network;
 use crate::shard::replicas::deletions::Deletion;
-use crate::shard::replicas::throttles::Held;
-use crate::shard::replicas::{ReplicaEvent, ReplicaNotice, Replicas, Timer};
+use crate::shard::replicas::throttles::ThrottledSides;
+use crate::shard::replicas::{ReplicaEvent, ReplicaNotice, Replicas};
 
-/// Followers are checked this many times per `replica.lag.time.max.ms`, and at least every
-/// `LOOK_MS_MAX`, so that the replication metrics stay current.
-const LAG_LOOKS: u64 = 2;
-const LOOK_MS_MAX: u64 = 1_000;
 /// How often per `replica.lag.time.max.ms` the shards learn that a follower is still fetching.
 const ANNOUNCEMENTS_PER_LAG: u64 = 32;
-/// The delay of a check that an event asks for, ms. One check then covers many partitions.
-const SOON_MS: u64 = 20;
 
 /// This broker's role for a partition that it replicates.
 #[derive(Debug)]
@@ -52,14 +46,24 @@ pub(crate) enum Role {
     Waiting,
 }
 
+/// An `acks=all` append that is written locally and waits for the ISR.
+#[derive(Debug)]
+struct HeldAppend {
+    ticket: Ticket,
+    /// The high watermark at which it is acknowledged.
+    end: i64,
+    appended: Appended,
+    since: Mono,
+}
+
 /// The replication state of a partition.
 #[derive(Debug)]
 pub(crate) struct Replica {
     pub(crate) role: Role,
     /// The `acks=all` appends that are not yet written locally, with end offsets, in log order.
     queued: VecDeque<(Ticket, i64)>,
-    /// The `acks=all` appends that are written locally and wait for the ISR, and since when.
-    held: VecDeque<(Ticket, i64, Appended, Mono)>,
+    /// The appends that wait for the ISR, in log order.
+    held: VecDeque<HeldAppend>,
     /// The effective `min.insync.replicas`.
     pub(crate) min_isr: usize,
     /// Whether the high watermark has reached `epoch_start`. A coordinator may load only then.
@@ -67,7 +71,7 @@ pub(crate) struct Replica {
     epoch_start: i64,
     /// The DeleteRecords requests that wait for the followers.
     pub(super) deletions: Vec<Deletion>,
-    pub(super) held_sides: Held,
+    pub(super) throttled_sides: ThrottledSides,
     pub(super) catch_up: CatchUp,
     /// Whether the partition is in the list of those that the next periodic check examines.
     is_listed: bool,
@@ -83,7 +87,7 @@ impl Replica {
             is_settled: false,
             epoch_start: 0,
             deletions: Vec::new(),
-            held_sides: Held::default(),
+            throttled_sides: ThrottledSides::default(),
             catch_up: CatchUp::default(),
             is_listed: false,
         }
@@ -91,8 +95,8 @@ impl Replica {
 
     /// Creates the state of a partition that this broker has so far led as the only replica. `end`
     /// is the log end offset, and `now_ms` is monotonic time.
-    pub(super) fn leading(me: BrokerId, known: &Partition, end: i64, now_ms: u64) -> Self {
-        let leading = Leading::new(me, known, end, now_ms);
+    pub(super) fn leading(own_id: BrokerId, metadata: &Partition, end: i64, now_ms: u64) -> Self {
+        let leading = Leading::new(own_id, metadata, end, now_ms);
         Self { role: Role::Leading(Box::new(leading)), is_settled: true, ..Self::new(1) }
     }
 
@@ -121,14 +125,14 @@ impl Replica {
 
     /// Returns the error if this replica must not serve a request other than a read.
     pub(super) fn refusal(&self, request: &OwnerRequest) -> Option<ErrorCode> {
-        let is_all = matches!(
+        let needs_isr = matches!(
             request,
             OwnerRequest::Append { acks: Acks::All, .. } | OwnerRequest::AppendInTransaction { .. }
         );
         match &self.role {
             Role::Leading(leading) => {
-                let is_thin = is_all && leading.is_under_min_isr(self.min_isr);
-                is_thin.then_some(ErrorCode::NotEnoughReplicas)
+                let lacks_replicas = needs_isr && leading.is_under_min_isr(self.min_isr);
+                lacks_replicas.then_some(ErrorCode::NotEnoughReplicas)
             }
             Role::Following { .. } | Role::Waiting
                 if matches!(
@@ -146,18 +150,19 @@ impl Replica {
     }
 
     /// Registers an append that must wait for the ISR.
-    pub(crate) fn note_queued(&mut self, ticket: Ticket, end: i64) {
+    pub(crate) fn await_isr(&mut self, ticket: Ticket, end: i64) {
         self.queued.push_back((ticket, end));
     }
 
     /// Handles a locally written append. Returns true if its response must wait for the ISR.
     pub(crate) fn hold(&mut self, now: Mono, ticket: Ticket, appended: Appended) -> bool {
-        let Some(at) = self.queued.iter().position(|(queued, _)| *queued == ticket) else {
+        let Some(index) = self.queued.iter().position(|(queued, _)| *queued == ticket) else {
             return false;
         };
-        if let Some((ticket, end)) = self.queued.remove(at) {
-            let at = self.held.partition_point(|(_, held, ..)| *held <= end);
-            self.held.insert(at, (ticket, end, appended, now));
+        if let Some((ticket, end)) = self.queued.remove(index) {
+            // A duplicate can end before appends that already wait.
+            let index = self.held.partition_point(|held| held.end <= end);
+            self.held.insert(index, HeldAppend { ticket, end, appended, since: now });
         }
         true
     }
@@ -190,81 +195,105 @@ impl Replicas {
     pub(super) fn take_role(&mut self, cx: &mut Context, network: &mut Network, id: PartitionId) {
         self.assign_to_tier(cx, id);
         self.update_rebuild_stage(cx, id);
-        let me = BrokerId(cx.setup.node_id);
+
+        let own_id = BrokerId(cx.setup.node_id);
         let (now_ms, _) = lag_time(cx);
         let image = std::sync::Arc::clone(&cx.image);
         let topic = image.topic_by_id(id.topic);
-        let Some((topic, known)) = topic.and_then(|it| Some((it, it.partition(id.index)?))) else {
+        let Some((topic, metadata)) =
+            topic.and_then(|topic| Some((topic, topic.partition(id.index)?)))
+        else {
             return;
         };
-        let min_isr = min_isr_of(cx, id).max(implied_min_isr(&image, known));
+        let min_isr = min_isr_of(cx, id).max(implied_min_isr(&image, metadata));
+
         let Some(partition) = self.partitions.get_mut(id) else { return };
-        let Some(replica) = &mut partition.replica else { return };
-        if !partition.is_ready || partition.log.is_being_truncated() {
+        if !partition.is_ready() || partition.log.is_being_truncated() {
             // This function is called again when the log is open.
             return;
         }
+        let Some(replica) = &mut partition.replica else { return };
+
         replica.min_isr = min_isr;
-        self.reports.is_healthy = false;
-        let held_sides = Held::of(&image, &topic.name, id.index, me);
-        let was_held = std::mem::replace(&mut replica.held_sides, held_sides);
-        if known.leader == me {
+        self.reports.request_full_check();
+        let throttled_sides = ThrottledSides::of(&image, &topic.name, id.index, own_id);
+        let was_throttled = std::mem::replace(&mut replica.throttled_sides, throttled_sides);
+
+        if metadata.leader == own_id {
             if let Role::Leading(leading) = &mut replica.role
-                && leading.leader_epoch() == known.leader_epoch
+                && leading.leader_epoch() == metadata.leader_epoch
             {
+                // Only the ISR or the settings have changed.
                 let before = leading.isr().len();
-                leading.on_partition(known, now_ms);
+                leading.on_partition(metadata, now_ms);
                 let after = leading.isr().len();
                 cx.counters.isr_shrinks.add(before.saturating_sub(after) as u64);
                 cx.counters.isr_expansions.add(after.saturating_sub(before) as u64);
-                if was_held.as_leader {
+                if was_throttled.as_leader {
                     // The throttle may have been raised or removed.
                     self.wake_partition(cx, id);
                 }
                 return self.advance_replica(cx, id);
             }
-            let end = partition.log.log_end_offset().0;
-            partition.log.begin_epoch(LeaderEpoch(known.leader_epoch), &mut cx.ops);
-            replica.lead(Leading::new(me, known, end, now_ms), end);
-            cx.counters.leader_elections.add(1);
-            cx.counters.unclean_leader_elections.add(u64::from(known.leader_recovery_state != 0));
 
-            self.stop_following(id);
-            self.check_new_leader(cx, id);
+            let end = partition.log.log_end_offset().0;
+            partition.log.begin_epoch(LeaderEpoch(metadata.leader_epoch), &mut cx.ops);
+            replica.lead(Leading::new(own_id, metadata, end, now_ms), end);
+            cx.counters.leader_elections.add(1);
+            cx.counters
+                .unclean_leader_elections
+                .add(u64::from(metadata.leader_recovery_state != 0));
+
+            self.followers.stop(id);
+            self.losses.check_new_leader(cx, &mut self.deadlines, id);
             self.events.push_back(ReplicaEvent::BecameLeader { id, is_new: false });
             self.wake_partition(cx, id);
             return self.advance_replica(cx, id);
         }
+
         let was_leading = replica.is_leading();
-        let leader = known.leader;
+        let leader = metadata.leader;
         if leader == BrokerId::NONE {
             replica.role = Role::Waiting;
-        } else if !matches!(replica.role, Role::Following { epoch, .. } if epoch == known.leader_epoch)
+        } else if matches!(replica.role, Role::Following { epoch, .. } if epoch == metadata.leader_epoch)
         {
-            if LeaderEpoch(known.leader_epoch) > partition.log.spec().leader_epoch {
-                partition.log.become_leader(LeaderEpoch(known.leader_epoch));
-            }
-            let high_watermark = partition.log.high_watermark().0;
-            let epoch = known.leader_epoch;
-            replica.role =
-                Role::Following { epoch, high_watermark, is_ahead: false, rejected_fetches: 0 };
-        } else {
-            if was_held.as_follower {
-                self.wake_fetcher(cx, leader);
+            if was_throttled.as_follower {
+                self.followers.wake(cx, &mut self.deadlines, leader);
             }
             return;
+        } else {
+            if LeaderEpoch(metadata.leader_epoch) > partition.log.spec().leader_epoch {
+                partition.log.become_leader(LeaderEpoch(metadata.leader_epoch));
+            }
+            let high_watermark = partition.log.high_watermark().0;
+            let epoch = metadata.leader_epoch;
+            replica.role =
+                Role::Following { epoch, high_watermark, is_ahead: false, rejected_fetches: 0 };
         }
+
         if was_leading {
             self.events.push_back(ReplicaEvent::Resigned(id));
         }
+        self.switch_leader(cx, network, id, leader);
+    }
+
+    /// Ends all that waits for a partition's previous leader, and follows `leader` if there is one.
+    fn switch_leader(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        id: PartitionId,
+        leader: BrokerId,
+    ) {
         self.release_held(cx, id, ErrorCode::NotLeaderOrFollower);
         self.settle_deletions(cx, id);
         self.wake_partition(cx, id);
-        self.stop_following(id);
+
+        self.followers.stop(id);
         if leader == BrokerId::NONE {
-            self.look_at_replicas_soon(cx);
-        } else {
-            self.start_following(cx, network, id, leader);
+            self.reports.check_soon(cx, &mut self.deadlines);
+        } else if let Some(partition) = self.partitions.get(id) {
+            self.followers.start(cx, network, &mut self.deadlines, partition, leader);
         }
     }
 
@@ -273,24 +302,26 @@ impl Replicas {
         let times = lag_time(cx);
         let Some(partition) = self.partitions.get_mut(id) else { return };
         let Some(replica) = &mut partition.replica else { return };
-        let before = partition.log.high_watermark();
+
+        let previous = partition.log.high_watermark();
         let committed = partition.log.committed_offset().0;
         let mut proposal = None;
         match &mut replica.role {
             Role::Leading(leading) => {
                 leading
                     .on_idle_fetches(committed, |id| self.fetched_ms.get(&id).map_or(0, |ms| *ms));
-                let mark = leading.high_watermark(&cx.image, committed, replica.min_isr, times);
-                if let Some(mark) = mark {
-                    partition.log.set_high_watermark(Offset(mark));
+                let high_watermark =
+                    leading.high_watermark(&cx.image, committed, replica.min_isr, times);
+                if let Some(high_watermark) = high_watermark {
+                    partition.log.set_high_watermark(Offset(high_watermark));
                 }
-                let mark = partition.log.high_watermark().0;
+                let high_watermark = partition.log.high_watermark().0;
                 if !self.losses.delays_isr_change(cx.now.mono, id) {
-                    proposal = leading.propose(&cx.image, (committed, mark), times);
+                    proposal = leading.propose(&cx.image, (committed, high_watermark), times);
                 }
                 if !replica.is_listed && !leading.is_replicated_to(committed) {
                     replica.is_listed = true;
-                    self.reports.lagging.push(id);
+                    self.reports.add_lagging(id);
                 }
             }
             Role::Following { high_watermark, .. } => {
@@ -298,21 +329,25 @@ impl Replicas {
             }
             Role::Waiting => {}
         }
-        let mark = partition.log.high_watermark();
-        let settles = !replica.is_settled && replica.is_leading() && mark.0 >= replica.epoch_start;
-        replica.is_settled |= settles;
-        while let Some((ticket, _, appended, since)) =
-            replica.held.pop_front_if(|(_, end, ..)| *end <= mark.0)
+
+        let high_watermark = partition.log.high_watermark();
+        let has_settled =
+            !replica.is_settled && replica.is_leading() && high_watermark.0 >= replica.epoch_start;
+        replica.is_settled |= has_settled;
+
+        while let Some(HeldAppend { ticket, appended, since, .. }) =
+            replica.held.pop_front_if(|held| held.end <= high_watermark.0)
         {
             cx.counters.stage(Stage::Replicate).observe(cx.now.mono.since(since));
             cx.respond(ticket, OwnerResponse::Appended(Ok(appended)));
         }
-        if mark > before {
+
+        if high_watermark > previous {
             // After a crash, the checkpointed value protects records from a stale leader.
-            self.partitions.is_changed = true;
+            self.partitions.mark_changed();
             self.wake_partition(cx, id);
         }
-        if settles {
+        if has_settled {
             self.events.push_back(ReplicaEvent::Readable(id));
         }
         if let Some(proposal) = proposal {
@@ -324,28 +359,28 @@ impl Replicas {
     pub(super) fn release_held(&mut self, cx: &mut Context, id: PartitionId, error: ErrorCode) {
         let Some(partition) = self.partitions.get_mut(id) else { return };
         let Some(replica) = &mut partition.replica else { return };
-        let held = std::mem::take(&mut replica.held).into_iter().map(|(ticket, ..)| ticket);
-        for ticket in held.collect::<Vec<_>>() {
-            let failure =
-                AppendFailure { error, message: None, records: Vec::new(), log_start_offset: -1 };
-            cx.respond(ticket, OwnerResponse::Appended(Err(failure)));
+        for held in std::mem::take(&mut replica.held) {
+            cx.respond(held.ticket, OwnerResponse::Appended(Err(error.into())));
         }
     }
 
     /// Runs the periodic check, which removes lagging followers from the ISR. While all replicas are
     /// healthy, it skips the partitions whose followers have all records.
     pub(super) fn on_replicas_due(&mut self, cx: &mut Context) {
-        self.reports.check_at = None;
+        self.reports.on_check_due();
         self.check_rebuilds(cx);
-        let is_full = self.reports.needs_full_check(cx);
-        let mut ids = std::mem::take(&mut self.reports.lagging);
-        if is_full {
+        let is_full_check = self.reports.needs_full_check(cx);
+        let mut ids = self.reports.take_lagging();
+        if is_full_check {
             ids = self.partitions.iter().map(|partition| partition.id).collect();
         }
-        let (mut lag, mut is_deleting) = (0, false);
+
+        let mut lag = 0;
+        let mut is_deleting = false;
         for id in ids {
             let Some(partition) = self.partitions.get_mut(id) else { continue };
-            let (Some(replica), log) = (&mut partition.replica, &partition.log) else { continue };
+            let Some(replica) = &mut partition.replica else { continue };
+            let log = &partition.log;
             replica.is_listed = false;
             is_deleting |= !replica.deletions.is_empty();
             if let Role::Leading(leading) = &replica.role {
@@ -355,31 +390,42 @@ impl Replicas {
             }
         }
         cx.counters.replica_lag_records_max.set(lag);
-        if is_full {
-            self.reports.is_healthy = !is_deleting;
+
+        if is_full_check {
+            self.reports.begin_full_check();
+            if is_deleting {
+                self.reports.request_full_check();
+            }
             self.count_replicas(cx);
-            self.report_replicas(cx);
+            self.reports.send(cx, &self.partitions, &self.rebuilds, self.opener.has_new_disks());
         } else {
             self.events.push_back(ReplicaEvent::OutOfSync(0));
         }
-        self.look_at_replicas_later(cx);
+        self.schedule_replica_check(cx);
     }
 
     /// Updates the replication gauges.
     pub(crate) fn count_replicas(&mut self, cx: &Context) {
-        let shared = self.partitions.iter().filter(|it| it.replica.is_some());
-        let known =
-            shared.filter_map(|it| cx.image.topic_by_id(it.id.topic)?.partition(it.id.index));
-        let behind = known.filter(|it| !it.isr.contains(&BrokerId(cx.setup.node_id)));
-        let behind = behind.count() as u64;
-        self.events.push_back(ReplicaEvent::OutOfSync(behind));
-        let (mut thin, mut refusing, mut followed, mut ahead, mut waiting) = (0, 0, 0, 0, 0);
+        let out_of_sync = self
+            .partitions
+            .iter()
+            .filter(|partition| partition.replica.is_some())
+            .filter_map(|partition| cx.partition_metadata(partition.id))
+            .filter(|metadata| !metadata.isr.contains(&BrokerId(cx.setup.node_id)))
+            .count() as u64;
+        self.events.push_back(ReplicaEvent::OutOfSync(out_of_sync));
+
+        let mut under_replicated = 0;
+        let mut under_min_isr = 0;
+        let mut followed = 0;
+        let mut ahead = 0;
+        let mut waiting = 0;
         for partition in self.partitions.iter() {
             let Some(replica) = &partition.replica else { continue };
             match &replica.role {
                 Role::Leading(leading) => {
-                    thin += u64::from(!leading.is_whole());
-                    refusing += u64::from(leading.is_under_min_isr(replica.min_isr));
+                    under_replicated += u64::from(!leading.is_whole());
+                    under_min_isr += u64::from(leading.is_under_min_isr(replica.min_isr));
                 }
                 Role::Following { is_ahead, .. } => {
                     followed += 1;
@@ -388,30 +434,13 @@ impl Replicas {
                 Role::Waiting => waiting += 1,
             }
         }
-        cx.counters.partitions_under_replicated.set(thin);
-        cx.counters.partitions_under_min_isr.set(refusing);
+
+        cx.counters.partitions_under_replicated.set(under_replicated);
+        cx.counters.partitions_under_min_isr.set(under_min_isr);
         cx.counters.partitions_followed.set(followed);
         cx.counters.replicas_ahead_of_leader.set(ahead);
-        self.reports.is_healthy &= behind + thin + ahead + waiting == 0;
-    }
-
-    /// Schedules the next periodic check.
-    pub(crate) fn look_at_replicas_later(&mut self, cx: &Context) {
-        let wait_ms = (cx.setup.replicas.lag_ms_max / LAG_LOOKS).clamp(1, LOOK_MS_MAX);
-        self.look_at_replicas_by(cx, cx.now.mono.plus_ms(wait_ms));
-    }
-
-    /// Moves the next check forward, because there is something to report to the controller.
-    pub(super) fn look_at_replicas_soon(&mut self, cx: &Context) {
-        self.reports.is_healthy = false;
-        if cx.is_serving() {
-            self.look_at_replicas_by(cx, cx.now.mono.plus_ms(SOON_MS));
-        }
-    }
-
-    fn look_at_replicas_by(&mut self, cx: &Context, at: Mono) {
-        if cx.has_peers && self.reports.check_at.is_none_or(|set| at < set) {
-            self.deadlines.reset(&mut self.reports.check_at, Some(at), Timer::Replicas);
+        if out_of_sync + under_replicated + ahead + waiting > 0 {
+            self.reports.request_full_check();
         }
     }
 
@@ -433,11 +462,17 @@ impl Replicas {
     }
 
     /// Records a follower's fetch, which acknowledges all records below the fetch offset.
-    pub(super) fn note_fetched(&mut self, cx: &mut Context, id: PartitionId, fetched: Fetched) {
+    pub(super) fn record_follower_fetch(
+        &mut self,
+        cx: &mut Context,
+        id: PartitionId,
+        fetched: Fetched,
+    ) {
         let (now_ms, _) = lag_time(cx);
         let Some(partition) = self.partitions.get_mut(id) else { return };
         let end = partition.log.written_offset().0;
-        if let Some(Role::Leading(leading)) = partition.replica.as_mut().map(|it| &mut it.role)
+        if let Some(Role::Leading(leading)) =
+            partition.replica.as_mut().map(|replica| &mut replica.role)
             && leading.on_fetch(fetched, end, now_ms)
         {
             self.advance_replica(cx, id);
@@ -446,21 +481,29 @@ impl Replicas {
     }
 
     /// Handles the controller's response to an ISR change that this shard proposed.
-    pub(crate) fn on_decided(&mut self, cx: &mut Context, id: PartitionId, decided: Decided) {
-        let now_ms = cx.now.mono.0 / 1_000_000 + 1;
-        let known = cx.image.topic_by_id(id.topic).and_then(|topic| topic.partition(id.index));
-        let Some(mut known) = known.cloned() else { return };
+    pub(crate) fn on_isr_decision(
+        &mut self,
+        cx: &mut Context,
+        id: PartitionId,
+        decision: IsrDecision,
+    ) {
+        let (now_ms, _) = lag_time(cx);
+        // The partition may have been deleted, or may have another leader, since the proposal.
+        let Some(mut metadata) = cx.partition_metadata(id).cloned() else { return };
         let Some(partition) = self.partitions.get_mut(id) else { return };
-        let Some(Role::Leading(leading)) = partition.replica.as_mut().map(|it| &mut it.role) else {
+        let Some(Role::Leading(leading)) =
+            partition.replica.as_mut().map(|replica| &mut replica.role)
+        else {
             return;
         };
-        let requested = decided.requested_epoch;
-        match decided.error {
-            None if decided.leader_epoch == leading.leader_epoch() => {
-                known.isr = decided.isr;
-                known.partition_epoch = decided.partition_epoch;
-                known.leader_recovery_state = decided.recovery_state;
-                leading.on_partition(&known, now_ms);
+
+        let requested = decision.requested_epoch;
+        match decision.error {
+            None if decision.leader_epoch == leading.leader_epoch() => {
+                metadata.isr = decision.isr;
+                metadata.partition_epoch = decision.partition_epoch;
+                metadata.leader_recovery_state = decision.recovery_state;
+                leading.on_partition(&metadata, now_ms);
             }
             // The partition state was valid, or the controller lags. The next fetch may retry.
             Some(

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 
 use millrace_engine::{Durability, Log, Offset, Opening, OtherReplicas, RecoveryReport};
 use millrace_io::Mono;
+use millrace_io::deadlines::Deadlines;
 use millrace_io::slab::Key;
 use millrace_io::ticket::Ticket;
 use millrace_mirror::protocol::{Action, Request, Response};
@@ -23,6 +24,7 @@ use crate::logging::target;
 use crate::shard::context::{
     AdminRequest, AdminResponse, Context, OFFSETS_TOPIC, OwnerRequest, PartitionId, Recipient,
 };
+use crate::shard::replicas::partitions::Partitions;
 use crate::shard::replicas::{Partition, Replicas, Timer};
 
 /// The interval at which suspected logs are checked, and failed reports are repeated.
@@ -32,13 +34,15 @@ const HOLD_MS_MAX: u64 = 5_000;
 /// The most partitions in one report.
 const REPORTED_MAX: usize = 2_000;
 
+type HeldRequests = Vec<(Ticket, OwnerRequest)>;
+
 #[derive(Debug, Default)]
 struct Suspect {
     /// The report, and the time until which appends wait for it.
     measured: Option<(LossReport, Mono)>,
     is_in_flight: bool,
     /// The waiting appends. The limits on the requests of connections bound them.
-    held: Vec<(Ticket, OwnerRequest)>,
+    held: HeldRequests,
 }
 
 impl Suspect {
@@ -70,7 +74,7 @@ impl SuspectedLosses {
         now: Mono,
         id: PartitionId,
         request: &OwnerRequest,
-    ) -> Option<&mut Vec<(Ticket, OwnerRequest)>> {
+    ) -> Option<&mut HeldRequests> {
         let suspect = self.suspects.get_mut(&id)?;
         let is_append = matches!(
             request,
@@ -78,6 +82,158 @@ impl SuspectedLosses {
         );
         let must_wait = suspect.holds_appends(now) || !suspect.held.is_empty();
         (is_append && must_wait).then_some(&mut suspect.held)
+    }
+
+    /// Has the end of a log recorded before its next append, unless another broker leads first.
+    pub(super) fn suspect(
+        &mut self,
+        cx: &Context,
+        deadlines: &mut Deadlines<Timer>,
+        id: PartitionId,
+    ) {
+        let is_tracked =
+            cx.image.topic_by_id(id.topic).is_some_and(|topic| loss::is_tracked(&topic.name));
+        // Without the offsets topic there is no group.
+        if is_tracked && cx.image.topic(OFFSETS_TOPIC).is_some() {
+            self.add_suspect(cx, deadlines, id);
+        }
+    }
+
+    /// Suspects a loss if the metadata does. The log is about to accept appends, because this broker
+    /// has become its leader or its mirror was promoted.
+    pub(super) fn check_new_leader(
+        &mut self,
+        cx: &Context,
+        deadlines: &mut Deadlines<Timer>,
+        id: PartitionId,
+    ) {
+        let Some(topic) = cx.image.topic_by_id(id.topic) else { return };
+
+        if self.suspects.contains_key(&id)
+            || Losses::of(&cx.image, &topic.name, id.index).is_suspected()
+        {
+            self.add_suspect(cx, deadlines, id);
+        } else if topic
+            .partition(id.index)
+            .is_some_and(|metadata| metadata.leader_recovery_state != 0)
+        {
+            self.suspect(cx, deadlines, id);
+        }
+    }
+
+    /// Has a loss recorded that a leader has noticed only after it reused the offsets from `end` on.
+    /// Nothing is needed if a loss was recorded after `intact_ms`.
+    pub(super) fn report_past_loss(
+        &mut self,
+        cx: &Context,
+        deadlines: &mut Deadlines<Timer>,
+        id: PartitionId,
+        end: Offset,
+        intact_ms: i64,
+    ) {
+        // The topic may have been deleted since the comparison.
+        let Some(topic) = cx.image.topic_by_id(id.topic) else { return };
+        let Some(metadata) = topic.partition(id.index) else { return };
+        let losses = Losses::of(&cx.image, &topic.name, id.index);
+        let is_recorded = losses.limit(intact_ms.saturating_add(loss::CLOCK_MARGIN_MS)).is_some();
+        if is_recorded || !loss::is_tracked(&topic.name) {
+            return;
+        }
+
+        let report = LossReport {
+            topic: id.topic.0,
+            index: id.index,
+            leader_epoch: metadata.leader_epoch,
+            end: end.0,
+            last_epoch: None,
+            time_ms: cx.now.wall.0.max(intact_ms),
+        };
+        self.suspects.entry(id).or_default().measured.get_or_insert((report, cx.now.mono));
+        self.check_at(cx, deadlines, cx.now.mono);
+    }
+
+    fn add_suspect(&mut self, cx: &Context, deadlines: &mut Deadlines<Timer>, id: PartitionId) {
+        self.suspects.entry(id).or_default();
+        self.check_at(cx, deadlines, cx.now.mono);
+    }
+
+    pub(super) fn check_at(&mut self, cx: &Context, deadlines: &mut Deadlines<Timer>, time: Mono) {
+        if cx.is_serving() && !self.suspects.is_empty() {
+            deadlines.reset(&mut self.check_at, Some(time), Timer::Losses);
+        }
+    }
+
+    /// Measures the logs that are ready for it, and returns the appends that no longer wait.
+    fn on_timer(
+        &mut self,
+        cx: &Context,
+        partitions: &Partitions,
+    ) -> Vec<(PartitionId, HeldRequests)> {
+        self.check_at = None;
+
+        let mut released = Vec::new();
+        self.suspects.retain(|id, suspect| {
+            let partition = partitions.get(*id);
+            let is_kept = suspect.measured.is_some()
+                || partition.is_some_and(|partition| measure(cx, partition, suspect));
+            // A partition that cannot be measured refuses its appends, or holds them again.
+            if suspect.measured.is_none() || !suspect.holds_appends(cx.now.mono) {
+                released.push((*id, std::mem::take(&mut suspect.held)));
+            }
+            is_kept
+        });
+        released
+    }
+
+    /// Sends the measured ends to the controller, unless a report is in flight.
+    fn report(&mut self, cx: &mut Context) {
+        if self.is_reporting || !cx.is_serving() {
+            return;
+        }
+
+        let measured = self.suspects.values_mut().filter_map(|suspect| {
+            let (report, _) = suspect.measured?;
+            suspect.is_in_flight = true;
+            Some(report)
+        });
+        let reports: Vec<_> = measured.take(REPORTED_MAX).collect();
+        if reports.is_empty() {
+            return;
+        }
+
+        self.is_reporting = true;
+        let request = Request { name: String::new(), action: Action::RecordLosses(reports) };
+        let ticket = cx.ticket(Key { slot: 0, generation: 0 }, Recipient::Followers.item());
+        cx.request_from_controller(ticket, AdminRequest::Mirror(Box::new(request)), None);
+    }
+
+    /// Ends the report in flight. Returns its logs, or `None` if it must be repeated.
+    fn on_response(&mut self, response: &AdminResponse) -> Option<Vec<(PartitionId, Suspect)>> {
+        self.is_reporting = false;
+        let Some(result) = final_result(response) else {
+            for suspect in self.suspects.values_mut() {
+                suspect.is_in_flight = false;
+            }
+            return None;
+        };
+
+        let done: Vec<_> =
+            self.suspects.extract_if(.., |_, suspect| suspect.is_in_flight).collect();
+        let count = done.len();
+        if result.is_ok() {
+            info!(
+                target: target::REPLICATION,
+                "{count} partition(s) may have lost their latest records; a group that was beyond \
+                 the end of one continues at that end"
+            );
+        } else {
+            warn!(
+                target: target::REPLICATION,
+                "{count} partition(s) may have lost their latest records, and the active \
+                 controller cannot record that; reset the groups that are beyond their ends"
+            );
+        }
+        Some(done)
     }
 }
 
@@ -96,155 +252,29 @@ pub(super) fn may_be_shortened(
         !opening.is_clean && log.spec().config.contract() == Durability::PageCache;
     report.log_end.0 < checkpoint.high_watermark
         || report.replayed.missing_segment.is_some()
-        || !opening.is_same_boot && (may_be_old_copy || may_have_lost_cache)
+        || (!opening.is_same_boot && (may_be_old_copy || may_have_lost_cache))
 }
 
 impl Replicas {
-    /// Has the end of a log recorded before its next append, unless another broker leads first.
-    pub(crate) fn suspect_loss(&mut self, cx: &Context, id: PartitionId) {
-        let is_tracked =
-            cx.image.topic_by_id(id.topic).is_some_and(|it| loss::is_tracked(&it.name));
-        // Without the offsets topic there is no group.
-        if is_tracked && cx.image.topic(OFFSETS_TOPIC).is_some() {
-            self.add_suspect(cx, id);
-        }
-    }
-
-    /// Suspects a loss if the metadata does. The log is about to accept appends, because this broker
-    /// has become its leader or its mirror was promoted.
-    pub(super) fn check_new_leader(&mut self, cx: &Context, id: PartitionId) {
-        let Some(topic) = cx.image.topic_by_id(id.topic) else { return };
-
-        if self.losses.suspects.contains_key(&id)
-            || Losses::of(&cx.image, &topic.name, id.index).is_suspected()
-        {
-            self.add_suspect(cx, id);
-        } else if topic.partition(id.index).is_some_and(|it| it.leader_recovery_state != 0) {
-            self.suspect_loss(cx, id);
-        }
-    }
-
-    /// Has a loss recorded that a leader has noticed only after it reused the offsets from `end` on.
-    /// Nothing is needed if a loss was recorded after `intact_ms`.
-    pub(super) fn report_past_loss(
-        &mut self,
-        cx: &Context,
-        id: PartitionId,
-        end: Offset,
-        intact_ms: i64,
-    ) {
-        // The topic may have been deleted since the comparison.
-        let Some(topic) = cx.image.topic_by_id(id.topic) else { return };
-        let Some(known) = topic.partition(id.index) else { return };
-        let losses = Losses::of(&cx.image, &topic.name, id.index);
-        let is_recorded = losses.limit(intact_ms.saturating_add(loss::CLOCK_MARGIN_MS)).is_some();
-        if is_recorded || !loss::is_tracked(&topic.name) {
-            return;
-        }
-
-        let report = LossReport {
-            topic: id.topic.0,
-            index: id.index,
-            leader_epoch: known.leader_epoch,
-            end: end.0,
-            last_epoch: None,
-            time_ms: cx.now.wall.0.max(intact_ms),
-        };
-        self.losses.suspects.entry(id).or_default().measured.get_or_insert((report, cx.now.mono));
-        self.check_losses_at(cx, cx.now.mono);
-    }
-
-    fn add_suspect(&mut self, cx: &Context, id: PartitionId) {
-        self.losses.suspects.entry(id).or_default();
-        self.check_losses_at(cx, cx.now.mono);
-    }
-
-    pub(super) fn check_losses_at(&mut self, cx: &Context, at: Mono) {
-        if cx.is_serving() && !self.losses.suspects.is_empty() {
-            self.deadlines.reset(&mut self.losses.check_at, Some(at), Timer::Losses);
-        }
-    }
-
     pub(super) fn on_losses_due(&mut self, cx: &mut Context) {
-        self.losses.check_at = None;
-
-        let mut released = Vec::new();
-        self.losses.suspects.retain(|id, suspect| {
-            let partition = self.partitions.get(*id);
-            let is_kept = suspect.measured.is_some()
-                || partition.is_some_and(|partition| measure(cx, partition, suspect));
-            // A partition that cannot be measured refuses its appends, or holds them again.
-            if suspect.measured.is_none() || !suspect.holds_appends(cx.now.mono) {
-                released.push((*id, std::mem::take(&mut suspect.held)));
-            }
-            is_kept
-        });
-        for (id, held) in released {
+        for (id, held) in self.losses.on_timer(cx, &self.partitions) {
             self.release_appends(cx, id, held);
         }
 
-        self.report_losses(cx);
-        self.check_losses_at(cx, cx.now.mono.plus_ms(CHECK_MS));
-    }
-
-    fn report_losses(&mut self, cx: &mut Context) {
-        if self.losses.is_reporting || !cx.is_serving() {
-            return;
-        }
-        let measured = self.losses.suspects.values_mut().filter_map(|suspect| {
-            let (report, _) = suspect.measured?;
-            suspect.is_in_flight = true;
-            Some(report)
-        });
-        let reports: Vec<_> = measured.take(REPORTED_MAX).collect();
-        if reports.is_empty() {
-            return;
-        }
-
-        self.losses.is_reporting = true;
-        let request = Request { name: String::new(), action: Action::RecordLosses(reports) };
-        let ticket = cx.ticket(Key { slot: 0, generation: 0 }, Recipient::Followers.item());
-        cx.request_from_controller(ticket, AdminRequest::Mirror(Box::new(request)), None);
+        self.losses.report(cx);
+        self.losses.check_at(cx, &mut self.deadlines, cx.now.mono.plus_ms(CHECK_MS));
     }
 
     /// Handles the controller's response to the report in flight.
     pub(crate) fn on_losses_recorded(&mut self, cx: &mut Context, response: &AdminResponse) {
-        self.losses.is_reporting = false;
-        let Some(result) = final_result(response) else {
-            for suspect in self.losses.suspects.values_mut() {
-                suspect.is_in_flight = false;
-            }
-            return;
-        };
-
-        let done: Vec<_> = self.losses.suspects.extract_if(.., |_, it| it.is_in_flight).collect();
-        let count = done.len();
-        if result.is_ok() {
-            info!(
-                target: target::REPLICATION,
-                "{count} partition(s) may have lost their latest records; a group that was beyond \
-                 the end of one continues at that end"
-            );
-        } else {
-            warn!(
-                target: target::REPLICATION,
-                "{count} partition(s) may have lost their latest records, and the active \
-                 controller cannot record that; reset the groups that are beyond their ends"
-            );
-        }
-
+        let Some(done) = self.losses.on_response(response) else { return };
         for (id, suspect) in done {
             self.release_appends(cx, id, suspect.held);
         }
-        self.report_losses(cx);
+        self.losses.report(cx);
     }
 
-    fn release_appends(
-        &mut self,
-        cx: &mut Context,
-        id: PartitionId,
-        held: Vec<(Ticket, OwnerRequest)>,
-    ) {
+    fn release_appends(&mut self, cx: &mut Context, id: PartitionId, held: HeldRequests) {
         for (ticket, request) in held {
             self.request_locally(cx, id, ticket, request);
         }
@@ -258,20 +288,19 @@ fn final_result(response: &AdminResponse) -> Option<Result<(), i16>> {
     let Response::Failed(code, _) = **response else { return Some(Ok(())) };
 
     let transient = [ErrorCode::NotController, ErrorCode::KafkaStorageError].map(ErrorCode::code);
-    (!transient.contains(&code)).then_some(Err(code))
+    if transient.contains(&code) { None } else { Some(Err(code)) }
 }
 
 /// Takes the end of a suspected log if that is final. Returns false if it needs no report.
 fn measure(cx: &Context, partition: &Partition, suspect: &mut Suspect) -> bool {
     let Partition { id, log, .. } = partition;
-    let known = cx.image.topic_by_id(id.topic).and_then(|topic| topic.partition(id.index));
     // A mirror copies the same records again, and a forced promotion suspects the loss again.
-    let Some(known) = known.filter(|_| !partition.has_failed && !log.spec().config.is_mirrored)
-    else {
+    if partition.has_failed || log.spec().config.is_mirrored {
         return false;
-    };
-    if known.leader != BrokerId(cx.setup.node_id) {
-        return known.leader == BrokerId::NONE;
+    }
+    let Some(metadata) = cx.partition_metadata(*id) else { return false };
+    if metadata.leader != BrokerId(cx.setup.node_id) {
+        return metadata.leader == BrokerId::NONE;
     }
 
     if partition.is_open() && !partition.waits_for_tier {
@@ -279,7 +308,7 @@ fn measure(cx: &Context, partition: &Partition, suspect: &mut Suspect) -> bool {
         let report = LossReport {
             topic: id.topic.0,
             index: id.index,
-            leader_epoch: known.leader_epoch,
+            leader_epoch: metadata.leader_epoch,
             end: end.0,
             last_epoch: log.epochs().epoch_of(end.plus(-1)).map(|epoch| epoch.0),
             time_ms: cx.now.wall.0,

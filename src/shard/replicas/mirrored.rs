@@ -17,8 +17,11 @@ pub(super) const NO_REQUEST: Key = Key { slot: REQUESTS_MAX - 1, generation: u16
 impl Replicas {
     /// Returns the log of a mirrored partition that this shard leads, if it accepts appends.
     pub(crate) fn mirrored_log(&self, id: PartitionId) -> Option<&Log> {
-        let partition = self.partitions.get(id).filter(|it| it.is_open() && !it.waits_for_tier)?;
-        let is_leading = partition.replica.as_ref().is_none_or(|it| it.is_leading());
+        let partition = self
+            .partitions
+            .get(id)
+            .filter(|partition| partition.is_open() && !partition.waits_for_tier)?;
+        let is_leading = partition.replica.as_ref().is_none_or(|replica| replica.is_leading());
         let is_mirrored = partition.log.spec().config.is_mirrored;
         (is_leading && is_mirrored && !self.has_deferred_logs()).then_some(&partition.log)
     }
@@ -28,11 +31,13 @@ impl Replicas {
     pub(crate) fn is_end_confirmed(&self, cx: &Context, id: PartitionId) -> bool {
         let Some(partition) = self.partitions.get(id) else { return false };
         let end = partition.log.log_end_offset();
-        partition.log.high_watermark() == end
-            && partition.replica.as_ref().is_none_or(|replica| {
-                matches!(&replica.role, Role::Leading(it)
-                    if it.high_watermark(&cx.image, end.0, replica.min_isr, lag_time(cx)) == Some(end.0))
-            })
+        if partition.log.high_watermark() != end {
+            return false;
+        }
+
+        let Some(replica) = &partition.replica else { return true };
+        let Role::Leading(leading) = &replica.role else { return false };
+        leading.high_watermark(&cx.image, end.0, replica.min_isr, lag_time(cx)) == Some(end.0)
     }
 
     /// Appends batches unchanged, as a follower does, and returns true if the log took all. In that
@@ -45,16 +50,20 @@ impl Replicas {
         ticket: Ticket,
     ) -> bool {
         let Some(partition) = self.partitions.touch_id(id) else { return false };
-        let is_complete = batches.iter().zip(1..).all(|(batch, count)| {
-            let request = if count == batches.len() { ticket.request } else { NO_REQUEST };
-            let number = Ticket { request, ..ticket }.pack();
-            let appended = partition.log.append_replica(cx.now, batch, number, &mut cx.ops);
-            appended.map(|()| *partition.bytes_in.get_mut() += batch.bytes.len() as u64).is_ok()
-        });
-        if is_complete && let Some(replica) = &mut partition.replica {
-            replica.note_queued(ticket, partition.log.log_end_offset().0);
+        for (index, batch) in batches.iter().enumerate() {
+            let is_last = index + 1 == batches.len();
+            let request = if is_last { ticket.request } else { NO_REQUEST };
+            let packed = Ticket { request, ..ticket }.pack();
+            if partition.log.append_replica(cx.now, batch, packed, &mut cx.ops).is_err() {
+                return false;
+            }
+            *partition.bytes_in.get_mut() += batch.bytes.len() as u64;
         }
-        is_complete
+
+        if let Some(replica) = &mut partition.replica {
+            replica.await_isr(ticket, partition.log.log_end_offset().0);
+        }
+        true
     }
 
     /// Empties a mirrored log and continues it at `offset`, which lies beyond its end.
@@ -62,6 +71,7 @@ impl Replicas {
         let Some(partition) = self.partitions.touch_id(id) else { return };
         partition.begin_truncation();
         partition.log.restart_at(Offset(offset), &mut cx.ops);
+
         if let Some(replica) = &mut partition.replica {
             replica.role = Role::Waiting;
         }
@@ -71,7 +81,7 @@ impl Replicas {
 
     /// Advances a mirrored log's start offset to the source's.
     pub(crate) fn trim_mirrored(&mut self, cx: &mut Context, id: PartitionId, start: i64) {
-        if self.mirrored_log(id).is_some_and(|it| it.log_start_offset().0 < start) {
+        if self.mirrored_log(id).is_some_and(|log| log.log_start_offset().0 < start) {
             self.follow_log_start(cx, id, start);
             self.partitions.touch_id(id);
         }
@@ -83,7 +93,7 @@ impl Replicas {
 #[expect(clippy::wildcard_enum_match_arm, reason = "all other requests only read")]
 pub(super) fn read_only_response(
     cx: &Context,
-    Partition { topic, is_ready, .. }: &Partition,
+    partition: &Partition,
     request: &OwnerRequest,
 ) -> Option<OwnerResponse> {
     match request {
@@ -96,11 +106,15 @@ pub(super) fn read_only_response(
         OwnerRequest::Append { .. }
         | OwnerRequest::AppendInTransaction { .. }
         | OwnerRequest::DeleteRecords { .. } => {
+            let topic = &partition.topic;
             let name = mirror_of(&cx.image, topic).unwrap_or_default();
             // A client may learn of a promotion before this broker has seen its end, and must retry.
-            if Mirror::all(&cx.image).any(|it| it.name == name && it.state.is_detached()) {
+            if Mirror::all(&cx.image)
+                .any(|mirror| mirror.name == name && mirror.state.is_detached())
+            {
                 return Some(refuse(request, ErrorCode::NotLeaderOrFollower));
             }
+
             let mut response = refuse(request, ErrorCode::PolicyViolation);
             if let OwnerResponse::Appended(Err(failure)) = &mut response {
                 failure.message =
@@ -109,7 +123,7 @@ pub(super) fn read_only_response(
             Some(response)
         }
         // The log has no valid offsets while it restarts.
-        OwnerRequest::Read(_) | OwnerRequest::Offset { .. } if !is_ready => {
+        OwnerRequest::Read(_) | OwnerRequest::Offset { .. } if !partition.is_ready() => {
             Some(refuse(request, ErrorCode::NotLeaderOrFollower))
         }
         _ => None,

@@ -12,6 +12,7 @@ use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 
 use millrace_engine::Offset;
+use millrace_io::deadlines::Deadlines;
 use millrace_io::{Completion, Mono, Op, ShardId, Token};
 use millrace_net::ErrorCode;
 use millrace_replication::BrokerId;
@@ -20,10 +21,12 @@ use tracing::{error, info, warn};
 use crate::logging::target;
 use crate::shard::context::move_id::{FUTURE, MoveId, suffixed_name};
 use crate::shard::context::{
-    Context, FutureLog, Known, LOG_OWNER_BASE, LogSize, MOVE_OWNER, MessageBatch, PartitionId,
-    Phase, owner_of,
+    Context, FutureLog, LOG_OWNER_BASE, LogSize, MOVE_OWNER, MessageBatch, PartitionId, Phase,
+    StartupState, owner_of,
 };
+use crate::shard::replicas::compaction::checkpoints::CleanerKey;
 use crate::shard::replicas::moves::active::{Active, End, Progress};
+use crate::shard::replicas::partitions::Partitions;
 use crate::shard::replicas::{ReplicaMessage, ReplicaNotice, Replicas, Timer};
 
 const TOKEN: Token = Token { owner: MOVE_OWNER, seq: 0 };
@@ -41,7 +44,7 @@ struct Future {
 }
 
 /// A directory that a finished move has replaced. Until the metadata names the new log directory,
-/// it tells startup that the partition is on another disk and must not be created empty.
+/// it shows startup that the partition is on another disk and must not be created empty.
 #[derive(Debug)]
 struct Replaced {
     id: PartitionId,
@@ -64,7 +67,7 @@ enum InFlight {
 
 /// The moves of one shard.
 #[derive(Debug, Default)]
-pub(super) struct Moves {
+pub(crate) struct Moves {
     /// False if there is nothing to do, which is all that an ordinary turn checks.
     has_work: bool,
     requested: BTreeMap<PartitionId, Future>,
@@ -92,8 +95,8 @@ impl Moves {
 
     /// Records that a log's segments were rewritten from `offset` on.
     pub(super) fn on_rewritten(&mut self, id: PartitionId, offset: Offset) {
-        if let Some(active) = self.active.as_mut().filter(|it| it.id == id) {
-            active.rewritten = Some(active.rewritten.map_or(offset, |it| it.min(offset)));
+        if let Some(active) = self.active.as_mut().filter(|active| active.id == id) {
+            active.rewritten = Some(active.rewritten.map_or(offset, |earlier| earlier.min(offset)));
         }
     }
 
@@ -107,81 +110,93 @@ impl Moves {
     }
 
     fn switching(&mut self, id: PartitionId) -> Option<&mut Active> {
-        self.active.as_deref_mut().filter(|it| it.id == id && it.is_switching())
+        self.active.as_deref_mut().filter(|active| active.id == id && active.is_switching())
     }
 
     /// Takes this shard's part of what startup has found.
-    pub(super) fn adopt(&mut self, cx: &Context, known: &Known) {
+    pub(super) fn adopt(&mut self, cx: &Context, on_disk: &StartupState) {
         let is_own =
             |id: Option<_>| id.map_or(ShardId(0), |id| owner_of(id, cx.setup.shards)) == cx.id;
-        self.interrupted = known.futures.iter().filter(|it| is_own(it.0)).cloned().collect();
+        self.interrupted = on_disk.futures.iter().filter(|(id, ..)| is_own(*id)).cloned().collect();
+
         let until = cx.now.mono.plus_ms(ASSIGNMENT_MS_MAX);
-        for (id, dir, name) in known.replaced.iter().filter(|it| is_own(Some(it.0))).cloned() {
+        for (id, dir, name) in on_disk.replaced.iter().filter(|(id, ..)| is_own(Some(*id))).cloned()
+        {
             self.replaced.push_back(Replaced { id, dir, name, until });
             self.former_dirs.insert(id, dir);
         }
         self.has_work = true;
     }
-}
 
-impl Replicas {
     /// Starts or redirects a partition's move. Its current log directory cancels the move.
-    pub(super) fn request_move(
+    pub(super) fn request(
         &mut self,
         cx: &mut Context,
+        partitions: &Partitions,
         id: PartitionId,
         dir: usize,
     ) -> Result<(), ErrorCode> {
-        let partition = self.partitions.get(id).ok_or(ErrorCode::ReplicaNotAvailable)?;
-        let moves = &mut self.moves;
-        if let Some(active) = moves.switching(id) {
+        let partition = partitions.get(id).ok_or(ErrorCode::ReplicaNotAvailable)?;
+        if let Some(active) = self.switching(id) {
             active.next_dir = Some(dir);
             return Ok(());
         }
-        if moves.requested.get(&id).is_some_and(|it| it.dir == dir) {
+        if self.requested.get(&id).is_some_and(|future| future.dir == dir) {
             return Ok(());
         }
         if dir == partition.log_dir {
-            moves.cancel(id);
+            self.cancel(id);
             return Ok(());
         }
         if let Err(reason) = active::check_space(cx, dir, &partition.log) {
-            report_failure(cx, &format!("{}-{}", partition.topic, id.index), dir, &reason);
+            report_failure(cx, &partition.name(), dir, &reason);
             return Err(ErrorCode::KafkaStorageError);
         }
-        moves.cancel(id);
+
+        self.cancel(id);
         let unique = MoveId::new(id.topic, cx.random.u64());
         let name = suffixed_name(&partition.topic, id.index, unique.0, FUTURE);
-        moves.chores.push_back((Chore::Create, dir, name.clone()));
-        moves.requested.insert(id, Future { dir, unique, name });
-        moves.has_work = true;
+        self.chores.push_back((Chore::Create, dir, name.clone()));
+        self.requested.insert(id, Future { dir, unique, name });
+        self.has_work = true;
         Ok(())
     }
 
     /// Remembers the log directories of future replicas. One that was created meanwhile is moved.
-    pub(super) fn on_preferences(&mut self, cx: &mut Context, all: &[(Arc<str>, i32, usize)]) {
-        for (topic, index, dir) in all {
-            let known = cx.image.partition(topic, *index);
-            if !known.is_some_and(|it| it.replicas.contains(&BrokerId(cx.setup.node_id))) {
-                if self.moves.preferences.len() >= PREFERENCES_MAX {
-                    self.moves.preferences.pop_first();
+    pub(super) fn on_preferences(
+        &mut self,
+        cx: &mut Context,
+        partitions: &Partitions,
+        preferences: &[(Arc<str>, i32, usize)],
+    ) {
+        for (topic, index, dir) in preferences {
+            let metadata = cx.image.partition(topic, *index);
+            if !metadata
+                .is_some_and(|metadata| metadata.replicas.contains(&BrokerId(cx.setup.node_id)))
+            {
+                if self.preferences.len() >= PREFERENCES_MAX {
+                    self.preferences.pop_first();
                 }
-                self.moves.preferences.insert((Arc::clone(topic), *index), *dir);
+                self.preferences.insert((Arc::clone(topic), *index), *dir);
             } else if let Ok(id) = cx.partition_id(topic, *index) {
                 // This fails on all shards but the owner.
-                let _ = self.request_move(cx, id, *dir);
+                let _ = self.request(cx, partitions, id, *dir);
             }
         }
     }
 
     /// Returns the size and location of a log, and of its copy if it is being moved.
-    pub(super) fn log_size(&self, id: PartitionId) -> Result<LogSize, ErrorCode> {
-        let partition = self.partitions.get(id).ok_or(ErrorCode::ReplicaNotAvailable)?;
+    pub(super) fn log_size(
+        &self,
+        partitions: &Partitions,
+        id: PartitionId,
+    ) -> Result<LogSize, ErrorCode> {
+        let partition = partitions.get(id).ok_or(ErrorCode::ReplicaNotAvailable)?;
         let log = &partition.log;
-        let future = self.moves.requested.get(&id).map(|future| {
-            let active = self.moves.active.as_ref().filter(|it| it.future == *future);
+        let future = self.requested.get(&id).map(|future| {
+            let active = self.active.as_ref().filter(|active| active.future == *future);
             let offsets = log.written_offset().0.abs_diff(log.log_start_offset().0);
-            let (bytes, lag) = active.map_or((0, offsets), |it| it.copy.progress(log));
+            let (bytes, lag) = active.map_or((0, offsets), |active| active.copy.progress(log));
             Box::new(FutureLog { log_dir: future.dir, bytes, lag: lag.min(offsets) })
         });
         Ok(LogSize { bytes: log.size_bytes(), log_dir: partition.log_dir, future })
@@ -189,23 +204,184 @@ impl Replicas {
 
     /// Whether a partition's directory is being renamed, so that no new topic may take its name.
     pub(crate) fn is_switching_dirs(&self) -> bool {
-        self.moves.active.as_ref().is_some_and(|it| it.is_switching())
+        self.active.as_ref().is_some_and(|active| active.is_switching())
     }
 
     /// Whether shutdown must wait before it closes the logs.
     pub(crate) fn is_moving(&self) -> bool {
-        self.moves.active.is_some() || !self.moves.chores.is_empty()
+        self.active.is_some() || !self.chores.is_empty()
     }
 
     /// Returns the log directory that a partition has just left. The next checkpoint there still has
     /// the partition, because a crash between two checkpoint writes would otherwise leave it in none.
     pub(crate) fn former_dir(&self, id: PartitionId) -> Option<usize> {
-        self.moves.former_dirs.get(&id).copied()
+        self.former_dirs.get(&id).copied()
     }
 
+    /// Takes the next step and sets the timer. No operation may be in flight.
+    fn advance(
+        &mut self,
+        cx: &mut Context,
+        partitions: &mut Partitions,
+        deadlines: &mut Deadlines<Timer>,
+    ) -> Progress {
+        self.restart_interrupted(cx, partitions);
+        self.release_replaced(cx, partitions);
+        let progress = self.next_step(cx, partitions);
+
+        let step_at = if let Progress::Wait(until) = progress { until } else { None };
+        let release_at = self.replaced.front().map(|replaced| replaced.until);
+        let deadline = step_at.into_iter().chain(release_at).min();
+        deadlines.reset(&mut self.deadline, deadline, Timer::Move);
+
+        cx.counters.log_dir_moves_pending.set(self.requested.len() as u64);
+        let has_advanced = !matches!(progress, Progress::Wait(_));
+        self.has_work = has_advanced || deadline.is_some() || !self.requested.is_empty();
+        progress
+    }
+
+    /// Requests the previous process's moves again, and removes their partial copies.
+    fn restart_interrupted(&mut self, cx: &mut Context, partitions: &Partitions) {
+        for (id, dir, name) in std::mem::take(&mut self.interrupted) {
+            if let Some(partition) = id.and_then(|id| partitions.get(id))
+                && partition.has_failed
+            {
+                // The partial copy may be all that can be saved.
+                continue;
+            }
+
+            if let Some(id) = id.filter(|id| !self.requested.contains_key(id)) {
+                let _ = self.request(cx, partitions, id, dir);
+            }
+            self.chores.push_back((Chore::Remove, dir, name));
+        }
+    }
+
+    /// Removes the replaced directories once the metadata is current or the wait has timed out.
+    fn release_replaced(&mut self, cx: &mut Context, partitions: &Partitions) {
+        while let Some(&Replaced { id, until, .. }) = self.replaced.front() {
+            let actual =
+                partitions.get(id).and_then(|partition| cx.directory_ids[partition.log_dir]);
+            let recorded = cx
+                .partition_metadata(id)
+                .map(|metadata| metadata.directory(BrokerId(cx.setup.node_id)));
+            let unassigned =
+                actual.filter(|actual| recorded.is_some_and(|recorded| recorded != *actual));
+
+            let is_due = |_: &mut _| unassigned.is_none() || until <= cx.now.mono;
+            let Some(replaced) = self.replaced.pop_front_if(is_due) else { return };
+            self.chores.push_back((Chore::Remove, replaced.dir, replaced.name.clone()));
+            // A single node's metadata log may need the space that the removal frees. A member of a
+            // cluster repeats its assignments by itself.
+            if !cx.is_member()
+                && let Some(directory) = unassigned
+            {
+                cx.send(ShardId(0), ReplicaNotice::DirectoryChosen(id, directory));
+                let until = cx.now.mono.plus_ms(ASSIGNMENT_MS_MAX);
+                self.replaced.push_back(Replaced { until, ..replaced });
+            }
+        }
+    }
+
+    fn next_step(&mut self, cx: &mut Context, partitions: &mut Partitions) -> Progress {
+        // If the renames were undone, the requests that arrived during them take effect now.
+        if let Some(active) = self.active.as_mut().filter(|active| !active.is_switching()) {
+            let id = active.id;
+            let next_dir = active.next_dir.take();
+            if !partitions.contains(id) {
+                self.cancel(id);
+            } else if let Some(dir) = next_dir {
+                let _ = self.request(cx, partitions, id, dir);
+            }
+        }
+
+        if let Some(active) = self.active.as_ref().filter(|active| !active.is_switching())
+            && (self.requested.get(&active.id) != Some(&active.future) || cx.is_stopping())
+        {
+            return Progress::End(End::Interrupted);
+        }
+
+        let is_urgent = self.active.as_ref().is_some_and(|active| active.delays_clients());
+        if !is_urgent && let Some((chore, dir, name)) = self.chores.front() {
+            if cx.directory_ids[*dir].is_none() {
+                self.chores.pop_front();
+                return Progress::Continue;
+            }
+            let token = TOKEN;
+            let path = cx.setup.log_dirs[*dir].path.join(name);
+            cx.ops.push(match chore {
+                Chore::Create => Op::MakeDir { token, path, is_new: false },
+                Chore::Remove => Op::Remove { token, path },
+            });
+            self.in_flight = Some(InFlight::Chore);
+            return Progress::Submitted;
+        }
+
+        if self.active.is_none() && cx.is_serving() {
+            self.active = self.choose_next(cx, partitions);
+        }
+
+        let Some(active) = &mut self.active else { return Progress::Wait(None) };
+        let slot = active.owner - LOG_OWNER_BASE;
+        let partition = partitions.at_mut(slot).expect("a deletion cancels the move or waits");
+        let progress = active.advance(cx, partition);
+        match progress {
+            Progress::Submitted => self.in_flight = Some(InFlight::Move),
+            Progress::Continue => partitions.touch(slot),
+            Progress::Wait(_) | Progress::End(_) => {}
+        }
+        progress
+    }
+
+    /// Starts the first requested move after the previous one whose log is not still opening.
+    fn choose_next(&self, cx: &Context, partitions: &Partitions) -> Option<Box<Active>> {
+        let later = self.previous.map(|id| self.requested.range((Excluded(id), Unbounded)));
+        later.into_iter().flatten().chain(&self.requested).find_map(|(id, future)| {
+            let partition = partitions
+                .get(*id)
+                .filter(|partition| partition.is_ready() || partition.has_failed)?;
+            Some(Box::new(Active::new(cx, partition, future.clone())))
+        })
+    }
+
+    pub(super) fn on_completion(
+        &mut self,
+        cx: &mut Context,
+        partitions: &Partitions,
+        completion: Completion<MessageBatch>,
+    ) {
+        if let Some(InFlight::Chore) = self.in_flight.take() {
+            if let Some((Chore::Remove, dir, name)) = self.chores.pop_front()
+                && let Completion::Done { result: Err(error), .. } = completion
+            {
+                let path = cx.setup.log_dirs[dir].path.join(name);
+                warn!(target: target::STORAGE, "cannot remove {}: {error}", path.display());
+            }
+        } else if let Some(active) = &mut self.active
+            && let Some(partition) = partitions.at(active.owner - LOG_OWNER_BASE)
+            && partition.id == active.id
+        {
+            active.on_completion(cx, &partition.log, completion);
+        }
+    }
+
+    /// Records a finished move, which has left the directory `name` in log directory `from`.
+    fn on_moved(&mut self, cx: &Context, id: PartitionId, from: usize, name: String) {
+        cx.counters.log_dir_moves.add(1);
+        let until = cx.now.mono.plus_ms(ASSIGNMENT_MS_MAX);
+        self.requested.remove(&id);
+        self.replaced.push_back(Replaced { id, dir: from, name, until });
+        self.former_dirs.entry(id).or_insert(from);
+    }
+}
+
+impl Replicas {
     /// Records that the checkpoints of all log directories were encoded.
     pub(crate) fn forget_former_dirs(&mut self) {
-        self.partitions.is_changed |= !std::mem::take(&mut self.moves.former_dirs).is_empty();
+        if !self.moves.former_dirs.is_empty() {
+            self.moves.former_dirs.clear();
+            self.partitions.mark_changed();
+        }
     }
 
     /// Takes the next step, and returns true if there was one. This must be the last call of a
@@ -220,142 +396,42 @@ impl Replicas {
         if let Some(active) = &mut self.moves.active {
             active.hold_ops(cx);
         }
+
         // The previous process's write-ahead logs exist for as long as logs are deferred.
         let is_due =
             (Phase::Serving..=Phase::Draining).contains(&cx.phase) && !self.has_deferred_logs();
         if !is_due || self.moves.in_flight.is_some() {
             return false;
         }
-        self.restart_interrupted(cx);
-        self.release_replaced(cx);
-        let progress = self.next_step(cx);
-        let moves = &mut self.moves;
-        let wait = if let Progress::Wait(until) = progress { until } else { None };
-        let at = wait.into_iter().chain(moves.replaced.front().map(|it| it.until)).min();
-        self.deadlines.reset(&mut moves.deadline, at, Timer::Move);
-        cx.counters.log_dir_moves_pending.set(moves.requested.len() as u64);
-        let has_advanced = !matches!(progress, Progress::Wait(_));
-        moves.has_work = has_advanced || at.is_some() || !moves.requested.is_empty();
-        if let Progress::End(end) = progress {
-            self.end_move(cx, end);
-        }
-        has_advanced
-    }
 
-    fn restart_interrupted(&mut self, cx: &mut Context) {
-        for (id, dir, name) in std::mem::take(&mut self.moves.interrupted) {
-            if let Some(partition) = id.and_then(|id| self.partitions.get(id))
-                && partition.has_failed
-            {
-                // The partial copy may be all that can be saved.
-                continue;
+        match self.moves.advance(cx, &mut self.partitions, &mut self.deadlines) {
+            Progress::Wait(_) => false,
+            Progress::Submitted | Progress::Continue => true,
+            Progress::End(end) => {
+                self.end_move(cx, end);
+                true
             }
-            if let Some(id) = id.filter(|id| !self.moves.requested.contains_key(id)) {
-                let _ = self.request_move(cx, id, dir);
-            }
-            self.moves.chores.push_back((Chore::Remove, dir, name));
-        }
-    }
-
-    fn release_replaced(&mut self, cx: &mut Context) {
-        while let Some(&Replaced { id, until, .. }) = self.moves.replaced.front() {
-            let actual = self.partitions.get(id).and_then(|it| cx.directory_ids[it.log_dir]);
-            let known = cx.image.topic_by_id(id.topic).and_then(|it| it.partition(id.index));
-            let unassigned = actual.filter(|dir| {
-                known.is_some_and(|it| it.directory(BrokerId(cx.setup.node_id)) != *dir)
-            });
-            let is_due = |_: &mut _| unassigned.is_none() || until <= cx.now.mono;
-            let Some(replaced) = self.moves.replaced.pop_front_if(is_due) else { return };
-            self.moves.chores.push_back((Chore::Remove, replaced.dir, replaced.name.clone()));
-            // A single node's metadata log may need the space that the removal frees. A member of a
-            // cluster repeats its assignments by itself.
-            if let Some(directory) = unassigned.filter(|_| !cx.is_member()) {
-                cx.send(ShardId(0), ReplicaNotice::Chosen(id, directory));
-                let until = cx.now.mono.plus_ms(ASSIGNMENT_MS_MAX);
-                self.moves.replaced.push_back(Replaced { until, ..replaced });
-            }
-        }
-    }
-
-    fn next_step(&mut self, cx: &mut Context) -> Progress {
-        // If the renames were undone, the requests that arrived during them take effect now.
-        if let Some(active) = self.moves.active.as_mut().filter(|it| !it.is_switching()) {
-            let (id, next_dir) = (active.id, active.next_dir.take());
-            if !self.partitions.contains(id) {
-                self.moves.cancel(id);
-            } else if let Some(dir) = next_dir {
-                let _ = self.request_move(cx, id, dir);
-            }
-        }
-        let moves = &mut self.moves;
-        if let Some(active) = moves.active.as_ref().filter(|it| !it.is_switching())
-            && (moves.requested.get(&active.id) != Some(&active.future) || cx.is_stopping())
-        {
-            return Progress::End(End::Interrupted);
-        }
-        let is_urgent = moves.active.as_ref().is_some_and(|it| it.delays_clients());
-        if let Some((chore, dir, name)) = moves.chores.front().filter(|_| !is_urgent) {
-            if cx.directory_ids[*dir].is_none() {
-                moves.chores.pop_front();
-                return Progress::Continue;
-            }
-            let (token, path) = (TOKEN, cx.setup.log_dirs[*dir].path.join(name));
-            cx.ops.push(match chore {
-                Chore::Create => Op::MakeDir { token, path, is_new: false },
-                Chore::Remove => Op::Remove { token, path },
-            });
-            moves.in_flight = Some(InFlight::Chore);
-            return Progress::Submitted;
-        }
-        if moves.active.is_none() && cx.is_serving() {
-            let later = moves.previous.map(|id| moves.requested.range((Excluded(id), Unbounded)));
-            moves.active =
-                later.into_iter().flatten().chain(&moves.requested).find_map(|(id, future)| {
-                    let partition =
-                        self.partitions.get(*id).filter(|it| it.is_ready || it.has_failed)?;
-                    Some(Box::new(Active::new(cx, partition, future.clone())))
-                });
-        }
-        let Some(active) = &mut moves.active else { return Progress::Wait(None) };
-        let slot = active.owner - LOG_OWNER_BASE;
-        let partition = self.partitions.at_mut(slot).expect("a deletion cancels the move or waits");
-        let progress = active.advance(cx, partition);
-        match progress {
-            Progress::Submitted => moves.in_flight = Some(InFlight::Move),
-            Progress::Continue => self.partitions.touch(slot),
-            Progress::Wait(_) | Progress::End(_) => {}
-        }
-        progress
-    }
-
-    pub(crate) fn on_move_completion(
-        &mut self,
-        cx: &mut Context,
-        completion: Completion<MessageBatch>,
-    ) {
-        if let Some(InFlight::Chore) = self.moves.in_flight.take() {
-            if let Some((Chore::Remove, dir, name)) = self.moves.chores.pop_front()
-                && let Completion::Done { result: Err(error), .. } = completion
-            {
-                let path = cx.setup.log_dirs[dir].path.join(name);
-                warn!(target: target::STORAGE, "cannot remove {}: {error}", path.display());
-            }
-        } else if let Some(active) = &mut self.moves.active
-            && let Some(partition) = self.partitions.at_mut(active.owner - LOG_OWNER_BASE)
-            && partition.id == active.id
-        {
-            active.on_completion(cx, &partition.log, completion);
         }
     }
 
     fn end_move(&mut self, cx: &mut Context, end: End) {
-        let Some(mut active) = self.moves.active.take() else { return };
-        let (id, slot, to) = (active.id, active.owner - LOG_OWNER_BASE, active.future.dir);
+        let Some(mut active) = self.moves.active.take() else {
+            debug_assert!(false, "only an active move can end");
+            return;
+        };
+        let id = active.id;
+        let slot = active.owner - LOG_OWNER_BASE;
+        let to = active.future.dir;
         let name = self.partitions.name(slot);
         self.moves.previous = Some(id);
         active.release_ops(cx, &end);
         self.partitions.touch(slot);
-        let Some(partition) = self.partitions.at_mut(slot).filter(|it| it.id == id) else { return };
+
+        // The partition may have been deleted, and its slot reused.
+        let Some(partition) = self.partitions.at_mut(slot).filter(|partition| partition.id == id)
+        else {
+            return;
+        };
         partition.log.end_move();
         match end {
             End::Interrupted => {}
@@ -377,32 +453,33 @@ impl Replicas {
                 }
                 let paused_ms = cx.now.mono.since(active.since) / 1_000_000;
                 info!(target: target::STORAGE, partition = name, paused_ms, "moved to {}", destination.name);
-                self.on_moved(cx, id, from, active.replaced_name);
+                self.moves.on_moved(cx, id, from, active.replaced_name);
+                self.on_relocated(cx, id);
             }
         }
+
         if let Some(dir) = active.next_dir {
-            let _ = self.request_move(cx, id, dir);
+            let _ = self.moves.request(cx, &self.partitions, id, dir);
         }
     }
 
     /// Updates everything that knows a partition by its log directory.
-    fn on_moved(&mut self, cx: &mut Context, id: PartitionId, from: usize, name: String) {
-        cx.counters.log_dir_moves.add(1);
-        let until = cx.now.mono.plus_ms(ASSIGNMENT_MS_MAX);
-        self.moves.requested.remove(&id);
-        self.moves.replaced.push_back(Replaced { id, dir: from, name, until });
-        self.moves.former_dirs.entry(id).or_insert(from);
-        (self.partitions.is_changed, self.partitions.has_moved) = (true, true);
-        self.reopen_scrubbed(id);
+    fn on_relocated(&mut self, cx: &mut Context, id: PartitionId) {
+        self.partitions.mark_changed();
+        self.partitions.mark_offsets_changed();
+        self.scrubber.on_relocated(id);
+
         let Some(partition) = self.partitions.get(id) else { return };
-        self.wals.note_log(partition);
-        let (dir, cleaned) = (partition.log_dir, partition.log.compacted_offset());
+        self.wals.track_log(partition);
+        let dir = partition.log_dir;
+        let cleaned = partition.log.compacted_offset();
+
         if cleaned > Offset(0) {
-            let key = (dir, Arc::clone(&partition.topic), id.index);
+            let key = CleanerKey::of(partition);
             cx.send(ShardId(0), ReplicaMessage::Cleaned(key, cleaned));
         }
         match cx.directory_ids[dir] {
-            Some(directory) => cx.send(ShardId(0), ReplicaNotice::Chosen(id, directory)),
+            Some(directory) => cx.send(ShardId(0), ReplicaNotice::DirectoryChosen(id, directory)),
             None => self.refuse_log_dir(cx, dir),
         }
     }

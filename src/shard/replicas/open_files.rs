@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use millrace_engine::{OpenPurpose, Shedding};
+use millrace_io::deadlines::Deadlines;
 use millrace_io::{
     Completion, FileRef, IoError, IoErrorKind, Mono, Op, OpenMode, Token, WeakFileRef,
 };
@@ -16,6 +17,7 @@ use crate::descriptors::Descriptors;
 use crate::metrics::backpressure::Resource;
 use crate::shard::context::{Context, LOG_OWNER_BASE};
 use crate::shard::network::Network;
+use crate::shard::replicas::partitions::Partitions;
 use crate::shard::replicas::shortage::EMFILE;
 use crate::shard::replicas::{ReplicaMessage, Replicas, Timer};
 
@@ -74,6 +76,143 @@ impl OpenFiles {
         open.attempts += 1;
         self.in_flight.insert(open.token, open);
     }
+
+    /// Whether [`Self::submit_opens`] must run in this turn, whose operations start at `first_op`.
+    #[inline]
+    pub(super) fn has_work(&self, cx: &Context, first_op: usize) -> bool {
+        let has_work = cx.ops[first_op..].iter().any(|op| matches!(op, Op::Open { .. }))
+            || cx.now.mono >= self.check_at
+            || self.is_retry_due;
+        has_work && cx.setup.descriptors.is_limited()
+    }
+
+    /// Submits the waiting opens and those of this turn, as far as the budget has room.
+    #[cold]
+    pub(super) fn submit_opens(
+        &mut self,
+        cx: &mut Context,
+        partitions: &Partitions,
+        deadlines: &mut Deadlines<Timer>,
+        first_op: usize,
+    ) {
+        let now = cx.now.mono;
+        let new_ops: Vec<_> =
+            cx.ops.extract_if(first_op.., |op| matches!(op, Op::Open { .. })).collect();
+
+        if std::mem::take(&mut self.is_retry_due) {
+            for open in std::mem::take(&mut self.waiting) {
+                if has_room(&cx.setup.descriptors, purpose_of(partitions, open.token)) {
+                    self.progress_at = now;
+                    self.submit(cx, open);
+                } else {
+                    self.waiting.push(open);
+                }
+            }
+        }
+
+        for op in new_ops {
+            let Op::Open { token, path, mode } = op else { unreachable!("only opens are taken") };
+            let open = Open { token, path, mode, attempts: 0, requested_at: now };
+            let purpose = purpose_of(partitions, token);
+            let is_next = purpose.is_none() || self.waiting.is_empty();
+            if is_next && has_room(&cx.setup.descriptors, purpose) {
+                self.submit(cx, open);
+            } else {
+                self.delay_open(cx, deadlines, open);
+            }
+        }
+
+        // Recovering logs do not wait for the budget, so they can exceed it quickly.
+        if now >= self.check_at || cx.setup.descriptors.is_exceeded() {
+            self.check_at = now.plus_ms(SCARCE_MS);
+            if cx.setup.descriptors.is_scarce() {
+                self.schedule_retry(cx, deadlines);
+            }
+        }
+    }
+
+    fn delay_open(&mut self, cx: &mut Context, deadlines: &mut Deadlines<Timer>, open: Open) {
+        cx.report_backpressure(Resource::Descriptors);
+        cx.counters.exhausted.add(1);
+        self.waiting.push(open);
+        self.schedule_retry(cx, deadlines);
+    }
+
+    fn schedule_retry(&mut self, cx: &Context, deadlines: &mut Deadlines<Timer>) {
+        if self.retry_at.is_none() {
+            let deadline = Some(cx.now.mono.plus_ms(RETRY_MS));
+            deadlines.reset(&mut self.retry_at, deadline, Timer::OpenFiles);
+        }
+    }
+
+    /// Counts an opened file. Returns false if the open has failed and is retried.
+    pub(super) fn on_opened(
+        &mut self,
+        cx: &mut Context,
+        deadlines: &mut Deadlines<Timer>,
+        token: Token,
+        result: &Result<(FileRef, u64), IoError>,
+    ) -> bool {
+        // Opens are not tracked if there is no limit.
+        let Some(open) = self.in_flight.remove(&token) else { return true };
+        match result {
+            Ok((file, _)) => {
+                self.counted.push((token.owner, file.downgrade()));
+                if self.counted.len() >= self.recount_at {
+                    self.recount(&cx.setup.descriptors);
+                }
+                true
+            }
+            Err(error) => {
+                cx.setup.descriptors.remove_files(1);
+                let retries = error.kind == IoErrorKind::Exhausted && open.attempts < ATTEMPTS_MAX;
+                if retries {
+                    self.delay_open(cx, deadlines, open);
+                }
+                !retries
+            }
+        }
+    }
+
+    /// Has all shards close files, and schedules the retry of the waiting opens.
+    fn on_timer(&mut self, cx: &mut Context, deadlines: &mut Deadlines<Timer>) {
+        self.retry_at = None;
+        if self.waiting.is_empty() {
+            let is_exceeded = cx.setup.descriptors.is_exceeded();
+            let shedding = if is_exceeded { Shedding::Urgent } else { Shedding::Idle };
+            return cx.send_all(|| ReplicaMessage::ShedFiles(shedding));
+        }
+
+        cx.send_all(|| ReplicaMessage::ShedFiles(Shedding::Urgent));
+        self.recount(&cx.setup.descriptors);
+        self.is_retry_due = true;
+        self.schedule_retry(cx, deadlines);
+    }
+
+    fn is_stalled(&self, cx: &Context, partitions: &Partitions, open: &Open) -> bool {
+        let purpose = purpose_of(partitions, open.token);
+        let deadline = if purpose == Some(OpenPurpose::Read) {
+            open.requested_at.plus_ms(READ_WAIT_MS)
+        } else {
+            open.requested_at.max(self.progress_at).plus_ms(WRITE_STALL_MS)
+        };
+        cx.now.mono >= deadline && !has_room(&cx.setup.descriptors, purpose)
+    }
+
+    /// Closes the files that this shard's logs can do without.
+    pub(super) fn shed(&mut self, cx: &Context, partitions: &mut Partitions, shedding: Shedding) {
+        // Every shard with a shortage sends this request.
+        if cx.now.mono < self.shed_at {
+            return;
+        }
+        self.shed_at = cx.now.mono.plus_ms(RETRY_MS / 2);
+
+        let owners = self.counted.iter().map(|(owner, _)| owner);
+        let slots: BTreeSet<u32> =
+            owners.filter_map(|owner| owner.checked_sub(LOG_OWNER_BASE)).collect();
+        partitions.shed_files(cx.now, slots, shedding);
+        self.recount(&cx.setup.descriptors);
+    }
 }
 
 /// Returns whether the budget admits another file. Reads leave room for appends, and appends for
@@ -89,121 +228,19 @@ fn has_room(budget: &Descriptors, purpose: Option<OpenPurpose>) -> bool {
     }
 }
 
+/// Returns why a partition opens a file, or `None` if the open may use the reserve.
+fn purpose_of(partitions: &Partitions, token: Token) -> Option<OpenPurpose> {
+    let slot = token.owner.checked_sub(LOG_OWNER_BASE)?;
+    partitions.at(slot)?.log.open_purpose(token)
+}
+
 impl Replicas {
-    /// Applies the budget to the operations of this turn, which start at `first_op`.
-    #[inline]
-    pub(crate) fn limit_open_files(&mut self, cx: &mut Context, first_op: usize) {
-        let has_work = cx.ops[first_op..].iter().any(|op| matches!(op, Op::Open { .. }))
-            || cx.now.mono >= self.open_files.check_at
-            || self.open_files.is_retry_due;
-        if has_work && cx.setup.descriptors.is_limited() {
-            self.submit_opens(cx, first_op);
-        }
-    }
-
-    #[cold]
-    fn submit_opens(&mut self, cx: &mut Context, first_op: usize) {
-        let now = cx.now.mono;
-        let new_ops: Vec<_> =
-            cx.ops.extract_if(first_op.., |op| matches!(op, Op::Open { .. })).collect();
-
-        if std::mem::take(&mut self.open_files.is_retry_due) {
-            for open in std::mem::take(&mut self.open_files.waiting) {
-                if has_room(&cx.setup.descriptors, self.purpose_of(open.token)) {
-                    self.open_files.progress_at = now;
-                    self.open_files.submit(cx, open);
-                } else {
-                    self.open_files.waiting.push(open);
-                }
-            }
-        }
-
-        for op in new_ops {
-            let Op::Open { token, path, mode } = op else { unreachable!("only opens are taken") };
-            let open = Open { token, path, mode, attempts: 0, requested_at: now };
-            let purpose = self.purpose_of(token);
-            let is_next = purpose.is_none() || self.open_files.waiting.is_empty();
-            if is_next && has_room(&cx.setup.descriptors, purpose) {
-                self.open_files.submit(cx, open);
-            } else {
-                self.delay_open(cx, open);
-            }
-        }
-
-        // Recovering logs do not wait for the budget, so they can exceed it quickly.
-        if now >= self.open_files.check_at || cx.setup.descriptors.is_exceeded() {
-            self.open_files.check_at = now.plus_ms(SCARCE_MS);
-            if cx.setup.descriptors.is_scarce() {
-                self.schedule_open_files(cx);
-            }
-        }
-    }
-
-    /// Returns why a partition opens a file, or `None` if the open may use the reserve.
-    fn purpose_of(&self, token: Token) -> Option<OpenPurpose> {
-        let slot = token.owner.checked_sub(LOG_OWNER_BASE)?;
-        self.partitions.at(slot)?.log.open_purpose(token)
-    }
-
-    fn delay_open(&mut self, cx: &mut Context, open: Open) {
-        cx.report_backpressure(Resource::Descriptors);
-        cx.counters.exhausted.add(1);
-        self.open_files.waiting.push(open);
-        self.schedule_open_files(cx);
-    }
-
-    fn schedule_open_files(&mut self, cx: &Context) {
-        if self.open_files.retry_at.is_none() {
-            let at = Some(cx.now.mono.plus_ms(RETRY_MS));
-            self.deadlines.reset(&mut self.open_files.retry_at, at, Timer::OpenFiles);
-        }
-    }
-
-    /// Records the result of an open. Returns false if it is retried, so that its owner must not
-    /// see this result.
-    pub(crate) fn on_file_opened(
-        &mut self,
-        cx: &mut Context,
-        token: Token,
-        result: &Result<(FileRef, u64), IoError>,
-    ) -> bool {
-        // Opens are not tracked if there is no limit.
-        let Some(open) = self.open_files.in_flight.remove(&token) else { return true };
-        match result {
-            Ok((file, _)) => {
-                self.open_files.counted.push((token.owner, file.downgrade()));
-                if self.open_files.counted.len() >= self.open_files.recount_at {
-                    self.open_files.recount(&cx.setup.descriptors);
-                }
-                true
-            }
-            Err(error) => {
-                cx.setup.descriptors.remove_files(1);
-                let retries = error.kind == IoErrorKind::Exhausted && open.attempts < ATTEMPTS_MAX;
-                if retries {
-                    self.delay_open(cx, open);
-                }
-                !retries
-            }
-        }
-    }
-
-    /// Asks all shards to close files, and fails the opens that have waited for too long.
+    /// Retries the waiting opens, and fails those that have waited for too long.
     pub(super) fn on_open_files_due(&mut self, cx: &mut Context, network: &mut Network) {
-        self.open_files.retry_at = None;
-        if self.open_files.waiting.is_empty() {
-            let is_exceeded = cx.setup.descriptors.is_exceeded();
-            let shedding = if is_exceeded { Shedding::Urgent } else { Shedding::Idle };
-            return cx.send_all(|| ReplicaMessage::ShedFiles(shedding));
-        }
-
-        cx.send_all(|| ReplicaMessage::ShedFiles(Shedding::Urgent));
-        self.open_files.recount(&cx.setup.descriptors);
-        self.open_files.is_retry_due = true;
-        self.schedule_open_files(cx);
+        self.open_files.on_timer(cx, &mut self.deadlines);
 
         for open in std::mem::take(&mut self.open_files.waiting) {
-            if self.is_stalled(cx, &open) {
+            if self.open_files.is_stalled(cx, &self.partitions, &open) {
                 let result = Err(IoError { kind: IoErrorKind::Exhausted, errno: EMFILE });
                 let completion = Completion::Opened { token: open.token, result };
                 self.on_log_completion(cx, network, open.token.owner - LOG_OWNER_BASE, completion);
@@ -211,30 +248,5 @@ impl Replicas {
                 self.open_files.waiting.push(open);
             }
         }
-    }
-
-    fn is_stalled(&self, cx: &Context, open: &Open) -> bool {
-        let purpose = self.purpose_of(open.token);
-        let deadline = if purpose == Some(OpenPurpose::Read) {
-            open.requested_at.plus_ms(READ_WAIT_MS)
-        } else {
-            open.requested_at.max(self.open_files.progress_at).plus_ms(WRITE_STALL_MS)
-        };
-        cx.now.mono >= deadline && !has_room(&cx.setup.descriptors, purpose)
-    }
-
-    /// Closes the files that this shard's logs can do without.
-    pub(super) fn on_shed_files(&mut self, cx: &Context, shedding: Shedding) {
-        // Every shard with a shortage sends this request.
-        if cx.now.mono < self.open_files.shed_at {
-            return;
-        }
-        self.open_files.shed_at = cx.now.mono.plus_ms(RETRY_MS / 2);
-
-        let owners = self.open_files.counted.iter().map(|(owner, _)| owner);
-        let slots: BTreeSet<u32> =
-            owners.filter_map(|owner| owner.checked_sub(LOG_OWNER_BASE)).collect();
-        self.partitions.shed_files(cx.now, slots, shedding);
-        self.open_files.recount(&cx.setup.descriptors);
     }
 }

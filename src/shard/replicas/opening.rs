@@ -1,5 +1,6 @@
 //! Opens, reconfigures and deletes the shard's partitions as the metadata image says.
 
+use std::collections::{BTreeSet, VecDeque};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -9,29 +10,61 @@ use millrace_replication::image::{Partition, Topic};
 use millrace_replication::{BrokerId, directory};
 
 use crate::shard::context::{
-    Context, Known, Location, PartitionId, Phase, other_replicas, owner_of,
+    Context, Location, PartitionId, Phase, StartupState, other_replicas, owner_of,
 };
 use crate::shard::network::Network;
-use crate::shard::replicas::leading::Replica;
+use crate::shard::replicas::leading::{Replica, lag_time};
 use crate::shard::replicas::{ReplicaEvent, ReplicaNotice, Replicas};
 
 /// The most logs that a shard recovers concurrently. Each one holds several file descriptors.
 pub(crate) const LOGS_OPENING_MAX: usize = 64;
 
+/// What startup has found out about the logs to open.
+#[derive(Debug, Default)]
+pub(super) struct Opener {
+    /// The partitions that are queued to be opened at startup.
+    unopened: VecDeque<(Arc<Topic>, i32)>,
+    /// The state that the previous process left on disk. It is kept until that queue is empty.
+    on_disk: Option<Arc<StartupState>>,
+    has_new_disks: bool,
+    /// Stale directories that block a new log of the same name, as log directory and name.
+    occupied: BTreeSet<(usize, String)>,
+}
+
+impl Opener {
+    /// Queues all partitions of the image.
+    fn new(cx: &Context, on_disk: &Arc<StartupState>) -> Self {
+        let unopened = cx.image.topics().flat_map(|topic| {
+            topic.partitions().map(|partition| (Arc::clone(topic), partition.index))
+        });
+        Self {
+            unopened: unopened.collect(),
+            on_disk: Some(Arc::clone(on_disk)),
+            has_new_disks: on_disk.has_new_disks,
+            occupied: on_disk.occupied.clone(),
+        }
+    }
+
+    /// Whether this process started without any of the log directories that the node had registered.
+    pub(super) const fn has_new_disks(&self) -> bool {
+        self.has_new_disks
+    }
+
+    /// Removes the partitions for which `keep` returns false from the queue.
+    pub(super) fn retain(&mut self, mut keep: impl FnMut(&Topic, i32) -> bool) {
+        self.unopened.retain(|(topic, index)| keep(topic, *index));
+    }
+}
+
 impl Replicas {
     /// Begins to open this shard's partitions at startup, [`LOGS_OPENING_MAX`] at a time.
-    pub(crate) fn open_all(&mut self, cx: &mut Context, known: Arc<Known>) {
-        self.take_cleaned(cx, known.cleaned_in(&cx.image));
-        let unopened = cx
-            .image
-            .topics()
-            .flat_map(|topic| topic.partitions().map(|it| (Arc::clone(topic), it.index)));
-        self.partitions.unopened = unopened.collect();
-        self.partitions.occupied.clone_from(&known.occupied);
-        self.partitions.has_new_disks = known.has_new_disks;
-        self.moves.adopt(cx, &known);
-        self.defer_logs(cx, &known);
-        self.partitions.known = Some(known);
+    pub(crate) fn open_all(&mut self, cx: &mut Context, on_disk: Arc<StartupState>) {
+        if cx.id == ShardId(0) {
+            self.cleaner_checkpoints.load(&on_disk, &cx.image);
+        }
+        self.opener = Opener::new(cx, &on_disk);
+        self.moves.adopt(cx, &on_disk);
+        self.defer_logs(cx, &on_disk);
         self.open_more(cx);
     }
 
@@ -55,9 +88,11 @@ impl Replicas {
     /// Starts to replicate partitions that had replicas on other brokers before any had registered,
     /// as after a restore.
     pub(super) fn share_restored(&mut self, cx: &mut Context, network: &mut Network) {
-        let unshared =
-            self.partitions.iter().filter(|it| it.replica.is_none() && cx.is_shared(it.id));
-        for id in unshared.map(|it| it.id).collect::<Vec<_>>() {
+        let unshared = self
+            .partitions
+            .iter()
+            .filter(|partition| partition.replica.is_none() && cx.is_shared(partition.id));
+        for id in unshared.map(|partition| partition.id).collect::<Vec<_>>() {
             if let Some(topic) = cx.image.topic_by_id(id.topic).cloned()
                 && let Some(partition) = topic.partition(id.index)
             {
@@ -68,21 +103,22 @@ impl Replicas {
 
     /// Opens the next partitions during startup. Returns true if there were any.
     pub(crate) fn open_more(&mut self, cx: &mut Context) -> bool {
-        let Some(known) = self.partitions.known.clone() else { return false };
-        let before = self.partitions.unopened.len();
-        while self.partitions.opening < LOGS_OPENING_MAX
-            && let Some((topic, index)) = self.partitions.unopened.pop_front()
+        let Some(on_disk) = self.opener.on_disk.clone() else { return false };
+        let queued = self.opener.unopened.len();
+        while self.partitions.opening_count() < LOGS_OPENING_MAX
+            && let Some((topic, index)) = self.opener.unopened.pop_front()
         {
             // The topic may have changed since it was queued, so the latest image is used.
             let topic = cx.image.topic_by_id(topic.id).map_or(topic, Arc::clone);
             if let Some(partition) = topic.partition(index) {
-                self.open_partition(cx, &topic, partition, Some(&known));
+                self.open_partition(cx, &topic, partition, Some(&on_disk));
             }
         }
-        if self.partitions.unopened.is_empty() {
-            self.partitions.known = None;
+
+        if self.opener.unopened.is_empty() {
+            self.opener.on_disk = None;
         }
-        before > self.partitions.unopened.len()
+        queued > self.opener.unopened.len()
     }
 
     /// Applies a partition change: a new leader, or a replica added to or removed from this broker.
@@ -111,21 +147,23 @@ impl Replicas {
 
     /// Creates replication state for a partition that has gained replicas on other brokers. Returns
     /// true if the partition is replicated.
-    fn share_partition(&mut self, cx: &mut Context, id: PartitionId, known: &Partition) -> bool {
+    fn share_partition(&mut self, cx: &mut Context, id: PartitionId, metadata: &Partition) -> bool {
         let is_shared = cx.is_shared(id);
-        let now_ms = cx.now.mono.0 / 1_000_000 + 1;
-        let me = BrokerId(cx.setup.node_id);
+        let (now_ms, _) = lag_time(cx);
+        let own_id = BrokerId(cx.setup.node_id);
         let Some(partition) = self.partitions.get_mut(id) else { return false };
         if partition.replica.is_some() || !is_shared {
             return partition.replica.is_some();
         }
-        let epoch = LeaderEpoch(known.leader_epoch);
+
+        let epoch = LeaderEpoch(metadata.leader_epoch);
         if epoch > partition.log.spec().leader_epoch {
             partition.log.begin_epoch(epoch, &mut cx.ops);
         }
+
         let end = partition.log.log_end_offset().0;
         // This broker has been the leader throughout, so its coordinator is already running.
-        partition.replica = Some(Box::new(Replica::leading(me, known, end, now_ms)));
+        partition.replica = Some(Box::new(Replica::leading(own_id, metadata, end, now_ms)));
         true
     }
 
@@ -153,10 +191,12 @@ impl Replicas {
         }
 
         if let Some(info) = cx.topics.by_id(&cx.setup, &cx.image, id.topic) {
-            let was_mirrored =
-                self.partitions.get(id).is_some_and(|it| it.log.spec().config.is_mirrored);
+            let was_mirrored = self
+                .partitions
+                .get(id)
+                .is_some_and(|partition| partition.log.spec().config.is_mirrored);
             if was_mirrored && !info.log_config.is_mirrored {
-                self.check_new_leader(cx, id);
+                self.losses.check_new_leader(cx, &mut self.deadlines, id);
             }
             self.reconfigure_partition(id, &info.log_config);
             self.assign_to_tier(cx, id);
@@ -166,22 +206,25 @@ impl Replicas {
         }
     }
 
-    /// Opens or creates a partition's log if this shard owns it. `known` is set only at startup.
+    /// Opens or creates a partition's log if this shard owns it. `on_disk` is set only at startup.
     pub(super) fn open_partition(
         &mut self,
         cx: &mut Context,
         topic: &Arc<Topic>,
         partition: &Partition,
-        known: Option<&Known>,
+        on_disk: Option<&StartupState>,
     ) {
         let id = PartitionId { topic: topic.id, index: partition.index };
-        let is_here = partition.replicas.contains(&BrokerId(cx.setup.node_id));
-        let preferred =
-            is_here.then(|| self.moves.take_preference(&topic.name, id.index)).flatten();
-        if !is_here || owner_of(id, cx.setup.shards) != cx.id || self.partitions.contains(id) {
+        if !partition.replicas.contains(&BrokerId(cx.setup.node_id)) {
             return;
         }
-        if self.partitions.leaving.contains(&id) {
+
+        // Every shard has the preference, so all of them must remove it.
+        let preferred = self.moves.take_preference(&topic.name, id.index);
+        if owner_of(id, cx.setup.shards) != cx.id
+            || self.partitions.contains(id)
+            || self.partitions.is_being_deleted(id)
+        {
             return;
         }
         if cx.phase >= Phase::Closing {
@@ -189,48 +232,54 @@ impl Replicas {
             // The next startup creates it.
             return;
         }
+
         let Some(info) = cx.topics.by_id(&cx.setup, &cx.image, topic.id) else { return };
         let directory = format!("{}-{}", topic.name, partition.index);
-        let home = match known {
-            Some(known) => known.home(id).unwrap_or(Location::Offline),
+        let location = match on_disk {
+            Some(on_disk) => on_disk.location(id).unwrap_or(Location::Offline),
             None => self.new_location(cx, id, partition, preferred),
         };
-        if let Location::New(dir) = home
-            && (cx.has_peers || known.is_none())
-            && !partition.directories.iter().any(|it| cx.directory_ids[dir] == Some(*it))
+        if let Location::New(dir) = location
+            && (cx.has_peers || on_disk.is_none())
             && let Some(chosen) = cx.directory_ids[dir]
+            && !partition.directories.contains(&chosen)
         {
-            cx.send(ShardId(0), ReplicaNotice::Chosen(id, chosen));
+            cx.send(ShardId(0), ReplicaNotice::DirectoryChosen(id, chosen));
         }
-        if known.is_some() {
-            self.note_log_at_startup(id, matches!(home, Location::New(_)));
+
+        if on_disk.is_some() {
+            self.record_log_at_startup(id, matches!(location, Location::New(_)));
         }
-        let replaces_offline = home != Location::Offline && self.partitions.offline.contains(&id);
+        let replaces_offline = location != Location::Offline && self.partitions.is_offline(id);
         if replaces_offline
-            || known.is_some_and(|known| {
-                known.may_be_replaced(home, &directory, topic.id, cx.has_peers)
+            || on_disk.is_some_and(|on_disk| {
+                on_disk.may_be_replaced(location, &directory, topic.id, cx.has_peers)
             })
         {
             self.suspect_loss(cx, id);
         }
-        let (log_dir, known) = match home {
+
+        let (log_dir, on_disk) = match location {
             // The disk may have failed since startup.
-            Location::Found(dir) if cx.directory_ids[dir].is_some() => (dir, known),
+            Location::Found(dir) if cx.directory_ids[dir].is_some() => (dir, on_disk),
             Location::New(dir) => (dir, None),
-            Location::Found(_) | Location::Offline => return self.add_offline(cx, id),
+            Location::Found(_) | Location::Offline => return self.partitions.add_offline(cx, id),
         };
-        if known.is_none() && self.partitions.occupied.contains(&(log_dir, directory.clone())) {
+        if on_disk.is_none() && self.opener.occupied.contains(&(log_dir, directory.clone())) {
+            // `on_vacated` opens the partition when the stray directory is gone.
             return;
         }
+
         let dir: PathBuf = cx.setup.log_dirs[log_dir].path.join(&directory);
-        let mut opening = known.map(|known| Opening {
+        let mut opening = on_disk.map(|on_disk| Opening {
             other_replicas: other_replicas(partition, BrokerId(cx.setup.node_id)),
             guards_start: partition.replicas.len() > 1 || !info.log_config.cleanup_delete,
-            ..known.opening(log_dir, &directory, (&topic.name, id))
+            ..on_disk.opening(log_dir, &directory, &topic.name, id)
         });
         if let Some(opening) = &mut opening {
             self.rely_on_store(cx, id, &topic.name, &info.log_config, opening);
         }
+
         let leader_epoch = LeaderEpoch(partition.leader_epoch);
         let config = Arc::clone(&info.log_config);
         // A log that fails to open must not keep the write-ahead logs open.
@@ -244,20 +293,21 @@ impl Replicas {
                 None => Log::create(spec, cx.now, &mut cx.ops),
             }
         });
-        if is_new {
-            self.prepare_for_syncs(cx, id);
-        } else if let Some(partition) = self.partitions.get(id) {
-            self.wals.note_log(partition);
+
+        match self.partitions.get_mut(id) {
+            Some(partition) if is_new => self.wals.prepare_for_syncs(cx, partition),
+            Some(partition) => self.wals.track_log(partition),
+            None => debug_assert!(false, "{id:?} has just been added"),
         }
         if !cx.is_shared(id) {
-            self.check_new_leader(cx, id);
+            self.losses.check_new_leader(cx, &mut self.deadlines, id);
             self.events.push_back(ReplicaEvent::BecameLeader { id, is_new });
         }
     }
 
     /// Opens the partition, if any, that was blocked by a directory that has now been removed.
     pub(super) fn on_vacated(&mut self, cx: &mut Context, dir: usize, directory: &str) {
-        self.partitions.occupied.remove(&(dir, directory.to_owned()));
+        self.opener.occupied.remove(&(dir, directory.to_owned()));
         let Some((name, index)) = directory.rsplit_once('-') else { return };
         if let (Some(topic), Ok(index)) = (cx.image.topic(name), index.parse()) {
             self.open_if_wanted(cx, PartitionId { topic: topic.id, index });
@@ -287,18 +337,20 @@ impl Replicas {
         let chosen = cx.directory_ids.iter().position(|id| *id == Some(assigned));
         // Until a wiped node registers again, new partitions are assigned to its former disks.
         let is_free = [directory::MIGRATING, directory::UNASSIGNED].contains(&assigned)
-            || self.partitions.has_new_disks;
+            || self.opener.has_new_disks;
         if chosen.is_none() && !is_free {
             return Location::Offline;
         }
+
         let mut open: Vec<usize> = cx.used_log_dirs().collect();
         if open.len() > 1 {
             let cordoned = cx.cordoned_log_dirs();
             open.retain(|dir| !cordoned.contains(dir));
         }
+
         let named = preferred.into_iter().chain(chosen).find(|dir| open.contains(dir));
-        let turn = id.topic.0.wrapping_add(id.index as u128).checked_rem(open.len() as u128);
-        let any = turn.and_then(|it| open.get(usize::try_from(it).ok()?).copied());
+        let round_robin = id.topic.0.wrapping_add(id.index as u128).checked_rem(open.len() as u128);
+        let any = round_robin.and_then(|index| open.get(usize::try_from(index).ok()?).copied());
         named
             .or(any)
             .or(chosen)

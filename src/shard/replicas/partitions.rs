@@ -2,17 +2,14 @@
 //!
 //! The log itself is in `engine`, and client requests are decoded in `api/handlers`.
 
-pub(super) mod damage;
 pub(crate) mod events;
 mod reads;
 mod recent_appends;
-pub(crate) mod recovered;
 mod requests;
-pub(crate) mod scrub;
 pub(super) mod tiering;
 
 use std::cell::Cell;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -22,20 +19,18 @@ use millrace_io::slab::{Key, Slab};
 use millrace_io::ticket::Ticket;
 use millrace_io::{Mono, Now, Op};
 use millrace_net::ErrorCode;
-use millrace_replication::image::Topic;
 use millrace_replication::visits;
 use millrace_transactions::Producer;
 use tracing::warn;
 
-use crate::config::topic_config;
 use crate::logging::target;
 use crate::shard::context::{
-    Acks, Context, Known, LOG_OWNER_BASE, Message, MessageBatch, OwnerRequest, OwnerResponse,
-    PartitionId, PartitionRead, owner_of,
+    Acks, Context, LOG_OWNER_BASE, Message, MessageBatch, OwnerRequest, OwnerResponse, PartitionId,
+    PartitionRead, owner_of,
 };
+use crate::shard::replicas::damage::RepeatedRead;
 use crate::shard::replicas::leading::{Replica, Role};
 use crate::shard::replicas::mirrored::read_only_response;
-use crate::shard::replicas::topic_tally::Tallied;
 use crate::shard::replicas::waiters::WaiterList;
 use crate::shard::replicas::{ReplicaEvent, Replicas, Timer};
 
@@ -43,6 +38,16 @@ use crate::shard::replicas::{ReplicaEvent, Replicas, Timer};
 const PARTITIONS_MAX: u32 = 1 << 20;
 /// The most logs that a shard closes concurrently. Each one holds several file descriptors.
 const LOGS_CLOSING_MAX: usize = 64;
+
+/// Whether a partition may take its role. A log that fails keeps the value that it had.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Readiness {
+    /// The log is being created, opened or reopened.
+    Opening,
+    /// The log is being truncated, or waits for the checkpoint that follows a truncation.
+    Truncating,
+    Ready,
+}
 
 /// A partition that this shard owns.
 #[derive(Debug)]
@@ -55,7 +60,7 @@ pub(crate) struct Partition {
     /// The bytes appended as the leader since the last tally, which resets them.
     pub(super) bytes_in: Cell<u64>,
     waiters: WaiterList,
-    repeated_read: damage::RepeatedRead,
+    repeated_read: RepeatedRead,
     /// The reads that wait for the disk.
     reads: Vec<(Ticket, PartitionRead)>,
     /// The `read_committed` timestamp searches that wait for the disk.
@@ -63,25 +68,86 @@ pub(crate) struct Partition {
     /// Whether the partition has work to do at the end of the turn.
     touched: bool,
     deadline: Option<Mono>,
+    readiness: Readiness,
+    /// The result of [`Self::is_ready`], which the coordinators read.
     pub is_ready: bool,
-    /// This is set from the start of a truncation until replication may resume.
-    pub(super) is_truncated: bool,
     /// Whether requests are rejected, because the log may have to continue at the end of the tier.
     pub(super) waits_for_tier: bool,
     /// The recovery input from the previous process. It is kept until the log is open.
     pub opening: Option<Box<Opening>>,
     /// Whether startup waits for the log to open or fail.
-    pub is_awaited: bool,
+    is_awaited: bool,
     /// Whether shutdown waits for the log to close or fail.
     is_closing: bool,
     /// Whether the log rejects requests until the next startup.
     pub has_failed: bool,
     /// Whether the log has run out of disk space.
-    pub is_full: bool,
+    is_full: bool,
     /// Whether the log is being deleted. Requests no longer find it.
     is_deleted: bool,
     /// The replication state, if the partition is replicated across brokers.
     pub replica: Option<Box<Replica>>,
+}
+
+impl Partition {
+    /// Returns `topic-index`, which names the partition's directory and appears in log messages.
+    pub(crate) fn name(&self) -> String {
+        format!("{}-{}", self.topic, self.id.index)
+    }
+
+    #[inline]
+    pub(crate) const fn is_ready(&self) -> bool {
+        matches!(self.readiness, Readiness::Ready)
+    }
+
+    const fn set_readiness(&mut self, readiness: Readiness) {
+        self.readiness = readiness;
+        self.is_ready = self.is_ready();
+    }
+
+    /// Whether the log can be read and appended to right now.
+    pub(super) fn is_open(&self) -> bool {
+        self.is_ready()
+            && !self.has_failed
+            && self.log.is_running()
+            && !self.log.is_being_truncated()
+    }
+
+    /// Whether the log has neither opened nor failed yet.
+    pub(super) const fn is_awaited(&self) -> bool {
+        self.is_awaited
+    }
+
+    /// Whether the log has run out of disk space.
+    pub(super) const fn is_full(&self) -> bool {
+        self.is_full
+    }
+
+    /// Whether a truncation of the log is in progress or has failed partway.
+    pub(crate) fn is_half_truncated(&self) -> bool {
+        self.readiness == Readiness::Truncating
+            && (self.log.is_being_truncated() || self.log.has_failed())
+    }
+
+    /// Keeps the partition from taking a role until [`Self::end_truncation`]. A log that is neither
+    /// replicated nor mirrored only waits until it has reopened.
+    pub(super) fn begin_truncation(&mut self) {
+        let needs_checkpoint = self.replica.is_some() || self.log.spec().config.is_mirrored;
+        self.set_readiness(if needs_checkpoint {
+            Readiness::Truncating
+        } else {
+            Readiness::Opening
+        });
+    }
+
+    /// Lets the partition take a role again. Returns false if it was not being truncated.
+    pub(super) fn end_truncation(&mut self) -> bool {
+        if self.readiness != Readiness::Truncating {
+            return false;
+        }
+        self.set_readiness(Readiness::Ready);
+        true
+    }
 }
 
 /// All partitions of a shard.
@@ -90,40 +156,28 @@ pub(crate) struct Partitions {
     /// Partitions are boxed because a log takes a kilobyte and a growing slab moves its entries.
     slab: Slab<Box<Partition>>,
     by_id: BTreeMap<PartitionId, Key>,
+    /// The slots of the partitions that have work to do at the end of the turn.
     touched: Vec<u32>,
     /// The number of logs that are still opening.
-    pub opening: usize,
-    /// The partitions that are queued to be opened at startup.
-    pub unopened: VecDeque<(Arc<Topic>, i32)>,
-    /// The state that the previous process left on disk. It is kept until all logs are open.
-    pub known: Option<Arc<Known>>,
-
-    /// This process started without any of the log directories that the node had registered.
-    pub has_new_disks: bool,
+    opening: usize,
     /// The partitions whose log directory is missing.
-    pub offline: BTreeSet<PartitionId>,
-    /// Stale directories that block a new log of the same name, as log directory and name.
-    pub occupied: BTreeSet<(usize, String)>,
+    offline: BTreeSet<PartitionId>,
     /// The partitions whose directories are being deleted. A replica that is assigned again is
     /// created only afterwards, because it would otherwise adopt the old directory.
-    pub leaving: BTreeSet<PartitionId>,
+    deleting: BTreeSet<PartitionId>,
     /// The number of logs that are still closing during shutdown.
-    pub closing: usize,
+    closing: usize,
     /// The logs that are queued to be closed.
-    pub unclosed: Vec<Key>,
+    unclosed: Vec<Key>,
     /// Whether anything has changed since the last checkpoint.
-    pub is_changed: bool,
+    is_changed: bool,
     /// Whether any offsets may have changed since they were last sent to shard 0.
-    pub has_moved: bool,
-    /// The per-topic totals that were last published for the admin port.
-    pub(super) tallied: Tallied,
+    have_offsets_changed: bool,
     /// The number of logs that have run out of disk space.
     full: u64,
+    /// An empty vector, kept for the events of logs.
     events: Vec<LogEvent>,
-    recovered: recovered::Recovered,
     recent_appends: recent_appends::RecentAppends,
-    scrubber: scrub::Scrubber,
-    pub(super) damaged: damage::DamagedSegments,
 }
 
 impl Partitions {
@@ -133,25 +187,78 @@ impl Partitions {
             by_id: BTreeMap::new(),
             touched: Vec::new(),
             opening: 0,
-            unopened: VecDeque::new(),
-            known: None,
-
-            has_new_disks: false,
             offline: BTreeSet::new(),
-            occupied: BTreeSet::new(),
-            leaving: BTreeSet::new(),
+            deleting: BTreeSet::new(),
             closing: 0,
             unclosed: Vec::new(),
             is_changed: true,
-            has_moved: true,
-            tallied: Tallied::default(),
+            have_offsets_changed: true,
             full: 0,
             events: Vec::new(),
-            recovered: recovered::Recovered::default(),
             recent_appends: recent_appends::RecentAppends::default(),
-            scrubber: scrub::Scrubber::default(),
-            damaged: damage::DamagedSegments::default(),
         }
+    }
+
+    pub(super) fn check_invariants(&self) {
+        let mut opening = 0;
+        let mut closing = 0;
+        let mut full = 0;
+        for (id, key) in &self.by_id {
+            let partition = self.slab.get(*key).expect("a listed partition is in the slab");
+            debug_assert_eq!(partition.id, *id);
+            debug_assert_eq!(partition.log.spec().owner, LOG_OWNER_BASE + key.slot);
+            debug_assert!(
+                !partition.is_deleted && !self.deleting.contains(id),
+                "{id:?} is deleted"
+            );
+            opening += usize::from(partition.is_awaited);
+            closing += usize::from(partition.is_closing);
+            full += u64::from(partition.is_full);
+        }
+
+        // The counts also include the partitions that are being deleted.
+        debug_assert!(opening <= self.opening && closing <= self.closing && full <= self.full);
+    }
+
+    /// The number of logs that have neither opened nor failed yet.
+    pub(crate) const fn opening_count(&self) -> usize {
+        self.opening
+    }
+
+    /// Whether shutdown still waits for a log to close.
+    pub(crate) const fn is_closing(&self) -> bool {
+        self.closing > 0 || !self.unclosed.is_empty()
+    }
+
+    pub(super) fn is_offline(&self, id: PartitionId) -> bool {
+        self.offline.contains(&id)
+    }
+
+    pub(super) fn is_being_deleted(&self, id: PartitionId) -> bool {
+        self.deleting.contains(&id)
+    }
+
+    /// Returns the partitions whose log has not recovered or whose log directory is missing.
+    pub(super) fn unrecovered(&self) -> Vec<PartitionId> {
+        let failed = self.iter().filter(|partition| partition.opening.is_some());
+        failed.map(|partition| partition.id).chain(self.offline.iter().copied()).collect()
+    }
+
+    /// Whether the shard's checkpoint is outdated.
+    pub(super) const fn is_changed(&self) -> bool {
+        self.is_changed
+    }
+
+    /// Marks the shard's checkpoint as outdated.
+    #[inline]
+    pub(super) const fn mark_changed(&mut self) {
+        self.is_changed = true;
+    }
+
+    /// Marks Kafka's checkpoint files as outdated.
+    #[inline]
+    pub(super) const fn mark_offsets_changed(&mut self) {
+        self.have_offsets_changed = true;
     }
 
     /// The number of partitions, excluding those that are being deleted.
@@ -213,8 +320,7 @@ impl Partitions {
 
     /// Returns `topic-index` for log messages.
     pub(super) fn name(&self, slot: u32) -> String {
-        let partition = self.slab.at(slot);
-        partition.map_or_else(String::new, |it| format!("{}-{}", it.topic, it.id.index))
+        self.at(slot).map_or_else(String::new, Partition::name)
     }
 
     /// Calls [`Self::touch`] for the partition with this id, and returns the partition.
@@ -231,6 +337,54 @@ impl Partitions {
         {
             partition.touched = true;
             self.touched.push(slot);
+        }
+    }
+
+    /// Marks a partition as offline because its log directory is missing. Its requests fail.
+    pub(super) fn add_offline(&mut self, cx: &Context, id: PartitionId) {
+        self.offline.insert(id);
+        cx.counters.partitions_offline.set(self.offline.len() as u64);
+    }
+
+    /// Returns the error for a partition that this shard lacks. The requester's image may be newer
+    /// or older than this shard's. Source: Kafka's ReplicaManager.getPartitionOrError.
+    fn absence_error(&self, cx: &Context, id: PartitionId) -> ErrorCode {
+        if self.offline.contains(&id) {
+            ErrorCode::KafkaStorageError
+        } else if cx.has_peers {
+            // Another broker hosts the partition.
+            ErrorCode::NotLeaderOrFollower
+        } else {
+            ErrorCode::UnknownTopicOrPartition
+        }
+    }
+
+    /// Stops waiting for a log that has opened or failed. A failed log must not block the others.
+    fn end_opening(&mut self, slot: u32) {
+        if let Some(partition) = self.slab.at_mut(slot)
+            && std::mem::take(&mut partition.is_awaited)
+        {
+            self.opening -= 1;
+        }
+    }
+
+    /// Lets shutdown stop waiting for a log that has closed or failed.
+    fn end_closing(&mut self, slot: u32) {
+        if let Some(partition) = self.slab.at_mut(slot)
+            && std::mem::take(&mut partition.is_closing)
+        {
+            self.closing -= 1;
+        }
+    }
+
+    /// Updates the count of full logs. Each log is tracked separately, because one may regain space
+    /// while others are still full.
+    fn set_full(&mut self, cx: &Context, slot: u32, is_full: bool) {
+        let Some(partition) = self.slab.at_mut(slot) else { return };
+        if std::mem::replace(&mut partition.is_full, is_full) != is_full {
+            let full = &mut self.full;
+            *full = if is_full { *full + 1 } else { *full - 1 };
+            cx.counters.disk_full.set(*full);
         }
     }
 }
@@ -252,6 +406,7 @@ impl Replicas {
         if cx.setup.wal_bytes > 0 {
             log.offer_wal(cx.setup.dir(log_dir).keeps_reservations);
         }
+
         let partition = Partition {
             id,
             topic,
@@ -259,13 +414,13 @@ impl Replicas {
             log,
             bytes_in: Cell::new(0),
             waiters: WaiterList::default(),
-            repeated_read: damage::RepeatedRead::default(),
+            repeated_read: RepeatedRead::default(),
             reads: Vec::new(),
             committed_searches: Vec::new(),
             touched: false,
             deadline: None,
             is_ready: false,
-            is_truncated: false,
+            readiness: Readiness::Opening,
             waits_for_tier: false,
             opening: opening.map(Box::new),
             is_awaited: true,
@@ -275,36 +430,34 @@ impl Replicas {
             is_deleted: false,
             replica: cx.is_shared(id).then(|| Box::new(Replica::new(1))),
         };
+
         let key = self.partitions.slab.insert(Box::new(partition));
         assert_eq!(LOG_OWNER_BASE + key.slot, owner, "the reserved slot was taken");
         self.partitions.by_id.insert(id, key);
         self.partitions.opening += 1;
-        self.partitions.has_moved = true;
+        self.partitions.have_offsets_changed = true;
         self.partitions.touch(key.slot);
         cx.counters.partitions.set(self.partitions.len() as u64);
     }
 
     /// Returns the shard's logs with topic and index, so that tests can check them against a model.
     pub(crate) fn logs(&self) -> impl Iterator<Item = (&str, i32, &Log)> {
-        self.partitions.iter().map(|it| (&*it.topic, it.id.index, &it.log))
+        self.partitions
+            .iter()
+            .map(|partition| (&*partition.topic, partition.id.index, &partition.log))
     }
 
     /// Rejects all reads and writes of a partition until the next startup.
     fn refuse_partition(&mut self, cx: &mut Context, slot: u32) {
         let Some(partition) = self.partitions.slab.at_mut(slot) else { return };
         partition.has_failed = true;
-        self.reports.is_healthy = false;
+        self.reports.request_full_check();
         self.followers.activate(partition.id);
-        self.end_opening(slot);
-        self.end_closing(slot);
-        self.note_space(cx, slot, false);
-        self.wake_waiters(cx, slot);
-    }
 
-    /// Marks a partition as offline because its log directory is missing. Its requests fail.
-    pub(super) fn add_offline(&mut self, cx: &Context, id: PartitionId) {
-        self.partitions.offline.insert(id);
-        cx.counters.partitions_offline.set(self.partitions.offline.len() as u64);
+        self.partitions.end_opening(slot);
+        self.partitions.end_closing(slot);
+        self.partitions.set_full(cx, slot, false);
+        self.wake_waiters(cx, slot);
     }
 
     /// Removes a partition. Requests no longer find it, and its files are deleted asynchronously.
@@ -314,7 +467,7 @@ impl Replicas {
 
     /// Renames a replica's directory to `…-stray`. The replica then starts again with an empty log.
     /// Returns the new path.
-    pub(super) fn set_partition_aside(
+    pub(super) fn rename_partition_to_stray(
         &mut self,
         cx: &mut Context,
         id: PartitionId,
@@ -334,28 +487,38 @@ impl Replicas {
             // The partition's directory is renamed as a stray when its disk returns.
             cx.counters.partitions_offline.set(self.partitions.offline.len() as u64);
         }
+
         self.release_held(cx, id, ErrorCode::NotLeaderOrFollower);
-        if let Some(replica) = self.partitions.get_mut(id).and_then(|it| it.replica.as_mut()) {
+        if let Some(replica) =
+            self.partitions.get_mut(id).and_then(|partition| partition.replica.as_mut())
+        {
             // Without a role, the DeleteRecords requests that wait for followers fail.
             replica.role = Role::Waiting;
             self.settle_deletions(cx, id);
         }
+
+        // Every shard sees the deletion of every partition.
         let Some(key) = self.partitions.by_id.remove(&id) else { return };
         self.events.push_back(ReplicaEvent::Resigned(id));
-        self.partitions.leaving.insert(id);
-        let Some(partition) = self.partitions.slab.get_mut(key) else { return };
+        self.partitions.deleting.insert(id);
+        let Some(partition) = self.partitions.slab.get_mut(key) else {
+            debug_assert!(false, "{id:?} has a stale key");
+            return;
+        };
         partition.is_deleted = true;
-        self.reports.is_healthy = false;
+        self.reports.request_full_check();
         let unique = cx.random.uuid().0;
         remove(&mut partition.log, unique, &mut cx.ops);
+
         self.wake_waiters(cx, key.slot);
-        self.partitions.has_moved = true;
+        self.partitions.have_offsets_changed = true;
         self.partitions.touch(key.slot);
-        self.stop_following(id);
+
+        self.followers.stop(id);
         self.moves.cancel(id);
         self.wals.forget_log(id);
-        self.forget_compaction(cx, id);
-        self.forget_scrub(cx, id);
+        self.compactions.forget(cx, id);
+        self.scrubber.forget(cx, id);
         self.rebuilds.forget(id);
         self.assign_to_tier(cx, id);
         cx.counters.partitions.set(self.partitions.len() as u64);
@@ -370,21 +533,8 @@ impl Replicas {
             && let Some(partition) = self.partitions.slab.get_mut(key)
         {
             partition.log.update_config(Arc::clone(config));
-            self.wals.note_log(partition);
+            self.wals.track_log(partition);
             self.partitions.touch(key.slot);
-        }
-    }
-
-    /// Returns the error for a partition that this shard lacks. The requester's image may be newer
-    /// or older than this shard's. Source: Kafka's ReplicaManager.getPartitionOrError.
-    fn why_absent(&self, cx: &Context, id: PartitionId) -> ErrorCode {
-        if self.partitions.offline.contains(&id) {
-            ErrorCode::KafkaStorageError
-        } else if cx.has_peers {
-            // Another broker hosts the partition.
-            ErrorCode::NotLeaderOrFollower
-        } else {
-            ErrorCode::UnknownTopicOrPartition
         }
     }
 
@@ -418,23 +568,25 @@ impl Replicas {
         request: &OwnerRequest,
     ) -> Option<Key> {
         let Some(key) = self.partitions.by_id.get(&id).copied() else {
-            let error = self.why_absent(cx, id);
+            let error = self.partitions.absence_error(cx, id);
             cx.respond(ticket, refuse(request, error));
             return None;
         };
         self.partitions.touch(key.slot);
         let partition = self.partitions.slab.get_mut(key)?;
+
         if partition.has_failed && !is_group_listing(request) {
             // The offsets of a failed log are unknown, and its coordinator cannot know what the
             // next process will recover. Source: Kafka's ReplicaManager.getPartitionOrError.
             cx.respond(ticket, refuse(request, ErrorCode::KafkaStorageError));
             return None;
         }
+
         let is_handed_over = cx.is_handed_over(id) && !matches!(request, OwnerRequest::Size);
         let refusal = if partition.waits_for_tier || is_handed_over {
             Some(ErrorCode::NotLeaderOrFollower)
         } else {
-            partition.replica.as_ref().and_then(|it| it.refusal(request))
+            partition.replica.as_ref().and_then(|replica| replica.refusal(request))
         };
         let response = match refusal {
             Some(error) => refuse(request, error),
@@ -445,6 +597,7 @@ impl Replicas {
             }
             None => return Some(key),
         };
+
         if let OwnerRequest::Append { batch, .. }
         | OwnerRequest::AppendInTransaction { batch, .. } = request
         {
@@ -469,24 +622,31 @@ impl Replicas {
         if let Some(queue) = self.losses.queue_for(cx.now.mono, id, &request) {
             return queue.push((ticket, request));
         }
-        let Some(partition) = self.partitions.slab.get_mut(key) else { return };
+
+        let Some(partition) = self.partitions.slab.get_mut(key) else {
+            debug_assert!(false, "admit_request returned a stale key");
+            return cx.respond(ticket, refuse(&request, ErrorCode::UnknownServerError));
+        };
         if let OwnerRequest::Append { batch, .. } | OwnerRequest::AppendInTransaction { batch, .. } =
             &request
             && batch.header.is_transactional()
         {
             self.events.push_back(ReplicaEvent::InTransaction(id));
         }
+
         let response = match request {
-            OwnerRequest::Append { batch, acks } => {
-                partition.append(cx.now, (&batch, acks), ticket)
-            }
+            OwnerRequest::Append { batch, acks } => partition.append(cx.now, &batch, acks, ticket),
             OwnerRequest::AppendInTransaction { batch, verified } => {
                 let header = &batch.header;
                 let producer = Producer { id: header.producer_id.0, epoch: header.producer_epoch };
-                partition
-                    .refuses_transaction(producer, Some(header.base_sequence), verified)
-                    .inspect(|_| partition.log.note_refused(header))
-                    .or_else(|| partition.append(cx.now, (&batch, Acks::All), ticket))
+                match partition.refuses_transaction(producer, Some(header.base_sequence), verified)
+                {
+                    Some(refusal) => {
+                        partition.log.note_refused(header);
+                        Some(refusal)
+                    }
+                    None => partition.append(cx.now, &batch, Acks::All, ticket),
+                }
             }
             OwnerRequest::EndTransaction(_)
             | OwnerRequest::GroupInTransaction { .. }
@@ -495,86 +655,66 @@ impl Replicas {
             | OwnerRequest::ShareState(_)
             | OwnerRequest::Group(_) => Some(refuse(&request, ErrorCode::NotCoordinator)),
             OwnerRequest::Read(read) => {
-                self.read_here(cx, key.slot, ticket, &read).map(OwnerResponse::Read)
+                self.read_locally(cx, key.slot, ticket, &read).map(OwnerResponse::Read)
             }
             OwnerRequest::Offset { timestamp, read_committed, current_leader_epoch } => {
-                match partition
-                    .check_epoch(current_leader_epoch)
-                    .map(|()| partition.tier_lookup(timestamp))
-                {
-                    Ok(None) => partition.find_offset(cx, timestamp, read_committed, ticket),
-                    Ok(Some(lookup)) => {
-                        partition.committed_searches.extend(read_committed.then_some(ticket));
-                        return self.look_up_in_tier(cx, id, ticket, lookup);
+                if let Err(error) = partition.check_epoch(current_leader_epoch) {
+                    Some(OwnerResponse::Offset(Err(error)))
+                } else if let Some(lookup) = partition.tier_lookup(timestamp) {
+                    if read_committed {
+                        partition.committed_searches.push(ticket);
                     }
-                    Err(error) => Some(OwnerResponse::Offset(Err(error))),
+                    return self.look_up_in_tier(cx, id, ticket, lookup);
+                } else {
+                    partition.find_offset(cx, timestamp, read_committed, ticket)
                 }
             }
             OwnerRequest::EpochEnd { current_leader_epoch, leader_epoch } => {
-                let found = partition
+                let end = partition
                     .check_epoch(current_leader_epoch)
                     .map(|()| partition.epoch_end(leader_epoch));
-                Some(OwnerResponse::EpochEnd(found))
+                Some(OwnerResponse::EpochEnd(end))
             }
             OwnerRequest::DeleteRecords { offset, wait_ms } => {
                 let result = partition.delete_records(cx, offset);
-                return self.await_deletion(cx, id, ticket, (result, wait_ms));
+                return self.await_deletion(cx, id, ticket, result, wait_ms);
             }
             OwnerRequest::Producers => Some(OwnerResponse::Producers(Ok(partition.producers()))),
-            OwnerRequest::Size => Some(OwnerResponse::Size(self.log_size(id))),
-            OwnerRequest::Move(dir) => Some(OwnerResponse::Size(
-                self.request_move(cx, id, dir).and_then(|()| self.log_size(id)),
-            )),
+            OwnerRequest::Size => {
+                Some(OwnerResponse::Size(self.moves.log_size(&self.partitions, id)))
+            }
+            OwnerRequest::Move(dir) => {
+                let result = self.moves.request(cx, &self.partitions, id, dir);
+                Some(OwnerResponse::Size(
+                    result.and_then(|()| self.moves.log_size(&self.partitions, id)),
+                ))
+            }
         };
         if let Some(response) = response {
             cx.respond(ticket, response);
         }
     }
 
-    /// Stops waiting for a log that has opened or failed. A failed log must not block the others.
-    fn end_opening(&mut self, slot: u32) {
-        if let Some(partition) = self.partitions.slab.at_mut(slot)
-            && std::mem::take(&mut partition.is_awaited)
-        {
-            self.partitions.opening -= 1;
-        }
-    }
-
-    /// Lets shutdown stop waiting for a log that has closed or failed.
-    fn end_closing(&mut self, slot: u32) {
-        if let Some(partition) = self.partitions.slab.at_mut(slot)
-            && std::mem::take(&mut partition.is_closing)
-        {
-            self.partitions.closing -= 1;
-        }
-    }
-
-    /// Updates the count of full logs. Each log is tracked separately, because one may regain space
-    /// while others are still full.
-    fn note_space(&mut self, cx: &Context, slot: u32, is_full: bool) {
-        let Some(partition) = self.partitions.slab.at_mut(slot) else { return };
-        if std::mem::replace(&mut partition.is_full, is_full) != is_full {
-            let full = &mut self.partitions.full;
-            *full = if is_full { *full + 1 } else { *full - 1 };
-            cx.counters.disk_full.set(*full);
-        }
-    }
-
+    /// Frees the slot of a partition whose files are deleted.
     fn drop_partition(&mut self, cx: &mut Context, slot: u32) {
-        self.note_space(cx, slot, false);
+        self.partitions.set_full(cx, slot, false);
         // A topic can be deleted while shutdown is closing its logs.
-        self.end_closing(slot);
+        self.partitions.end_closing(slot);
+
         let key = self.partitions.slab.key_at(slot);
         let Some(partition) = key.and_then(|key| self.partitions.slab.remove(key)) else { return };
         if let Some(deadline) = partition.deadline {
             self.deadlines.remove(deadline, Timer::Log(slot));
         }
-        self.partitions.leaving.remove(&partition.id);
+
+        self.partitions.deleting.remove(&partition.id);
         self.open_if_wanted(cx, partition.id);
     }
 
     /// Runs a retention pass over all owned partitions.
     pub(super) fn enforce_retention(&mut self, cx: &mut Context) {
+        self.check_invariants();
+
         let keys: Vec<Key> = self.partitions.by_id.values().copied().collect();
         for key in keys {
             if let Some(partition) = self.partitions.slab.get_mut(key) {
@@ -582,6 +722,7 @@ impl Replicas {
                 self.partitions.touch(key.slot);
             }
         }
+
         let next = cx.now.mono.plus_ms(cx.setup.retention_check_ms);
         self.deadlines.add(next, Timer::Retention);
     }
@@ -603,24 +744,26 @@ impl Replicas {
                 );
             }
         }
+
         self.schedule_producer_expiry(cx);
     }
 
     pub(super) fn schedule_producer_expiry(&mut self, cx: &Context) {
-        let view = topic_config::view(&cx.setup, &cx.image);
+        let view = cx.view();
         let interval_ms = view.number("producer.id.expiration.check.interval.ms").unsigned_abs();
         self.deadlines.add(cx.now.mono.plus_ms(interval_ms), Timer::ProducerExpiry);
     }
 
     /// Starts closing all logs, [`LOGS_CLOSING_MAX`] at a time.
     pub(crate) fn close_logs(&mut self, cx: &mut Context) {
+        self.check_invariants();
         self.partitions.unclosed = self.partitions.by_id.values().rev().copied().collect();
         self.close_more(cx);
     }
 
     /// Closes the next logs during shutdown. Returns true if there were any.
     pub(crate) fn close_more(&mut self, cx: &mut Context) -> bool {
-        let before = self.partitions.unclosed.len();
+        let queued = self.partitions.unclosed.len();
         while self.partitions.closing < LOGS_CLOSING_MAX
             && let Some(key) = self.partitions.unclosed.pop()
         {
@@ -633,26 +776,28 @@ impl Replicas {
             self.partitions.closing += 1;
             self.partitions.touch(key.slot);
         }
-        before > self.partitions.unclosed.len()
+        queued > self.partitions.unclosed.len()
     }
 
     /// Refuses all requests for the partitions in a log directory until the next startup.
     pub(crate) fn refuse_log_dir(&mut self, cx: &mut Context, dir: usize) {
-        let slots = self.partitions.iter_slots().filter(|(_, it)| it.log_dir == dir);
+        let slots = self.partitions.iter_slots().filter(|(_, partition)| partition.log_dir == dir);
         for slot in slots.map(|(slot, _)| slot).collect::<Vec<_>>() {
             self.refuse_partition(cx, slot);
         }
     }
 
     /// Whether the shard's checkpoint is outdated. The call resets this.
-    pub(crate) fn take_is_changed(&mut self) -> bool {
-        self.partitions.tallied.is_outdated |= self.partitions.is_changed;
+    pub(crate) fn take_checkpoint_outdated(&mut self) -> bool {
+        if self.partitions.is_changed {
+            self.tallied.mark_outdated();
+        }
         std::mem::take(&mut self.partitions.is_changed)
     }
 
     /// Whether the offsets of a log may have changed since the last call.
-    pub(crate) fn take_has_moved(&mut self) -> bool {
-        std::mem::take(&mut self.partitions.has_moved)
+    pub(crate) fn take_offsets_changed(&mut self) -> bool {
+        std::mem::take(&mut self.partitions.have_offsets_changed)
     }
 }
 

@@ -10,7 +10,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::sync::Arc;
 
 use millrace_engine::{LeaderEpoch, Log, Offset, Opening};
 use millrace_io::{Mono, ShardId};
@@ -20,8 +19,10 @@ use tracing::{info, warn};
 
 use crate::logging::target;
 use crate::shard::context::{Context, PartitionId};
+use crate::shard::replicas::compaction::checkpoints::CleanerKey;
+use crate::shard::replicas::damage::Remedy;
 use crate::shard::replicas::leading::Role;
-use crate::shard::replicas::partitions::damage::Remedy;
+use crate::shard::replicas::partitions::{Partition, Partitions};
 use crate::shard::replicas::{ReplicaMessage, Replicas};
 
 /// How long a replica stays outside the ISR before it is emptied, ms. The leader may still have
@@ -87,11 +88,11 @@ impl Rebuilds {
         })
     }
 
-    /// Notes a log that starts later than it was known to, although no retention applies. A crash may
+    /// Records a log that starts later than it was known to, although no retention applies. A crash may
     /// leave no other trace of lost segments, but a directory from Apache Kafka looks the same.
     pub(super) fn check_start(&mut self, id: PartitionId, log: &Log, opening: &Opening) {
         let config = &log.spec().config;
-        let checkpointed = opening.checkpoint.as_ref().map_or(0, |known| known.log_start);
+        let checkpointed = opening.checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.log_start);
         let has_moved = log.log_start_offset() > opening.log_start.max(Offset(checkpointed));
         if has_moved && config.cleanup_compact && !config.cleanup_delete {
             self.moved_starts.insert(id);
@@ -110,129 +111,23 @@ impl Rebuilds {
             old.is_needed = true;
         }
     }
-}
 
-impl Replicas {
-    /// Has a follower rebuilt that differs from its leader.
-    #[cold]
-    pub(super) fn on_mismatch(&mut self, cx: &Context, id: PartitionId, mismatch: Mismatch) {
-        let stage = Stage::Outside { since: cx.now.mono, mismatch: Some(mismatch) };
-        self.rebuilds.stages.insert(id, stage);
-        self.look_at_replicas_soon(cx);
-    }
-
-    /// Advances all incomplete replicas, as part of the periodic check.
-    pub(super) fn check_rebuilds(&mut self, cx: &mut Context) {
-        for id in self.partitions.damaged.partitions() {
-            self.rebuilds.stages.entry(id).or_insert(Stage::Damaged);
-        }
-
-        for id in self.rebuilds.stages.keys().copied().collect::<Vec<_>>() {
-            self.update_rebuild_stage(cx, id);
-            self.maybe_rebuild(cx, id);
-        }
-        for id in self.rebuilds.old_copies.keys().copied().collect::<Vec<_>>() {
-            self.maybe_remove_old_copy(cx, id);
-        }
-    }
-
-    /// Follows a change of a replica's damage or of its partition's ISR.
-    pub(super) fn update_rebuild_stage(&mut self, cx: &Context, id: PartitionId) {
-        let Some(&stage) = self.rebuilds.stages.get(&id) else { return };
-        let now = cx.now.mono;
-        let me = BrokerId(cx.setup.node_id);
-        let known = metadata_of(cx, id);
-        let is_leader = known.is_some_and(|known| known.leader == me);
-        let is_member = known.is_some_and(|known| {
-            known.isr.contains(&me) || known.eligible_leader_replicas.contains(&me)
-        });
-        let remedy = self.partitions.damaged.remedy(now, id);
-        let must_leave = matches!(remedy, Some(Remedy::InPlace | Remedy::Rebuild));
-
-        let next = match stage {
-            Stage::Outside { since, mismatch }
-                if !is_leader && (must_leave || mismatch.is_some()) =>
-            {
-                let since = if is_member { now } else { since };
-                Some(Stage::Outside { since, mismatch })
-            }
-            _ if must_leave && is_member => Some(Stage::Leaving),
-            Stage::Leaving if must_leave => {
-                warn!(
-                    target: target::REPLICATION,
-                    partition = self.name_of(id),
-                    "this replica lacks records, and has left the ISR until it is repaired"
-                );
-                Some(Stage::Outside { since: now, mismatch: None })
-            }
-            Stage::Damaged | Stage::Leaving | Stage::Outside { .. } => {
-                remedy.map(|_| Stage::Damaged)
-            }
-        };
-
-        match next {
-            Some(next) => self.rebuilds.stages.insert(id, next),
-            None => self.rebuilds.stages.remove(&id),
-        };
-        self.reports.is_healthy = false;
-        if next != Some(stage) {
-            self.followers.activate(id);
-        }
-    }
-
-    fn name_of(&self, id: PartitionId) -> Option<String> {
-        self.partitions.get(id).map(|partition| format!("{}-{}", partition.topic, id.index))
-    }
-
-    /// Starts a replica again with an empty log, once nothing relies on its records.
-    fn maybe_rebuild(&mut self, cx: &mut Context, id: PartitionId) {
-        let Some(&Stage::Outside { since, mismatch }) = self.rebuilds.stages.get(&id) else {
-            return;
-        };
-        let partition = self.partitions.get(id).expect("a removed replica has no stage");
-        let role = partition.replica.as_ref().map(|replica| &replica.role);
-        let is_needed = mismatch.is_some()
-            || self.partitions.damaged.remedy(cx.now.mono, id) == Some(Remedy::Rebuild);
-        let is_possible = matches!(role, Some(Role::Following { is_ahead: false, .. }))
-            && partition.is_open()
-            && cx.now.mono >= since.plus_ms(OUTSIDE_MS)
-            && !cx.is_stopping()
-            && !self.is_switching_dirs();
-        if !is_needed || !is_possible {
+    /// Removes a replica's previous directory once the new log is in sync and has all its records.
+    fn maybe_remove_old_copy(
+        &mut self,
+        cx: &mut Context,
+        partitions: &mut Partitions,
+        id: PartitionId,
+    ) {
+        let own_id = BrokerId(cx.setup.node_id);
+        let is_in_sync =
+            cx.partition_metadata(id).is_some_and(|metadata| metadata.isr.contains(&own_id));
+        let Some(partition) = partitions.get_mut(id) else { return };
+        if !is_in_sync || !partition.is_open() {
             return;
         }
-
-        let name = self.name_of(id);
-        let end = partition.log.high_watermark();
-        let last_epoch = partition.log.epoch_of(end.plus(-1));
-        let cleaner_key = (partition.log_dir, Arc::clone(&partition.topic), id.index);
-        cx.send(ShardId(0), ReplicaMessage::Cleaned(cleaner_key, Offset(0)));
-        let path = self.set_partition_aside(cx, id).expect("the replica exists");
-
-        let reason = match mismatch {
-            Some(Mismatch::BehindCompaction) => "was behind for longer than delete.retention.ms",
-            Some(Mismatch::MissingStart) => "lacks the first offsets of a compacted log",
-            None => "cannot be repaired in place",
-        };
-        warn!(
-            target: target::REPLICATION,
-            partition = name,
-            "this replica {reason}, so it is copied again from the leader; {} is kept until then",
-            path.display()
-        );
-        cx.counters.replica_rebuilds.add(1);
-        self.rebuilds.old_copies.insert(id, OldCopy { path, end, last_epoch, is_needed: false });
-    }
-
-    fn maybe_remove_old_copy(&mut self, cx: &mut Context, id: PartitionId) {
-        let me = BrokerId(cx.setup.node_id);
-        let is_in_sync = metadata_of(cx, id).is_some_and(|known| known.isr.contains(&me));
-        let name = self.name_of(id);
-        let Some(partition) = self.partitions.get_mut(id).filter(|it| is_in_sync && it.is_open())
-        else {
-            return;
-        };
-        let old = self.rebuilds.old_copies.remove(&id).expect("the caller has listed it");
+        let name = partition.name();
+        let old = self.old_copies.remove(&id).expect("the caller has listed it");
 
         // The leader has the same history if it wrote the last record in the same epoch, or has
         // compacted that epoch away.
@@ -255,6 +150,111 @@ impl Replicas {
     }
 }
 
-fn metadata_of(cx: &Context, id: PartitionId) -> Option<&millrace_replication::image::Partition> {
-    cx.image.topic_by_id(id.topic)?.partition(id.index)
+impl Replicas {
+    /// Has a follower rebuilt that differs from its leader.
+    #[cold]
+    pub(super) fn on_mismatch(&mut self, cx: &Context, id: PartitionId, mismatch: Mismatch) {
+        let stage = Stage::Outside { since: cx.now.mono, mismatch: Some(mismatch) };
+        self.rebuilds.stages.insert(id, stage);
+        self.reports.check_soon(cx, &mut self.deadlines);
+    }
+
+    /// Advances all incomplete replicas, as part of the periodic check.
+    pub(super) fn check_rebuilds(&mut self, cx: &mut Context) {
+        for id in self.scrubber.damaged().partitions() {
+            self.rebuilds.stages.entry(id).or_insert(Stage::Damaged);
+        }
+
+        for id in self.rebuilds.stages.keys().copied().collect::<Vec<_>>() {
+            self.update_rebuild_stage(cx, id);
+            self.maybe_rebuild(cx, id);
+        }
+        for id in self.rebuilds.old_copies.keys().copied().collect::<Vec<_>>() {
+            self.rebuilds.maybe_remove_old_copy(cx, &mut self.partitions, id);
+        }
+    }
+
+    /// Follows a change of a replica's damage or of its partition's ISR.
+    pub(super) fn update_rebuild_stage(&mut self, cx: &Context, id: PartitionId) {
+        let Some(&stage) = self.rebuilds.stages.get(&id) else { return };
+        let now = cx.now.mono;
+        let own_id = BrokerId(cx.setup.node_id);
+        let metadata = cx.partition_metadata(id);
+        let is_leader = metadata.is_some_and(|metadata| metadata.leader == own_id);
+        let is_member = metadata.is_some_and(|metadata| {
+            metadata.isr.contains(&own_id) || metadata.eligible_leader_replicas.contains(&own_id)
+        });
+        let remedy = self.scrubber.damaged().remedy(now, id);
+        let must_leave = matches!(remedy, Some(Remedy::InPlace | Remedy::Rebuild));
+
+        let next = match stage {
+            Stage::Outside { since, mismatch }
+                if !is_leader && (must_leave || mismatch.is_some()) =>
+            {
+                let since = if is_member { now } else { since };
+                Some(Stage::Outside { since, mismatch })
+            }
+            _ if must_leave && is_member => Some(Stage::Leaving),
+            Stage::Leaving if must_leave => {
+                warn!(
+                    target: target::REPLICATION,
+                    partition = self.partitions.get(id).map(Partition::name),
+                    "this replica lacks records, and has left the ISR until it is repaired"
+                );
+                Some(Stage::Outside { since: now, mismatch: None })
+            }
+            Stage::Damaged | Stage::Leaving | Stage::Outside { .. } => {
+                remedy.map(|_| Stage::Damaged)
+            }
+        };
+
+        match next {
+            Some(next) => self.rebuilds.stages.insert(id, next),
+            None => self.rebuilds.stages.remove(&id),
+        };
+        self.reports.request_full_check();
+        if next != Some(stage) {
+            self.followers.activate(id);
+        }
+    }
+
+    /// Starts a replica again with an empty log, once nothing relies on its records.
+    fn maybe_rebuild(&mut self, cx: &mut Context, id: PartitionId) {
+        let Some(&Stage::Outside { since, mismatch }) = self.rebuilds.stages.get(&id) else {
+            return;
+        };
+        let partition = self.partitions.get(id).expect("a removed replica has no stage");
+        let role = partition.replica.as_ref().map(|replica| &replica.role);
+        let is_needed = mismatch.is_some()
+            || self.scrubber.damaged().remedy(cx.now.mono, id) == Some(Remedy::Rebuild);
+        let is_possible = matches!(role, Some(Role::Following { is_ahead: false, .. }))
+            && partition.is_open()
+            && cx.now.mono >= since.plus_ms(OUTSIDE_MS)
+            && !cx.is_stopping()
+            && !self.moves.is_switching_dirs();
+        if !is_needed || !is_possible {
+            return;
+        }
+
+        let name = partition.name();
+        let end = partition.log.high_watermark();
+        let last_epoch = partition.log.epoch_of(end.plus(-1));
+        let cleaner_key = CleanerKey::of(partition);
+        cx.send(ShardId(0), ReplicaMessage::Cleaned(cleaner_key, Offset(0)));
+        let path = self.rename_partition_to_stray(cx, id).expect("the replica exists");
+
+        let reason = match mismatch {
+            Some(Mismatch::BehindCompaction) => "was behind for longer than delete.retention.ms",
+            Some(Mismatch::MissingStart) => "lacks the first offsets of a compacted log",
+            None => "cannot be repaired in place",
+        };
+        warn!(
+            target: target::REPLICATION,
+            partition = name,
+            "this replica {reason}, so it is copied again from the leader; {} is kept until then",
+            path.display()
+        );
+        cx.counters.replica_rebuilds.add(1);
+        self.rebuilds.old_copies.insert(id, OldCopy { path, end, last_epoch, is_needed: false });
+    }
 }

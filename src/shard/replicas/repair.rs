@@ -10,23 +10,36 @@ use millrace_net::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use millrace_replication::BrokerId;
 
 use crate::shard::context::Context;
-use crate::shard::network::{Channel, Network, Sent};
-use crate::shard::replicas::Replicas;
+use crate::shard::network::{Channel, Network, PeerEvent, Sent};
+use crate::shard::replicas::scrub::ScrubberMut;
 
 /// The most bytes that one request fetches, unless a batch is larger.
 const FETCH_BYTES: i32 = 4 << 20;
 
-impl Replicas {
-    /// Sends the request once the connection is ready.
-    pub(super) fn send_repair_fetch(
+impl ScrubberMut<'_> {
+    pub(super) fn on_peer_event(
         &mut self,
         cx: &mut Context,
         network: &mut Network,
         source: BrokerId,
+        event: PeerEvent,
     ) {
+        match event {
+            PeerEvent::NeedsRoute => network.dial_broker(cx, Channel::Repair(source), source),
+            PeerEvent::Ready => self.send_repair_fetch(cx, network, source),
+            PeerEvent::Response(sent, frame) => {
+                self.on_repair_response(cx, network, source, sent, &frame);
+            }
+            PeerEvent::Lost => self.on_repair_fetched(cx, network, source, Bytes::new()),
+        }
+    }
+
+    /// Sends the request once the connection is ready.
+    fn send_repair_fetch(&mut self, cx: &mut Context, network: &mut Network, source: BrokerId) {
         let Some((id, offset)) = self.wanted_for_repair(source) else {
             return end_repair_fetch(cx, network, source);
         };
+
         let partitions = vec![FetchPartition {
             partition: id.index,
             fetch_offset: offset.0,
@@ -43,7 +56,7 @@ impl Replicas {
         }
     }
 
-    pub(super) fn on_repair_response(
+    fn on_repair_response(
         &mut self,
         cx: &mut Context,
         network: &mut Network,
@@ -51,9 +64,10 @@ impl Replicas {
         sent: Sent,
         frame: &Bytes,
     ) {
-        let data =
-            ReplicaResponse::read(frame, sent.version).ok().and_then(|mut it| it.partitions.pop());
-        let fetched = data.filter(|it| it.error_code == 0).map(|it| it.records);
+        let data = ReplicaResponse::read(frame, sent.version)
+            .ok()
+            .and_then(|mut response| response.partitions.pop());
+        let fetched = data.filter(|data| data.error_code == 0).map(|data| data.records);
         self.on_repair_fetched(cx, network, source, fetched.unwrap_or_default());
     }
 }

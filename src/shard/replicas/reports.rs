@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use millrace_engine::Log;
+use millrace_io::deadlines::Deadlines;
 use millrace_io::{Mono, ShardId};
 use millrace_replication::BrokerId;
 use millrace_replication::report::{Condition, EPOCHS_MAX, LogSummary, ReplicaReport};
@@ -14,9 +15,16 @@ use tracing::{info, warn};
 use crate::logging::target;
 use crate::shard::context::{Context, PartitionId};
 use crate::shard::replicas::leading::Role;
-use crate::shard::replicas::partitions::Partition;
-use crate::shard::replicas::{ReplicaNotice, Replicas};
+use crate::shard::replicas::partitions::{Partition, Partitions};
+use crate::shard::replicas::rebuild::Rebuilds;
+use crate::shard::replicas::{ReplicaNotice, Timer};
 
+/// Followers are checked this many times per `replica.lag.time.max.ms`, and at least every
+/// `CHECK_MS_MAX`, so that the replication metrics stay current.
+const CHECKS_PER_LAG: u64 = 2;
+const CHECK_MS_MAX: u64 = 1_000;
+/// The delay of a check that an event requests, ms. One check then covers many partitions.
+const SOON_MS: u64 = 20;
 /// A disk with less usable space is treated as full, bytes.
 const USABLE_BYTES_MIN: u64 = 1 << 20;
 
@@ -24,18 +32,62 @@ const USABLE_BYTES_MIN: u64 = 1 << 20;
 #[derive(Debug, Default)]
 pub(crate) struct Reports {
     /// When the replicas are examined next.
-    pub(super) check_at: Option<Mono>,
+    check_at: Option<Mono>,
     /// The log directories that are full or read-only, by index.
     unwritable_dirs: BTreeSet<usize>,
     /// The last message to shard 0 was not empty.
     has_reported: bool,
     /// The last check found all replicas in sync. Any change other than an append resets this.
-    pub(super) is_healthy: bool,
+    is_healthy: bool,
     /// The led partitions whose followers lacked records at some time since the last check.
-    pub(super) lagging: Vec<PartitionId>,
+    lagging: Vec<PartitionId>,
 }
 
 impl Reports {
+    /// Schedules the next periodic check.
+    pub(super) fn check_later(&mut self, cx: &Context, deadlines: &mut Deadlines<Timer>) {
+        let wait_ms = (cx.setup.replicas.lag_ms_max / CHECKS_PER_LAG).clamp(1, CHECK_MS_MAX);
+        self.check_within(cx, deadlines, wait_ms);
+    }
+
+    /// Moves the next check forward, because there is something to report to the controller.
+    pub(super) fn check_soon(&mut self, cx: &Context, deadlines: &mut Deadlines<Timer>) {
+        self.request_full_check();
+        if cx.is_serving() {
+            self.check_within(cx, deadlines, SOON_MS);
+        }
+    }
+
+    fn check_within(&mut self, cx: &Context, deadlines: &mut Deadlines<Timer>, wait_ms: u64) {
+        let deadline = cx.now.mono.plus_ms(wait_ms);
+        if cx.has_peers && self.check_at.is_none_or(|current| deadline < current) {
+            deadlines.reset(&mut self.check_at, Some(deadline), Timer::Replicas);
+        }
+    }
+
+    pub(super) const fn on_check_due(&mut self) {
+        self.check_at = None;
+    }
+
+    /// Makes the next check examine every replica.
+    pub(super) const fn request_full_check(&mut self) {
+        self.is_healthy = false;
+    }
+
+    /// Counts all replicas as healthy, until a full check is requested again.
+    pub(super) const fn begin_full_check(&mut self) {
+        self.is_healthy = true;
+    }
+
+    /// Makes the next check examine a partition whose followers lack records.
+    pub(super) fn add_lagging(&mut self, id: PartitionId) {
+        self.lagging.push(id);
+    }
+
+    pub(super) fn take_lagging(&mut self) -> Vec<PartitionId> {
+        std::mem::take(&mut self.lagging)
+    }
+
     /// Whether the periodic check must examine every replica.
     pub(super) fn needs_full_check(&self, cx: &Context) -> bool {
         !self.is_healthy
@@ -47,7 +99,7 @@ impl Reports {
     /// Whether appends to the replica would fail.
     pub(super) fn is_unwritable(&self, partition: &Partition) -> bool {
         partition.has_failed
-            || partition.is_full
+            || partition.is_full()
             || self.unwritable_dirs.contains(&partition.log_dir)
     }
 
@@ -55,25 +107,40 @@ impl Reports {
     pub(super) fn has_unwritable(&self) -> bool {
         !self.unwritable_dirs.is_empty()
     }
-}
 
-impl Replicas {
     /// Examines this shard's replicas and sends the reports to shard 0.
-    pub(super) fn report_replicas(&mut self, cx: &mut Context) {
-        self.find_unwritable_dirs(cx);
-        let reports: Vec<_> =
-            self.partitions.iter().filter_map(|it| self.report_of(cx, it)).collect();
-        let had_reported = std::mem::replace(&mut self.reports.has_reported, !reports.is_empty());
+    pub(super) fn send(
+        &mut self,
+        cx: &mut Context,
+        partitions: &Partitions,
+        rebuilds: &Rebuilds,
+        has_new_disks: bool,
+    ) {
+        self.find_unwritable_dirs(cx, partitions);
+        let reports: Vec<_> = partitions
+            .iter()
+            .filter_map(|partition| self.report_of(cx, partition, rebuilds, has_new_disks))
+            .collect();
+
+        // An empty message withdraws the previous reports.
+        let had_reported = std::mem::replace(&mut self.has_reported, !reports.is_empty());
         if had_reported || !reports.is_empty() {
             cx.send(ShardId(0), ReplicaNotice::Reports(reports));
         }
     }
 
-    fn find_unwritable_dirs(&mut self, cx: &mut Context) {
-        let failed = self.partitions.iter().filter(|it| it.is_full).map(|it| it.log_dir);
-        let dirs: BTreeSet<usize> = measured_unwritable(cx).chain(failed).collect();
-        let before = std::mem::replace(&mut self.reports.unwritable_dirs, dirs.clone());
-        for dir in dirs.symmetric_difference(&before).filter(|_| cx.id == ShardId(0)) {
+    fn find_unwritable_dirs(&mut self, cx: &Context, partitions: &Partitions) {
+        let full = partitions
+            .iter()
+            .filter(|partition| partition.is_full())
+            .map(|partition| partition.log_dir);
+        let dirs: BTreeSet<usize> = measured_unwritable(cx).chain(full).collect();
+        let previous = std::mem::replace(&mut self.unwritable_dirs, dirs.clone());
+        if cx.id != ShardId(0) {
+            return;
+        }
+
+        for dir in dirs.symmetric_difference(&previous) {
             let path = cx.setup.log_dirs[*dir].path.display();
             if dirs.contains(dir) {
                 warn!(
@@ -90,29 +157,40 @@ impl Replicas {
         }
     }
 
-    fn report_of(&self, cx: &Context, partition: &Partition) -> Option<ReplicaReport> {
-        let (id, log, replica) = (partition.id, &partition.log, partition.replica.as_ref()?);
-        let known = cx.image.topic_by_id(id.topic)?.partition(id.index)?;
-        let is_readable = partition.is_ready && !partition.has_failed && log.is_running();
+    /// Returns the report for a replica, if it needs a decision of the controller.
+    fn report_of(
+        &self,
+        cx: &Context,
+        partition: &Partition,
+        rebuilds: &Rebuilds,
+        has_new_disks: bool,
+    ) -> Option<ReplicaReport> {
+        let id = partition.id;
+        let log = &partition.log;
+        let replica = partition.replica.as_ref()?;
+        let metadata = cx.partition_metadata(id)?;
+
+        let is_readable = partition.is_ready() && !partition.has_failed && log.is_running();
         let is_stable = is_readable && log.committed_offset() == log.log_end_offset();
         let is_ahead = matches!(replica.role, Role::Following { is_ahead: true, .. });
-        let condition = if is_stable && known.leader == BrokerId::NONE {
-            let is_wiped = self.partitions.has_new_disks && log.log_end_offset().0 == 0;
+        let condition = if is_stable && metadata.leader == BrokerId::NONE {
+            let is_wiped = has_new_disks && log.log_end_offset().0 == 0;
             if is_wiped { Condition::Wiped } else { Condition::Candidate }
         } else if is_stable && is_ahead {
             Condition::AheadOfLeader
-        } else if self.reports.is_unwritable(partition)
-            && known.isr.len() > 1
-            && known.isr.contains(&BrokerId(cx.setup.node_id))
+        } else if self.is_unwritable(partition)
+            && metadata.isr.len() > 1
+            && metadata.isr.contains(&BrokerId(cx.setup.node_id))
         {
             Condition::Unwritable
         } else {
-            self.rebuilds.condition(id)?
+            rebuilds.condition(id)?
         };
+
         Some(ReplicaReport {
             topic: id.topic,
             partition: id.index,
-            leader_epoch: known.leader_epoch,
+            leader_epoch: metadata.leader_epoch,
             condition,
             log: if matches!(
                 condition,
@@ -139,11 +217,11 @@ fn measured_unwritable(cx: &Context) -> impl Iterator<Item = usize> {
 fn summary(log: &Log) -> LogSummary {
     let end = log.log_end_offset();
     let entries = log.epochs().entries();
-    let entries = &entries[..entries.partition_point(|it| it.start_offset < end)];
+    let entries = &entries[..entries.partition_point(|entry| entry.start_offset < end)];
     let recent = &entries[entries.len().saturating_sub(EPOCHS_MAX)..];
     LogSummary {
         end: end.0,
         high_watermark: log.high_watermark().0,
-        epochs: recent.iter().map(|it| (it.epoch.0, it.start_offset.0)).collect(),
+        epochs: recent.iter().map(|entry| (entry.epoch.0, entry.start_offset.0)).collect(),
     }
 }

@@ -14,7 +14,6 @@ use millrace_replication::{BrokerId, Image};
 use crate::config::topic_config;
 use crate::setup::Setup;
 use crate::shard::context::{Context, PartitionId};
-use crate::shard::replicas::Replicas;
 use crate::shard::replicas::leading::{Replica, Role};
 
 /// The recent traffic of throttled replicas, summed over all shards of the process.
@@ -56,13 +55,16 @@ pub(crate) struct Throttles {
 }
 
 impl Throttles {
-    fn of(setup: &Setup, image: &Image) -> Self {
+    pub(super) fn of(setup: &Setup, image: &Image) -> Self {
         let view = topic_config::view(setup, image);
         let number = |name| u64::try_from(view.number(name)).unwrap_or(0);
         let samples = u32::try_from(number("replication.quota.window.num")).unwrap_or(u32::MAX);
         let sample_ms = number("replication.quota.window.size.seconds").saturating_mul(1_000);
-        let rate = |name| Some(view.number(name)).filter(|rate| *rate < i64::MAX);
-        let rate = |name| rate(name).and_then(|rate| u64::try_from(rate).ok());
+        let rate = |name| match view.number(name) {
+            i64::MAX => None,
+            rate => u64::try_from(rate).ok(),
+        };
+
         Self {
             window: WindowConfig { samples, sample_ms },
             led: rate("leader.replication.throttled.rate"),
@@ -76,16 +78,54 @@ impl Throttles {
             Side::Follower => self.followed,
         }
     }
+
+    /// Returns how long throttled replicas must wait in this direction.
+    pub(super) fn delay_ms(&self, cx: &Context, side: Side) -> u64 {
+        let Some(rate) = self.rate(side) else { return 0 };
+        let now_ms = cx.now.mono.0 / 1_000_000;
+        with_meter(cx, side, |meter| meter.wait_ms_from_first(&self.window, now_ms, rate))
+    }
+
+    /// Charges a throttled replica's traffic to the throttle.
+    pub(super) fn charge(&self, cx: &Context, side: Side, bytes: usize) {
+        if self.rate(side).is_some() {
+            let now_ms = cx.now.mono.0 / 1_000_000;
+            let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
+            with_meter(cx, side, |meter| meter.record(&self.window, now_ms, bytes));
+        }
+    }
+
+    /// Charges the bytes of each partition in a response to a follower to the leader throttle.
+    /// Other shards may own the partitions.
+    pub(super) fn charge_sent(
+        &self,
+        cx: &Context,
+        sent: impl Iterator<Item = (PartitionId, usize)>,
+    ) {
+        if self.led.is_none() {
+            return;
+        }
+
+        let own_id = BrokerId(cx.setup.node_id);
+        for (id, bytes) in sent {
+            let topic = cx.image.topic_by_id(id.topic);
+            if topic.is_some_and(|topic| {
+                ThrottledSides::of(&cx.image, &topic.name, id.index, own_id).as_leader
+            }) {
+                self.charge(cx, Side::Leader, bytes);
+            }
+        }
+    }
 }
 
 /// The directions in which a topic throttles this broker's replica of a partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Held {
+pub(crate) struct ThrottledSides {
     pub(super) as_leader: bool,
     pub(super) as_follower: bool,
 }
 
-impl Held {
+impl ThrottledSides {
     /// Reads the throttled directions from the topic's configuration.
     pub(super) fn of(image: &Image, topic: &str, index: i32, broker: BrokerId) -> Self {
         let Some(config) = image.topic_config(topic) else { return Self::default() };
@@ -105,63 +145,23 @@ fn is_named(list: &str, index: i32, broker: BrokerId) -> bool {
     })
 }
 
-impl Replicas {
-    /// Returns how long throttled replicas must wait in this direction.
-    pub(super) fn held_ms(&self, cx: &Context, now: Mono, side: Side) -> u64 {
-        let Some(rate) = self.throttles.rate(side) else { return 0 };
-        let window = self.throttles.window;
-        with_use(cx, side, |used| used.wait_ms_from_first(&window, now.0 / 1_000_000, rate))
-    }
-
-    /// Charges a throttled replica's traffic to the throttle.
-    pub(super) fn note_use(&self, cx: &Context, now: Mono, side: Side, bytes: usize) {
-        if self.throttles.rate(side).is_some() {
-            let window = self.throttles.window;
-            let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
-            with_use(cx, side, |used| used.record(&window, now.0 / 1_000_000, bytes));
-        }
-    }
-
-    /// Takes the replication throttle rates from the image.
-    pub(crate) fn update_throttles(&mut self, cx: &Context) {
-        if cx.has_peers {
-            self.throttles = Throttles::of(&cx.setup, &cx.image);
-        }
-    }
-
-    /// Charges the bytes of each partition in a response to a follower to the leader throttle.
-    /// Other shards may own the partitions.
-    pub(crate) fn note_sent(&self, cx: &Context, sent: impl Iterator<Item = (PartitionId, usize)>) {
-        if self.throttles.led.is_none() {
-            return;
-        }
-        let me = BrokerId(cx.setup.node_id);
-        for (id, bytes) in sent {
-            let topic = cx.image.topic_by_id(id.topic);
-            if topic.is_some_and(|it| Held::of(&cx.image, &it.name, id.index, me).as_leader) {
-                self.note_use(cx, cx.now.mono, Side::Leader, bytes);
-            }
-        }
-    }
-}
-
 impl Replica {
     /// Whether a follower must wait while the leader throttle is exceeded.
-    pub(super) fn holds(&self, follower: BrokerId) -> bool {
+    pub(super) fn throttles(&self, follower: BrokerId) -> bool {
         let is_in_sync = match &self.role {
             Role::Leading(leading) => leading.is_in_sync(follower),
             Role::Following { .. } | Role::Waiting => false,
         };
-        self.held_sides.as_leader && !is_in_sync
+        self.throttled_sides.as_leader && !is_in_sync
     }
 }
 
-fn with_use<T>(cx: &Context, side: Side, act: impl FnOnce(&mut Rate) -> T) -> T {
-    let used = match side {
+fn with_meter<T>(cx: &Context, side: Side, apply: impl FnOnce(&mut Rate) -> T) -> T {
+    let meter = match side {
         Side::Leader => &cx.setup.replication_use.led,
         Side::Follower => &cx.setup.replication_use.followed,
     };
-    act(&mut used.lock().unwrap_or_else(PoisonError::into_inner))
+    apply(&mut meter.lock().unwrap_or_else(PoisonError::into_inner))
 }
 
 #[cfg(test)]
@@ -169,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lists_name_partitions_of_brokers_or_all() {
+    fn replica_list_matches_partition_broker_pairs_and_wildcard() {
         let is_in = |list| is_named(list, 1, BrokerId(13));
         assert!(is_in("0:11,1:13") && is_in("*") && is_in(" 1:13 "));
         assert!(!is_in("") && !is_in("1:1,13:1,0:13") && !is_in("1"));

@@ -7,7 +7,7 @@ use millrace_net::messages::api_versions::ReplicaReport;
 
 use crate::metrics::topics::{TopicShare, TopicTally, find_replica};
 use crate::shard::context::{Context, PartitionId};
-use crate::shard::replicas::Replicas;
+use crate::shard::replicas::partitions::Partitions;
 
 /// An idle shard visits its logs this often, because deleting a tiered segment changes only a size.
 const REFRESH_NS: u64 = 60_000_000_000;
@@ -20,34 +20,43 @@ pub(super) struct Tallied {
     /// The number of partitions that the shard had then.
     partitions: usize,
     /// Whether a checkpoint has seen changes since then.
-    pub(super) is_outdated: bool,
+    is_outdated: bool,
 }
 
-impl Replicas {
-    /// Publishes the tally. An idle shard reuses the previous one instead of visiting its logs.
-    pub(crate) fn tally_topics(&mut self, cx: &mut Context) {
-        let (last, partitions) = (&self.partitions.tallied, self.partitions.len());
-        let sent = cx.sent.take();
-        let is_changed = self.partitions.is_changed
-            || last.is_outdated
-            || last.partitions != partitions
-            || last.at.0 / REFRESH_NS != cx.now.mono.0 / REFRESH_NS;
-        let tally = if is_changed || last.tally.has_traffic || !sent.is_empty() {
-            Arc::new(self.next_tally(cx, &sent))
-        } else {
-            Arc::clone(&last.tally)
-        };
-        // If a reader holds the lock right now, the next call publishes the tally.
-        cx.counters.topics.publish(Arc::clone(&tally));
-        self.partitions.tallied =
-            Tallied { tally, at: cx.now.mono, partitions, is_outdated: false };
+impl Tallied {
+    pub(super) const fn mark_outdated(&mut self) {
+        self.is_outdated = true;
     }
 
-    fn next_tally(&self, cx: &Context, sent: &[(PartitionId, u64)]) -> TopicTally {
-        let Tallied { tally: last, at, .. } = &self.partitions.tallied;
-        let ms = (cx.now.mono.since(*at) / 1_000_000).max(1);
+    /// Publishes the tally. An idle shard reuses the previous one instead of visiting its logs.
+    pub(super) fn publish(&mut self, cx: &mut Context, partitions: &Partitions) {
+        let sent = cx.sent.take();
+        let is_changed = partitions.is_changed()
+            || self.is_outdated
+            || self.partitions != partitions.len()
+            || self.at.0 / REFRESH_NS != cx.now.mono.0 / REFRESH_NS;
+        let tally = if is_changed || self.tally.has_traffic || !sent.is_empty() {
+            Arc::new(self.next_tally(cx, partitions, &sent))
+        } else {
+            Arc::clone(&self.tally)
+        };
+
+        // If a reader holds the lock right now, the next call publishes the tally.
+        cx.counters.topics.publish(Arc::clone(&tally));
+        *self = Self { tally, at: cx.now.mono, partitions: partitions.len(), is_outdated: false };
+    }
+
+    fn next_tally(
+        &self,
+        cx: &Context,
+        partitions: &Partitions,
+        sent: &[(PartitionId, u64)],
+    ) -> TopicTally {
+        let last = &self.tally;
+        let ms = (cx.now.mono.since(self.at) / 1_000_000).max(1);
         let rate =
             |count: u64| i64::try_from(count.saturating_mul(1000).div_ceil(ms)).unwrap_or(i64::MAX);
+
         // A total lasts as long as its topic, so that it does not fall when a replica moves away.
         let kept = last.topics.iter().filter(|(id, _)| cx.image.topic_by_id(**id).is_some());
         let kept = kept.map(|(id, &TopicShare { bytes_in, bytes_out, ref replicas, .. })| {
@@ -55,13 +64,18 @@ impl Replicas {
             (*id, TopicShare { bytes_in, bytes_out, replicas, sent: Vec::new() })
         });
         let mut next = TopicTally { topics: kept.collect(), has_traffic: !sent.is_empty() };
-        for partition in self.partitions.iter().filter(|it| it.is_ready) {
-            let (PartitionId { topic, index }, log) = (partition.id, &partition.log);
-            let (end, bytes_in) = (log.log_end_offset().0, partition.bytes_in.take());
+
+        for partition in partitions.iter().filter(|partition| partition.is_ready()) {
+            let PartitionId { topic, index } = partition.id;
+            let log = &partition.log;
+            let end = log.log_end_offset().0;
+            let bytes_in = partition.bytes_in.take();
             // The offsets that a log had when it was opened are not new records.
-            let before = last.topics.get(&topic).and_then(|it| find_replica(&it.replicas, index));
-            let records = before.map_or(0, |it| (end - it.log_end).max(0) as u64);
+            let previous =
+                last.topics.get(&topic).and_then(|share| find_replica(&share.replicas, index));
+            let records = previous.map_or(0, |replica| (end - replica.log_end).max(0) as u64);
             next.has_traffic |= records > 0 || bytes_in > 0;
+
             let share = next.topics.entry(topic).or_default();
             share.bytes_in += bytes_in;
             share.replicas.push(ReplicaReport {
@@ -75,6 +89,7 @@ impl Replicas {
                 bytes_out_rate: 0,
             });
         }
+
         for (id, bytes) in sent {
             let share = next.topics.entry(id.topic).or_default();
             share.bytes_out += bytes;

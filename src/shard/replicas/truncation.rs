@@ -36,32 +36,34 @@ impl Replicas {
         let Some(partition) = self.partitions.get_mut(id) else { return false };
         let committed = partition.log.high_watermark().0;
         let is_uncommitted = committed <= offset.max(partition.log.log_start_offset().0);
-        if is_uncommitted || info.is_some_and(|it| it.allows_unclean_election) {
+        if is_uncommitted || info.is_some_and(|info| info.allows_unclean_election) {
             return true;
         }
-        let name = format!("{}-{}", partition.topic, id.index);
-        let lack = format!("the leader lacks the committed offsets {offset} to {}", committed - 1);
+
+        let name = partition.name();
+        let problem =
+            format!("the leader lacks the committed offsets {offset} to {}", committed - 1);
         if leader_high_watermark > offset {
             cx.counters.replicas_set_aside.add(1);
             error!(
                 target: target::REPLICATION,
                 partition = name,
-                "{lack} and has committed other records in their place. This replica's directory \
+                "{problem} and has committed other records in their place. This replica's directory \
                  is renamed to *-stray and the partition is replicated again; recover the records \
                  from that directory, then delete it"
             );
-            self.set_partition_aside(cx, id);
+            self.rename_partition_to_stray(cx, id);
         } else if let Some(Role::Following { is_ahead, .. }) =
-            partition.replica.as_mut().map(|it| &mut it.role)
+            partition.replica.as_mut().map(|replica| &mut replica.role)
             && !std::mem::replace(is_ahead, true)
         {
             warn!(
                 target: target::REPLICATION,
                 partition = name,
-                "{lack}. This replica keeps them and asks the controller to make it the leader. \
+                "{problem}. This replica keeps them and asks the controller to make it the leader. \
                  To discard them instead, set unclean.leader.election.enable=true on the topic"
             );
-            self.look_at_replicas_soon(cx);
+            self.reports.check_soon(cx, &mut self.deadlines);
         }
         false
     }

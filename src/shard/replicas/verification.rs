@@ -36,7 +36,9 @@ impl Partition {
         let id = ProducerId(producer.id);
         let producers = self.log.producers();
         let entry = producers.entry(id);
-        if let Some(current) = entry.map(|entry| entry.epoch).filter(|it| *it > producer.epoch) {
+        if let Some(current) =
+            entry.map(|entry| entry.epoch).filter(|epoch| *epoch > producer.epoch)
+        {
             let error =
                 ProducerError::InvalidEpoch { producer_id: id, epoch: producer.epoch, current };
             let (error, message) = append_error(&AppendError::Producer(error));
@@ -44,6 +46,7 @@ impl Partition {
                 AppendFailure { error, message, records: Vec::new(), log_start_offset: -1 };
             return Some(OwnerResponse::Appended(Err(failure)));
         }
+
         if producers.is_in_transaction(id, producer.epoch) {
             return None;
         }
@@ -51,16 +54,18 @@ impl Partition {
         let Some(verified) = verified.filter(|verified| verified.guard == guard) else {
             return Some(OwnerResponse::Unverified(guard));
         };
+
         let is_first_lost = verified.protocol == Protocol::V2
             && entry.is_none()
             && base_sequence.is_some_and(|sequence| sequence != 0);
-        is_first_lost.then(|| {
-            OwnerResponse::Appended(Err(AppendFailure {
-                error: ErrorCode::OutOfOrderSequenceNumber,
-                message: Some("earlier batches are missing".to_owned()),
-                records: Vec::new(),
-                log_start_offset: self.log.log_start_offset().0,
-            }))
-        })
+        if !is_first_lost {
+            return None;
+        }
+        Some(OwnerResponse::Appended(Err(AppendFailure {
+            error: ErrorCode::OutOfOrderSequenceNumber,
+            message: Some("earlier batches are missing".to_owned()),
+            records: Vec::new(),
+            log_start_offset: self.log.log_start_offset().0,
+        })))
     }
 }

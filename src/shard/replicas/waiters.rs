@@ -59,6 +59,7 @@ impl Waiters {
         if self.waiters.is_full() {
             return None;
         }
+
         let previous = list.last;
         let key = self.waiters.insert(Waiter { ticket, partition, previous, next: None });
         match previous.and_then(|previous| self.waiters.get_mut(previous)) {
@@ -110,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn waiters_wake_in_order_and_removed_ones_never() {
+    fn waiters_wake_in_order_unless_removed() {
         // Every subset of five waiters is removed, in both directions.
         for removed in 0_u32..32 {
             for backwards in [false, true] {
@@ -119,6 +120,7 @@ mod tests {
                 let keys: Vec<_> = (0..5)
                     .map(|item| waiters.add(&mut list, 9, ticket(item)).expect("room"))
                     .collect();
+
                 let mut order: Vec<usize> = (0..5).collect();
                 if backwards {
                     order.reverse();
@@ -126,8 +128,10 @@ mod tests {
                 for index in order.into_iter().filter(|index| removed & (1 << index) != 0) {
                     waiters.remove(&mut list, keys[index]);
                 }
+
                 let mut woken = Vec::new();
                 waiters.drain(&mut list, |_, ticket| woken.push(ticket.item));
+
                 let expected: Vec<u32> = (0..5).filter(|item| removed & (1 << item) == 0).collect();
                 assert_eq!(woken, expected);
                 assert!(list.is_empty() && waiters.count() == 0);

@@ -10,7 +10,7 @@ use millrace_engine::Offset;
 use millrace_engine::crc::crc32c;
 use millrace_engine::wal::format::{LogId, Place};
 use millrace_engine::wal::{Wal, WalResponse, WalSpec};
-use millrace_io::deadlines::earliest;
+use millrace_io::deadlines::{Deadlines, earliest};
 use millrace_io::{Completion, Mono, ShardId, Token};
 use tracing::warn;
 
@@ -18,7 +18,7 @@ use crate::logging::target;
 use crate::metrics::counters::Stage;
 use crate::shard::context::{Context, MessageBatch, PartitionId, WAL_OWNER};
 use crate::shard::network::Network;
-use crate::shard::replicas::partitions::Partition;
+use crate::shard::replicas::partitions::{Partition, Partitions};
 use crate::shard::replicas::{ReplicaNotice, Replicas, Timer};
 
 /// The delay before a failed WAL is replaced.
@@ -31,7 +31,7 @@ const LOG_BYTES: u64 = 512 << 10;
 /// The minimum WAL size, unless `millrace.wal.bytes` is smaller.
 const WAL_BYTES_MIN: u64 = 64 << 20;
 /// The longest time that a metadata change waits for the files of its new logs.
-const MAKING_MS_MAX: u64 = 3_000;
+const NEW_LOGS_MS_MAX: u64 = 3_000;
 /// The number of new logs for whose `partition.metadata` the change waits too.
 const IDENTIFIED_AT_ONCE: usize = 8;
 /// The pause between two of the others while clients write, whose fsyncs would wait for theirs.
@@ -44,12 +44,16 @@ pub(super) struct Wals {
     users: BTreeMap<usize, BTreeSet<PartitionId>>,
     /// The WAL of each log directory, and when it was last idle.
     by_dir: BTreeMap<usize, (Wal, Mono)>,
+    /// Whether the previous process's WALs may still exist. They are removed before new ones are
+    /// created, so that crashes do not accumulate them.
+    is_creation_suspended: bool,
     /// The earliest time at which a log directory's failed WAL is replaced.
     retry_at: BTreeMap<usize, Mono>,
     /// The log directories that have gained logs, so that their WAL may be missing or too small.
     grown: BTreeSet<usize>,
     /// The log directories whose WAL is closing so that a larger one can replace it.
     outgrown: BTreeSet<usize>,
+    /// The results that have not been delivered to their logs yet.
     responses: Vec<(LogId, WalResponse)>,
     replies: Replies,
     /// When the first lingering group commit must be written.
@@ -58,8 +62,8 @@ pub(super) struct Wals {
     /// the shard is otherwise idle then.
     to_follow: Vec<PartitionId>,
     /// The new logs whose files must exist before the latest image counts as applied.
-    making: Vec<PartitionId>,
-    making_until: Option<Mono>,
+    new_logs: Vec<PartitionId>,
+    new_logs_deadline: Option<Mono>,
     /// The new logs that write their `partition.metadata` afterwards, one at a time. Each takes two
     /// fsyncs, which no record has to wait for.
     unidentified: Vec<PartitionId>,
@@ -85,18 +89,26 @@ pub(super) enum Batches<'a> {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Replies {
     #[default]
-    Leave,
+    Send,
     Wait,
     HaveWaited,
 }
 
 impl Wals {
+    pub(super) const fn suspend_creation(&mut self) {
+        self.is_creation_suspended = true;
+    }
+
+    pub(super) const fn allow_creation(&mut self) {
+        self.is_creation_suspended = false;
+    }
+
     pub(super) fn begin_turn(&mut self) {
-        self.replies = if self.holds_replies() { Replies::HaveWaited } else { Replies::Leave };
+        self.replies = if self.holds_replies() { Replies::HaveWaited } else { Replies::Send };
     }
 
     /// Records whether a log uses a WAL, and rechecks that WAL's size.
-    pub(super) fn note_log(&mut self, partition: &Partition) {
+    pub(super) fn track_log(&mut self, partition: &Partition) {
         self.forget_log(partition.id);
         if !partition.log.wants_wal() {
             return;
@@ -124,6 +136,275 @@ impl Wals {
     pub(super) fn holds_replies(&self) -> bool {
         self.replies == Replies::Wait
     }
+
+    /// Appends batches to the WAL on behalf of a log that does not fsync them itself. They belong
+    /// at `place` in the log and end at offset `end`.
+    pub(super) fn append(
+        &mut self,
+        cx: &mut Context,
+        partition: &mut Partition,
+        place: Place,
+        end: Offset,
+        batches: Batches<'_>,
+    ) {
+        let dir = partition.log_dir;
+        self.maybe_create(cx, dir);
+        let now = cx.now.mono;
+        let log = partition.id.into();
+        let Some((wal, _)) = self.by_dir.get_mut(&dir) else {
+            return self.responses.push((log, WalResponse::Refused(end)));
+        };
+
+        match batches {
+            Batches::Written(chunks) => _ = wal.append(now, log, place, end, chunks),
+            Batches::Held { length } => {
+                if wal.append(now, log, place, end, &[partition.log.held_at(place, length)]) {
+                    cx.counters.wal_writes_held.add(1);
+                    if partition.log.holds_much() {
+                        self.to_follow.push(partition.id);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Invalidates a log's entries in the WAL, because the log has rolled back those writes.
+    pub(super) fn void(&mut self, partition: &Partition) {
+        match self.by_dir.get_mut(&partition.log_dir) {
+            Some((wal, _)) => wal.void(partition.id.into()),
+            None => self.responses.push((partition.id.into(), WalResponse::Voided(Ok(())))),
+        }
+    }
+
+    /// Returns the target size of a log directory's WAL, or `None` if the disk is too full.
+    fn wal_bytes(&self, cx: &Context, dir: usize) -> Option<u64> {
+        let space = cx.disk_space.get(dir).copied().flatten();
+        let parts = u64::from(cx.setup.shards) * FREE_SPACE_PARTS;
+        let share = space.map_or(u64::MAX, |space| space.bytes_usable / parts);
+        let bytes_min = cx.setup.wal_bytes.min(WAL_BYTES_MIN);
+        if share < bytes_min {
+            return None;
+        }
+
+        // Both sizes are powers of two, so that a WAL is rarely replaced.
+        let logs = self.users.get(&dir).map_or(0, BTreeSet::len);
+        let wanted = (logs as u64 * LOG_BYTES).next_power_of_two();
+        let available = 1 << share.max(1).ilog2();
+        Some(wanted.min(available).clamp(bytes_min, cx.setup.wal_bytes))
+    }
+
+    /// Creates missing WALs, and closes those that are too small so that they are replaced.
+    fn resize(&mut self, cx: &mut Context) {
+        for dir in std::mem::take(&mut self.grown) {
+            self.maybe_create(cx, dir);
+            let wanted = self.wal_bytes(cx, dir).unwrap_or(0);
+            if let Some((wal, _)) = self.by_dir.get_mut(&dir)
+                && wal.bytes() < wanted
+            {
+                wal.close();
+                self.outgrown.insert(dir);
+            }
+        }
+    }
+
+    fn maybe_create(&mut self, cx: &mut Context, dir: usize) {
+        let is_due = !self.by_dir.contains_key(&dir)
+            && cx.is_serving()
+            && !self.is_creation_suspended
+            && cx.directory_ids[dir].is_some()
+            && self.retry_at.get(&dir).is_none_or(|retry_at| *retry_at <= cx.now.mono);
+        if !is_due {
+            return;
+        }
+        let Some(bytes) = self.wal_bytes(cx, dir) else { return };
+
+        // Clients see other outputs of this generator, so the salt also depends on the secret.
+        let (high, low) = cx.setup.secret.split_at(16);
+        let salt = cx.random.u64() ^ (u64::from(crc32c(high)) << 32 | u64::from(crc32c(low)));
+        let spec = WalSpec {
+            token: Token { owner: WAL_OWNER, seq: u32::try_from(dir).expect("index fits in u32") },
+            dir: cx.setup.log_dirs[dir].path.clone(),
+            unique: cx.random.u64(),
+            salt,
+            bytes,
+            page_bytes: cx.setup.page_bytes,
+        };
+        self.by_dir.insert(dir, (Wal::create(spec, &mut cx.ops), cx.now.mono));
+    }
+
+    pub(super) fn on_completion(
+        &mut self,
+        cx: &mut Context,
+        partitions: &mut Partitions,
+        token: Token,
+        completion: Completion<MessageBatch>,
+    ) {
+        let dir = token.seq as usize;
+        let Some((wal, idle_at)) = self.by_dir.get_mut(&dir) else { return };
+
+        let was_syncing = wal.is_syncing();
+        if wal.is_writing_group() {
+            for id in self.to_follow.drain(..) {
+                if let Some(partition) = partitions.touch_id(id) {
+                    partition.log.follow_soon(cx.now);
+                }
+            }
+        }
+
+        if let Err(error) = wal.on_completion(cx.now.mono, completion, &mut cx.ops) {
+            self.retry_at.insert(dir, cx.now.mono.plus_ms(RETRY_MS));
+            warn!(
+                target: target::STORAGE,
+                "{}: the write-ahead log failed: {error}; each partition is fsynced separately, \
+                 which is slower",
+                wal.path().display()
+            );
+        } else if was_syncing {
+            cx.counters.stage(Stage::Sync).observe(cx.now.mono.since(*idle_at));
+        }
+
+        if wal.is_gone() {
+            wal.take_responses(&mut self.responses);
+            self.by_dir.remove(&dir);
+            if self.outgrown.remove(&dir) {
+                self.maybe_create(cx, dir);
+            }
+        }
+    }
+
+    /// Starts the next groups and delivers the results. Returns whether a log was touched.
+    fn advance(
+        &mut self,
+        cx: &mut Context,
+        network: &Network,
+        partitions: &mut Partitions,
+    ) -> bool {
+        let has_replies = cx.is_serving() && network.has_unsent_replies();
+        let mut has_touched = false;
+        for (wal, idle_at) in self.by_dir.values_mut() {
+            // The WAL can reuse the space of a log's entries once the log has synced them itself.
+            wal.urge(|id, end| {
+                let unsynced = partitions
+                    .get_mut(id.into())
+                    .filter(|partition| !partition.log.has_synced(end));
+                let Some(partition) = unsynced else { return true };
+                if partition.log.request_sync(end) {
+                    partitions.touch_id(id.into());
+                    has_touched = true;
+                }
+                false
+            });
+
+            if !wal.is_busy() {
+                *idle_at = cx.now.mono;
+            }
+            wal.take_responses(&mut self.responses);
+            // Pending results are delivered first: their logs and clients may add to the group.
+            if self.responses.is_empty() && cx.responses.is_empty() && !wal.is_busy() {
+                wal.end_turn(cx.now.mono, &mut cx.ops);
+                cx.counters.wal_groups_lingered.add(u64::from(wal.is_writing_lingered()));
+                if has_replies && wal.is_writing_group() && self.replies == Replies::Send {
+                    self.replies = Replies::Wait;
+                }
+            }
+        }
+
+        self.deadline = self.by_dir.values().filter_map(|(wal, _)| wal.next_deadline()).min();
+        has_touched |= !self.responses.is_empty();
+        self.has_committed |= has_touched;
+
+        for (id, response) in self.responses.drain(..) {
+            match response {
+                WalResponse::Safe(_) => cx.counters.wal_writes.add(1),
+                WalResponse::Refused(_) => cx.counters.wal_writes_refused.add(1),
+                WalResponse::Voided(_) => {}
+            }
+            if let Some(partition) = partitions.touch_id(id.into()) {
+                if let Some((wal, _)) = self.by_dir.get(&partition.log_dir) {
+                    partition.log.note_wal_logs(wal.log_count());
+                }
+                partition.log.on_wal(cx.now, response);
+                partitions.mark_offsets_changed();
+            }
+        }
+        has_touched
+    }
+
+    /// Continues to write the `partition.metadata` of new logs.
+    fn store_topic_ids(&mut self, cx: &mut Context, partitions: &mut Partitions) {
+        let now = cx.now.mono;
+        let mut is_stored = |id: &mut PartitionId| {
+            partitions
+                .get_mut(*id)
+                .is_none_or(|partition| partition.log.store_topic_id(&mut cx.ops))
+        };
+
+        self.identify_at.take_if(|time| *time <= now || self.are_ids_awaited);
+        while self.identify_at.is_none() && self.unidentified.pop_if(&mut is_stored).is_some() {
+            let pauses = std::mem::take(&mut self.has_committed) && !self.are_ids_awaited;
+            if pauses {
+                self.identify_at = Some(now.plus_ms(IDENTIFY_PAUSE_MS));
+            }
+        }
+
+        self.are_ids_awaited &= !self.unidentified.is_empty();
+        self.deadline = earliest([self.deadline, self.identify_at]);
+    }
+
+    /// Returns true once the files of all new logs exist, or the wait for them has timed out.
+    fn poll_new_logs(
+        &mut self,
+        now: Mono,
+        partitions: &Partitions,
+        deadlines: &mut Deadlines<Timer>,
+    ) -> bool {
+        while let Some(id) = self.new_logs.last()
+            && partitions.get(*id).is_none_or(|partition| self.has_files(partition))
+        {
+            self.new_logs.pop();
+        }
+
+        let until = self.new_logs_deadline.unwrap_or(now.plus_ms(NEW_LOGS_MS_MAX));
+        if !self.new_logs.is_empty() && now < until {
+            deadlines.reset(&mut self.new_logs_deadline, Some(until), Timer::NewLogs);
+            return false;
+        }
+
+        deadlines.reset(&mut self.new_logs_deadline, None, Timer::NewLogs);
+        self.new_logs.clear();
+        true
+    }
+
+    /// Whether a new log and its WAL have been created.
+    fn has_files(&self, partition: &Partition) -> bool {
+        let dir = partition.log_dir;
+        let is_wal_pending = self.grown.contains(&dir)
+            || self.outgrown.contains(&dir)
+            || self.by_dir.get(&dir).is_some_and(|(wal, _)| wal.is_making());
+        !partition.log.is_being_made() && !is_wal_pending
+    }
+
+    /// Prepares a new log's files in advance, so that its first record does not wait for them.
+    ///
+    /// On a standalone node, the request that created the log waits instead. In a cluster it does
+    /// not, because the next metadata change may be an election, which must not be delayed.
+    pub(super) fn prepare_for_syncs(&mut self, cx: &Context, partition: &mut Partition) {
+        if !partition.log.wants_wal() {
+            return;
+        }
+
+        let id = partition.id;
+        self.track_log(partition);
+        self.grown.insert(partition.log_dir);
+
+        if cx.is_serving() && !cx.has_peers {
+            self.new_logs.push(id);
+            if self.new_logs.len() > IDENTIFIED_AT_ONCE {
+                partition.log.defer_topic_id();
+                self.unidentified.push(id);
+            }
+        }
+    }
 }
 
 impl From<PartitionId> for LogId {
@@ -139,211 +420,26 @@ impl From<LogId> for PartitionId {
 }
 
 impl Replicas {
-    /// Appends batches to the WAL on behalf of a log that does not fsync them itself. They belong
-    /// at `place` in the log and end at offset `end`.
-    pub(super) fn write_ahead(
-        &mut self,
-        cx: &mut Context,
-        slot: u32,
-        place: Place,
-        end: Offset,
-        batches: Batches<'_>,
-    ) {
-        let Some(dir) = self.partitions.at_mut(slot).map(|it| it.log_dir) else { return };
-        self.maybe_make_wal(cx, dir);
-        let Some(partition) = self.partitions.at_mut(slot) else { return };
-        let (now, log) = (cx.now.mono, partition.id.into());
-        let Some((wal, _)) = self.wals.by_dir.get_mut(&dir) else {
-            return self.wals.responses.push((log, WalResponse::Refused(end)));
-        };
-        match batches {
-            Batches::Written(chunks) => _ = wal.append(now, log, place, end, chunks),
-            Batches::Held { length } => {
-                if wal.append(now, log, place, end, &[partition.log.held_at(place, length)]) {
-                    cx.counters.wal_writes_held.add(1);
-                    self.wals.to_follow.extend(partition.log.holds_much().then_some(partition.id));
-                }
-            }
-        }
-    }
-
-    /// Invalidates a log's entries in the WAL, because the log has rolled back those writes.
-    pub(super) fn void_writes(&mut self, slot: u32) {
-        let Some(partition) = self.partitions.at_mut(slot) else { return };
-        match self.wals.by_dir.get_mut(&partition.log_dir) {
-            Some((wal, _)) => wal.void(partition.id.into()),
-            None => self.wals.responses.push((partition.id.into(), WalResponse::Voided(Ok(())))),
-        }
-    }
-
-    /// Returns the target size of a log directory's WAL, or `None` if the disk is too full.
-    pub(super) fn wal_bytes(&self, cx: &Context, dir: usize) -> Option<u64> {
-        let space = cx.disk_space.get(dir).copied().flatten();
-        let parts = u64::from(cx.setup.shards) * FREE_SPACE_PARTS;
-        let share = space.map_or(u64::MAX, |space| space.bytes_usable / parts);
-        let least = cx.setup.wal_bytes.min(WAL_BYTES_MIN);
-        (share >= least).then(|| {
-            let logs = self.wals.users.get(&dir).map_or(0, BTreeSet::len);
-            let wanted = (logs as u64 * LOG_BYTES).next_power_of_two();
-            wanted.min(1 << share.max(1).ilog2()).clamp(least, cx.setup.wal_bytes)
-        })
-    }
-
-    /// Creates missing WALs, and closes those that are too small so that they are replaced.
-    fn fit_wals(&mut self, cx: &mut Context) {
-        for dir in std::mem::take(&mut self.wals.grown) {
-            self.maybe_make_wal(cx, dir);
-            let wanted = self.wal_bytes(cx, dir).unwrap_or(0);
-            if let Some((wal, _)) = self.wals.by_dir.get_mut(&dir)
-                && wal.bytes() < wanted
-            {
-                wal.close();
-                self.wals.outgrown.insert(dir);
-            }
-        }
-    }
-
-    fn maybe_make_wal(&mut self, cx: &mut Context, dir: usize) {
-        let is_due = !self.wals.by_dir.contains_key(&dir)
-            && cx.is_serving()
-            // The previous process's WALs are removed first, so that crashes do not accumulate them.
-            && !self.has_deferred_logs()
-            && cx.directory_ids[dir].is_some()
-            && self.wals.retry_at.get(&dir).is_none_or(|at| *at <= cx.now.mono);
-        let Some(bytes) = is_due.then(|| self.wal_bytes(cx, dir)).flatten() else { return };
-        // Clients see other outputs of this generator, so the salt also depends on the secret.
-        let (high, low) = cx.setup.secret.split_at(16);
-        let salt = cx.random.u64() ^ (u64::from(crc32c(high)) << 32 | u64::from(crc32c(low)));
-        let spec = WalSpec {
-            token: Token { owner: WAL_OWNER, seq: u32::try_from(dir).expect("index fits in u32") },
-            dir: cx.setup.log_dirs[dir].path.clone(),
-            unique: cx.random.u64(),
-            salt,
-            bytes,
-            page_bytes: cx.setup.page_bytes,
-        };
-        self.wals.by_dir.insert(dir, (Wal::create(spec, &mut cx.ops), cx.now.mono));
-    }
-
-    pub(crate) fn on_wal_completion(
-        &mut self,
-        cx: &mut Context,
-        token: Token,
-        completion: Completion<MessageBatch>,
-    ) {
-        let dir = token.seq as usize;
-        let Some((wal, since)) = self.wals.by_dir.get_mut(&dir) else { return };
-        let was_syncing = wal.is_syncing();
-        if wal.is_writing_group() {
-            for id in self.wals.to_follow.drain(..) {
-                if let Some(partition) = self.partitions.touch_id(id) {
-                    partition.log.follow_soon(cx.now);
-                }
-            }
-        }
-        if let Err(error) = wal.on_completion(cx.now.mono, completion, &mut cx.ops) {
-            self.wals.retry_at.insert(dir, cx.now.mono.plus_ms(RETRY_MS));
-            warn!(
-                target: target::STORAGE,
-                "{}: the write-ahead log failed: {error}; each partition is fsynced separately, \
-                 which is slower",
-                wal.path().display()
-            );
-        } else if was_syncing {
-            cx.counters.stage(Stage::Sync).observe(cx.now.mono.since(*since));
-        }
-        if wal.is_gone() {
-            wal.take_responses(&mut self.wals.responses);
-            self.wals.by_dir.remove(&dir);
-            if self.wals.outgrown.remove(&dir) {
-                self.maybe_make_wal(cx, dir);
-            }
-        }
-    }
-
     /// Submits pending group commits and delivers WAL results to the logs. Returns true if it must
     /// be called again after the logs have ended their turns.
     pub(super) fn end_wal_turns(&mut self, cx: &mut Context, network: &Network) -> bool {
-        if !self.wals.grown.is_empty() && !self.has_deferred_logs() {
-            self.fit_wals(cx);
+        let wals = &mut self.wals;
+        if !wals.grown.is_empty() && !wals.is_creation_suspended {
+            wals.resize(cx);
         }
 
         // Most shards have no write-ahead log. A deadline or a response may outlive the last one.
-        let is_unused = self.wals.by_dir.is_empty()
-            && self.wals.deadline.is_none()
-            && self.wals.responses.is_empty();
-        let has_touched = !is_unused && self.advance_wals(cx, network);
+        let is_unused =
+            wals.by_dir.is_empty() && wals.deadline.is_none() && wals.responses.is_empty();
+        let has_touched = !is_unused && wals.advance(cx, network, &mut self.partitions);
 
-        if self.wals.making_until.is_some() {
+        if wals.new_logs_deadline.is_some() {
             self.maybe_report_applied(cx);
         }
-        if self.has_unidentified_logs() && self.wals.making.is_empty() {
-            self.store_topic_ids(cx);
+        if self.has_unidentified_logs() && self.wals.new_logs.is_empty() {
+            self.wals.store_topic_ids(cx, &mut self.partitions);
         }
         has_touched
-    }
-
-    /// Starts the next groups and delivers the results. Returns whether a log was touched.
-    fn advance_wals(&mut self, cx: &mut Context, network: &Network) -> bool {
-        let has_replies = cx.is_serving() && network.has_unsent_replies();
-        let (partitions, mut has_touched) = (&mut self.partitions, false);
-        for (wal, since) in self.wals.by_dir.values_mut() {
-            wal.urge(|id, end| {
-                let behind = partitions.get_mut(id.into()).filter(|it| !it.log.has_synced(end));
-                let Some(partition) = behind else { return true };
-                if partition.log.request_sync(end) {
-                    partitions.touch_id(id.into());
-                    has_touched = true;
-                }
-                false
-            });
-            if !wal.is_busy() {
-                *since = cx.now.mono;
-            }
-            wal.take_responses(&mut self.wals.responses);
-            // Pending results are delivered first: their logs and clients may add to the group.
-            if self.wals.responses.is_empty() && cx.responses.is_empty() && !wal.is_busy() {
-                wal.end_turn(cx.now.mono, &mut cx.ops);
-                cx.counters.wal_groups_lingered.add(u64::from(wal.is_writing_lingered()));
-                if has_replies && wal.is_writing_group() && self.wals.replies == Replies::Leave {
-                    self.wals.replies = Replies::Wait;
-                }
-            }
-        }
-        self.wals.deadline =
-            self.wals.by_dir.values().filter_map(|(wal, _)| wal.next_deadline()).min();
-        has_touched |= !self.wals.responses.is_empty();
-        self.wals.has_committed |= has_touched;
-        for (id, response) in self.wals.responses.drain(..) {
-            match response {
-                WalResponse::Safe(_) => cx.counters.wal_writes.add(1),
-                WalResponse::Refused(_) => cx.counters.wal_writes_refused.add(1),
-                WalResponse::Voided(_) => {}
-            }
-            if let Some(partition) = partitions.touch_id(id.into()) {
-                if let Some((wal, _)) = self.wals.by_dir.get(&partition.log_dir) {
-                    partition.log.note_wal_logs(wal.log_count());
-                }
-                partition.log.on_wal(cx.now, response);
-                partitions.has_moved = true;
-            }
-        }
-        has_touched
-    }
-
-    /// Continues to write the `partition.metadata` of new logs.
-    fn store_topic_ids(&mut self, cx: &mut Context) {
-        let (wals, now) = (&mut self.wals, cx.now.mono);
-        let mut is_stored = |id: &mut PartitionId| {
-            self.partitions.get_mut(*id).is_none_or(|it| it.log.store_topic_id(&mut cx.ops))
-        };
-        wals.identify_at.take_if(|at| *at <= now || wals.are_ids_awaited);
-        while wals.identify_at.is_none() && wals.unidentified.pop_if(&mut is_stored).is_some() {
-            let pauses = std::mem::take(&mut wals.has_committed) && !wals.are_ids_awaited;
-            wals.identify_at = pauses.then(|| now.plus_ms(IDENTIFY_PAUSE_MS));
-        }
-        wals.are_ids_awaited &= !wals.unidentified.is_empty();
-        wals.deadline = earliest([wals.deadline, wals.identify_at]);
     }
 
     /// Has the remaining `partition.metadata` files written without pauses.
@@ -363,51 +459,16 @@ impl Replicas {
         self.end_wal_turns(cx, network);
         // That call postpones a WAL's I/O if it has delivered results, and no turn may follow.
         self.wals.by_dir.values_mut().for_each(|(wal, _)| wal.end_turn(cx.now.mono, &mut cx.ops));
-        let is_busy = self.wals.by_dir.values().any(|(wal, _)| wal.is_busy());
-        (!is_busy).then(|| self.wals.by_dir.keys().copied().collect())
-    }
 
-    /// Prepares a new log's files in advance, so that its first record does not wait for them.
-    ///
-    /// On a standalone node, the request that created the log waits instead. In a cluster it does
-    /// not, because the next metadata change may be an election, which must not be delayed.
-    pub(super) fn prepare_for_syncs(&mut self, cx: &Context, id: PartitionId) {
-        let Some(partition) = self.partitions.get_mut(id).filter(|it| it.log.wants_wal()) else {
-            return;
-        };
-        self.wals.note_log(partition);
-        self.wals.grown.insert(partition.log_dir);
-        if cx.is_serving() && !cx.has_peers {
-            self.wals.making.push(id);
-            if self.wals.making.len() > IDENTIFIED_AT_ONCE {
-                partition.log.defer_topic_id();
-                self.wals.unidentified.push(id);
-            }
-        }
+        let is_busy = self.wals.by_dir.values().any(|(wal, _)| wal.is_busy());
+        if is_busy { None } else { Some(self.wals.by_dir.keys().copied().collect()) }
     }
 
     /// Reports to shard 0 that the latest image is applied, once the files of its new logs exist.
     pub(crate) fn maybe_report_applied(&mut self, cx: &mut Context) {
-        if !self.image_changes.is_empty() {
-            return;
-        }
-
-        let Wals { by_dir, grown, outgrown, making, making_until, .. } = &mut self.wals;
-        let is_made = |id: &mut PartitionId| {
-            self.partitions.get(*id).is_none_or(|it| {
-                let wal = by_dir.get(&it.log_dir);
-                let is_to_come = grown.contains(&it.log_dir) || outgrown.contains(&it.log_dir);
-                !it.log.is_being_made()
-                    && !is_to_come
-                    && wal.is_none_or(|(wal, _)| !wal.is_making())
-            })
-        };
-        while making.pop_if(is_made).is_some() {}
-        let until = making_until.unwrap_or(cx.now.mono.plus_ms(MAKING_MS_MAX));
-        let until = (!making.is_empty() && cx.now.mono < until).then_some(until);
-        self.deadlines.reset(making_until, until, Timer::Making);
-        if until.is_none() {
-            making.clear();
+        if self.image_changes.is_empty()
+            && self.wals.poll_new_logs(cx.now.mono, &self.partitions, &mut self.deadlines)
+        {
             cx.send(ShardId(0), ReplicaNotice::Applied);
         }
     }

@@ -20,7 +20,7 @@ use tracing::warn;
 use crate::config::View;
 use crate::logging::target;
 use crate::setup::Setup;
-use crate::shard::context::{AdminResponse, BrokerRequest, Via};
+use crate::shard::context::{AdminResponse, BrokerRequest, ConnectionId};
 use crate::shard::metadata::controller::{
     Change, Controller, ControllerAction, Ops, Planned, Requester, items,
 };
@@ -32,9 +32,9 @@ pub(super) struct Brokers {
     pub(super) heartbeats: Heartbeats,
     session_ms: u64,
     /// When the controller last ran its periodic checks.
-    reported_ms: u64,
+    checked_ms: u64,
     /// The connection on which each broker's latest heartbeat arrived.
-    heard: BTreeMap<BrokerId, Via>,
+    connections: BTreeMap<BrokerId, ConnectionId>,
     /// When the preferred leader check is next due. `unclean_ms` is the same for unclean elections.
     balance_ms: u64,
     unclean_ms: u64,
@@ -46,6 +46,10 @@ pub(super) struct Brokers {
     leave_is_due: bool,
 }
 
+/// The interval between the periodic checks, ms.
+const TICK_MS: u64 = 500;
+/// The same interval during this broker's controlled shutdown.
+const LEAVING_TICK_MS: u64 = 50;
 /// The interval between checks of the internal topics, ms.
 const INTERNAL_TOPICS_MS: u64 = 1_000;
 
@@ -64,12 +68,13 @@ impl Brokers {
         let session_ms = view.unsigned("broker.session.timeout.ms");
         let mut heartbeats = new_heartbeats(&view, session_ms);
         heartbeats.follow(image, ms(now));
+
         Self {
             state: ClusterState::new(Arc::clone(image), rules),
             heartbeats,
             session_ms,
-            reported_ms: ms(now),
-            heard: BTreeMap::new(),
+            checked_ms: ms(now),
+            connections: BTreeMap::new(),
             balance_ms: ms(now) + balance_wait_ms(&view),
             unclean_ms: ms(now) + unclean_wait_ms(&view),
             internal_topics_ms: ms(now) + INTERNAL_TOPICS_MS,
@@ -118,7 +123,7 @@ fn unclean_wait_ms(view: &View<'_>) -> u64 {
 }
 
 impl Controller {
-    pub(super) fn me(&self) -> BrokerId {
+    pub(super) fn own_id(&self) -> BrokerId {
         BrokerId(self.setup.node_id)
     }
 
@@ -129,8 +134,8 @@ impl Controller {
 
     /// Creates the multi-broker state if the image contains other brokers.
     pub(super) fn maybe_begin_brokers(&mut self, now: Now) {
-        let me = self.me();
-        if self.brokers.is_none() && self.image.brokers().any(|broker| broker.id != me) {
+        let own_id = self.own_id();
+        if self.brokers.is_none() && self.image.brokers().any(|broker| broker.id != own_id) {
             self.begin_brokers(now);
         }
     }
@@ -158,22 +163,25 @@ impl Controller {
             cordoned_log_dirs: None,
             previous_epoch,
         };
+
         // The previous process is gone, however recent its last heartbeat was.
-        let nobody = Heartbeats::new(0);
+        let no_sessions = Heartbeats::new(0);
         let (_, records) =
-            controller::register(&mut brokers.state, &nobody, &request, next_offset, ms(now))?;
+            controller::register(&mut brokers.state, &no_sessions, &request, next_offset, ms(now))?;
         Ok(records)
     }
 
     /// Runs a heartbeat for this node's broker. Returns whether it may shut down, and the records
     /// that unfence it or advance its controlled shutdown.
     fn own_heartbeat(&mut self, now: Now, want_shut_down: bool) -> (bool, Vec<Record>) {
-        let (me, next_offset) = (self.me(), self.next_offset());
+        let own_id = self.own_id();
+        let next_offset = self.next_offset();
         let Some(brokers) = &mut self.brokers else { return (false, Vec::new()) };
         let image = Arc::clone(brokers.state.image());
-        let Some(registered) = image.broker(me) else { return (false, Vec::new()) };
+        let Some(registered) = image.broker(own_id) else { return (false, Vec::new()) };
+
         let request = HeartbeatRequest {
-            broker: me,
+            broker: own_id,
             broker_epoch: registered.epoch,
             applied_offset: image.offset(),
             want_fence: false,
@@ -181,6 +189,7 @@ impl Controller {
             offline_log_dirs: Vec::new(),
             cordoned_log_dirs: None,
         };
+
         let Brokers { state, heartbeats, .. } = &mut **brokers;
         match controller::heartbeat(state, heartbeats, &request, next_offset, ms(now)) {
             Ok((response, records)) => (response.should_shut_down, records),
@@ -189,73 +198,84 @@ impl Controller {
     }
 
     /// Returns the records that unfence this node's broker, or none if it is already unfenced.
-    pub(super) fn let_own_in(&mut self, now: Now) -> Vec<Record> {
+    pub(super) fn unfence_own_broker(&mut self, now: Now) -> Vec<Record> {
         self.own_heartbeat(now, false).1
     }
 
     /// Takes the health report of this node's broker, which sends no heartbeats. Returns whether the
     /// other brokers cannot reach it.
     pub(crate) fn on_own_health(&mut self, now: Now, ops: &mut Ops, report: HealthReport) -> bool {
-        let me = self.me();
-        let (Some(brokers), Some(own)) = (&mut self.brokers, self.image.broker(me)) else {
+        let own_id = self.own_id();
+        let (Some(brokers), Some(own)) = (&mut self.brokers, self.image.broker(own_id)) else {
             return false;
         };
-        brokers.state.set_health(me, own.epoch, report);
-        let is_unreachable = brokers.state.is_unreachable(me);
+        brokers.state.set_health(own_id, own.epoch, report);
+        let is_unreachable = brokers.state.is_unreachable(own_id);
 
         // If another change is in flight, the next report repeats this.
-        let records = controller::plan_handover(&brokers.state, me);
+        let records = controller::plan_handover(&brokers.state, own_id);
         if !records.is_empty() && matches!(self.change, Change::None) {
-            self.append(now, ops, Requester::Nobody, records.into());
+            self.append(now, ops, Requester::Controller, records.into());
         }
         is_unreachable
     }
 
     /// Starts this broker's controlled shutdown. Returns false if no other broker could take over.
     pub(crate) fn begin_leaving(&mut self, now: Now, ops: &mut Ops) -> bool {
-        let me = self.me();
-        let has_others = self.image.brokers().any(|broker| broker.id != me && !broker.fenced);
-        let Some(brokers) = self.brokers.as_mut().filter(|_| has_others) else { return false };
-        (brokers.is_leaving, brokers.leave_is_due) = (true, true);
-        self.pump(now, ops);
+        let own_id = self.own_id();
+        let has_others = self.image.brokers().any(|broker| broker.id != own_id && !broker.fenced);
+        let Some(brokers) = &mut self.brokers else { return false };
+        if !has_others {
+            return false;
+        }
+
+        brokers.is_leaving = true;
+        brokers.leave_is_due = true;
+        self.process_queue(now, ops);
         true
     }
 
     /// The offset of the next record.
     pub(super) fn next_offset(&self) -> i64 {
-        let own = || self.log.as_ref().map_or(0, |log| log.log_end_offset().0);
-        self.lead.as_ref().map_or_else(own, |lead| lead.next_offset)
+        match &self.lead {
+            Some(lead) => lead.next_offset,
+            None => self.log.as_ref().map_or(0, |log| log.log_end_offset().0),
+        }
     }
 
     /// Expires sessions and runs the periodic tasks. Returns the delay until the next call in ms.
     pub(crate) fn on_time(&mut self, now: Now, ops: &mut Ops) -> u64 {
-        /// The check interval in normal operation, and during this broker's controlled shutdown.
-        const TICK_MS: (u64, u64) = (500, 50);
         if let Some(brokers) = &mut self.brokers {
             brokers.leave_is_due = brokers.is_leaving;
         }
-        self.pump(now, ops);
-        let Some(brokers) = &self.brokers else { return TICK_MS.0 };
-        let tick_ms = if brokers.is_leaving { TICK_MS.1 } else { TICK_MS.0 };
-        let due_ms = brokers.heartbeats.next_deadline().map(|at| at.saturating_sub(ms(now)));
+        self.process_queue(now, ops);
+
+        let Some(brokers) = &self.brokers else { return TICK_MS };
+        let tick_ms = if brokers.is_leaving { LEAVING_TICK_MS } else { TICK_MS };
+        let due_ms = brokers
+            .heartbeats
+            .next_deadline()
+            .map(|deadline_ms| deadline_ms.saturating_sub(ms(now)));
         due_ms.map_or(tick_ms, |due_ms| due_ms.clamp(10, tick_ms))
     }
 
     /// Starts at most one change of the controller's own: fencing an expired broker, an election or
     /// a controlled shutdown step. Returns true if a change is now in flight.
-    pub(super) fn act_by_itself(&mut self, now: Now, ops: &mut Ops) -> bool {
-        let me = self.me();
+    pub(super) fn start_own_change(&mut self, now: Now, ops: &mut Ops) -> bool {
+        let own_id = self.own_id();
         let Some(brokers) = &mut self.brokers else { return false };
-        let reported_ms = std::mem::replace(&mut brokers.reported_ms, ms(now));
-        if ms(now).saturating_sub(reported_ms) > brokers.session_ms / 2 {
+
+        let checked_ms = std::mem::replace(&mut brokers.checked_ms, ms(now));
+        if ms(now).saturating_sub(checked_ms) > brokers.session_ms / 2 {
             // This process was paused, so heartbeats may be unread. All sessions start over.
             brokers.heartbeats = new_heartbeats(&View::of(&self.setup.statics), brokers.session_ms);
             brokers.heartbeats.follow(&self.image, ms(now));
         }
         if self.lead.is_none() {
             // This node's broker runs in the same process and sends no heartbeats.
-            brokers.heartbeats.touch(me, self.image.offset(), ms(now));
+            brokers.heartbeats.touch(own_id, self.image.offset(), ms(now));
         }
+
         let records = if let Some(stale) = brokers.heartbeats.stale(ms(now)) {
             warn!(
                 target: target::CONTROLLER,
@@ -265,22 +285,25 @@ impl Controller {
         } else if std::mem::take(&mut brokers.leave_is_due) {
             self.leave(now)
         } else {
-            self.elections_due(now)
+            self.plan_periodic_tasks(now)
         };
+
         if records.is_empty() {
             return false;
         }
-        self.append(now, ops, Requester::Nobody, records.into());
+        self.append(now, ops, Requester::Controller, records.into());
         !matches!(self.change, Change::None)
     }
 
     /// Moves this broker's leaderships to other brokers. Brokers that are also in controlled
     /// shutdown finish first, because they cannot finish without a controller.
     fn leave(&mut self, now: Now) -> Vec<Record> {
-        let me = self.me();
-        let others = self.image.brokers().filter(|broker| broker.id != me && !broker.fenced);
-        let (leaving, staying): (Vec<_>, Vec<_>) = others.partition(|it| it.in_controlled_shutdown);
+        let own_id = self.own_id();
+        let others = self.image.brokers().filter(|broker| broker.id != own_id && !broker.fenced);
+        let (leaving, staying): (Vec<_>, Vec<_>) =
+            others.partition(|broker| broker.in_controlled_shutdown);
         let has_leaving = !leaving.is_empty();
+
         let (is_done, records) =
             if staying.is_empty() { (true, Vec::new()) } else { self.own_heartbeat(now, true) };
         if is_done && records.is_empty() && !has_leaving {
@@ -289,12 +312,14 @@ impl Controller {
         records
     }
 
-    fn elections_due(&mut self, now: Now) -> Vec<Record> {
+    /// Returns the records of the first periodic task that is due.
+    fn plan_periodic_tasks(&mut self, now: Now) -> Vec<Record> {
         let Some(brokers) = &mut self.brokers else { return Vec::new() };
         let recovery = controller::plan_recovery(&mut brokers.state, ms(now), brokers.session_ms);
         if !recovery.is_empty() {
             return recovery;
         }
+
         let view = View::of(&self.setup.statics);
         if brokers.unclean_ms <= ms(now) {
             brokers.unclean_ms = ms(now) + unclean_wait_ms(&view);
@@ -317,8 +342,8 @@ impl Controller {
 
     /// Records the cordoned log directories of this node's broker, which sends no heartbeats.
     pub(super) fn cordon_own(&self, dirs: &Vec<Uuid>) -> Planned {
-        let broker = self.image.broker(self.me());
-        let record = broker.and_then(|it| controller::cordon(&self.image, it, Some(dirs)));
+        let broker = self.image.broker(self.own_id());
+        let record = broker.and_then(|broker| controller::cordon(&self.image, broker, Some(dirs)));
         (record.into_iter().collect(), AdminResponse::Done)
     }
 
@@ -326,27 +351,32 @@ impl Controller {
     pub(super) fn decide_for_brokers(
         &mut self,
         now: Now,
-        query: BrokerRequest,
+        request: BrokerRequest,
     ) -> Result<Planned, Refusal> {
         // A single node moves replicas between its directories without the state of a cluster.
-        if let BrokerRequest::AssignReplicas { broker, epoch, replicas } = &query
-            && let [it] = replicas[..]
+        if let BrokerRequest::AssignReplicas { broker, epoch, replicas } = &request
+            && let [replica] = replicas[..]
             && !self.has_brokers()
             && self.image.broker(*broker).is_some_and(|own| own.epoch == *epoch)
         {
-            let found = [((it.topic, it.partition), it.directory)];
-            let records = controller::assign_directories(&self.image, *broker, found);
+            let assignments = [((replica.topic, replica.partition), replica.directory)];
+            let records = controller::assign_directories(&self.image, *broker, assignments);
             if !records.is_empty() {
                 return Ok((records, AdminResponse::Items(vec![Ok(())])));
             }
         }
+
         self.begin_brokers(now);
-        let (offset, now_ms) = (self.next_offset(), ms(now));
-        let Some(Brokers { state, heartbeats, heard, .. }) = self.brokers.as_deref_mut() else {
+        let offset = self.next_offset();
+        let now_ms = ms(now);
+        let Some(Brokers { state, heartbeats, connections, .. }) = self.brokers.as_deref_mut()
+        else {
+            debug_assert!(false, "the state of the brokers has just been created");
             return Ok((Vec::new(), AdminResponse::LogFailed));
         };
+
         let done = |records| (records, AdminResponse::Done);
-        Ok(match query {
+        Ok(match request {
             BrokerRequest::Register(request) => {
                 let (epoch, records) =
                     controller::register(state, heartbeats, &request, offset, now_ms)?;
@@ -356,17 +386,17 @@ impl Controller {
                 state.set_reports(broker, epoch, reports);
                 done(Vec::new())
             }
-            BrokerRequest::Heartbeat(request, reports, health, via) => {
+            BrokerRequest::Heartbeat(request, reports, health, connection) => {
                 record_health(state, &request, health);
                 state.set_reports(request.broker, request.broker_epoch, reports);
-                heard.insert(request.broker, via);
+                connections.insert(request.broker, connection);
                 let (outcome, records) =
                     controller::heartbeat(state, heartbeats, &request, offset, now_ms)?;
                 (records, AdminResponse::Heartbeat(outcome))
             }
-            BrokerRequest::Lost(broker, via) => {
+            BrokerRequest::Lost(broker, connection) => {
                 // The loss of a connection that has since been replaced is ignored.
-                if heard.get(&broker) == Some(&via) {
+                if connections.get(&broker) == Some(&connection) {
                     heartbeats.on_disconnect(broker, ms(now));
                     self.actions.push(ControllerAction::Watch);
                 }

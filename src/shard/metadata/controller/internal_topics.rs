@@ -23,12 +23,16 @@ const MIN_ISR: &str = "min.insync.replicas";
 pub(super) fn plan(state: &ClusterState, view: &View<'_>) -> Vec<Record> {
     let image = state.image();
     let drained = view.list("millrace.drained.nodes");
-    let is_usable = |it: &&BrokerRegistration| {
-        !it.in_controlled_shutdown && !it.is_cordoned() && !drained.contains(&it.id.to_string())
+    let is_usable = |broker: &&BrokerRegistration| {
+        !broker.in_controlled_shutdown
+            && !broker.is_cordoned()
+            && !drained.contains(&broker.id.to_string())
     };
     let brokers: Vec<_> = image.live_brokers().filter(is_usable).collect();
-    let (mut requests, mut records) = (Vec::new(), Vec::new());
-    for (name, setting, min_isr) in [
+
+    let mut requests = Vec::new();
+    let mut records = Vec::new();
+    for (name, factor_setting, min_isr_setting) in [
         (OFFSETS_TOPIC, "offsets.topic.replication.factor", None),
         (
             TRANSACTION_TOPIC,
@@ -41,26 +45,31 @@ pub(super) fn plan(state: &ClusterState, view: &View<'_>) -> Vec<Record> {
             Some("share.coordinator.state.topic.min.isr"),
         ),
     ] {
-        let factor = usize::try_from(view.int(setting)).unwrap_or(1);
-        let before = requests.len();
+        let factor = usize::try_from(view.int(factor_setting)).unwrap_or(1);
+        let earlier_requests = requests.len();
         for partition in image.topic(name).iter().flat_map(|topic| topic.partitions()) {
             let replicas = with_more_replicas(image, partition, &brokers, factor);
             if replicas.len() > partition.replicas.len() {
-                let (topic, replicas) = (name.to_owned(), Some(replicas));
-                requests.push(Reassignment { topic, partition: partition.index, replicas });
+                requests.push(Reassignment {
+                    topic: name.to_owned(),
+                    partition: partition.index,
+                    replicas: Some(replicas),
+                });
             }
         }
-        if let Some(min_isr) = min_isr
-            && requests.len() > before
+
+        if let Some(min_isr_setting) = min_isr_setting
+            && requests.len() > earlier_requests
         {
             records.extend(raise_min_isr(
                 image,
                 name,
-                view.int(min_isr),
+                view.int(min_isr_setting),
                 factor.min(brokers.len()),
             ));
         }
     }
+
     records.extend(alter_reassignments(state, &requests, FactorChange::Allowed).records);
     records
 }
@@ -78,13 +87,16 @@ fn with_more_replicas(
     if is_moving || partition.leader == BrokerId::NONE {
         return replicas;
     }
+
     while replicas.len() < factor {
         let racks: BTreeSet<_> =
             replicas.iter().filter_map(|id| image.broker(*id)?.rack.as_ref()).collect();
+        // Each partition starts at another broker, which spreads the new replicas evenly.
         let first = usize::try_from(partition.index).unwrap_or(0) % brokers.len().max(1);
         let rotated = brokers[first..].iter().chain(&brokers[..first]);
-        let free = rotated.filter(|it| !replicas.contains(&it.id));
-        let best = free.min_by_key(|it| it.rack.as_ref().is_some_and(|rack| racks.contains(rack)));
+        let free = rotated.filter(|broker| !replicas.contains(&broker.id));
+        let best =
+            free.min_by_key(|broker| broker.rack.as_ref().is_some_and(|rack| racks.contains(rack)));
         let Some(best) = best else { break };
         replicas.push(best.id);
     }
@@ -100,12 +112,14 @@ fn raise_min_isr(image: &Image, topic: &str, configured: i32, replicas: usize) -
     let configured = usize::try_from(configured).ok()?;
     let wanted = configured.min(replicas.saturating_sub(1));
     let current: usize = image.topic_config(topic)?.get(MIN_ISR)?.parse().ok()?;
-    (current < wanted).then(|| {
-        Record::Config(ConfigRecord {
-            resource_type: ResourceType::Topic.id(),
-            resource_name: topic.to_owned(),
-            name: MIN_ISR.to_owned(),
-            value: Some(wanted.to_string()),
-        })
-    })
+    if current >= wanted {
+        return None;
+    }
+
+    Some(Record::Config(ConfigRecord {
+        resource_type: ResourceType::Topic.id(),
+        resource_name: topic.to_owned(),
+        name: MIN_ISR.to_owned(),
+        value: Some(wanted.to_string()),
+    }))
 }

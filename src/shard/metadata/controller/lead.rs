@@ -14,11 +14,12 @@ use millrace_wire::Uuid;
 use crate::setup::Setup;
 use crate::shard::context::{AdminRequest, AdminResponse};
 use crate::shard::metadata::controller::{
-    Change, Controller, ControllerAction, Entries, Ops, Requester, Responded, brokers, encode,
+    Change, Controller, ControllerAction, Entries, Ops, PendingResponse, QueuedRequest, Requester,
+    brokers, encode,
 };
 
 /// A batch with this many records accepts no more changes. Kafka's voters accept at most 8 MiB.
-const TOGETHER_RECORDS_MAX: usize = 2_000;
+const BATCH_RECORDS_MAX: usize = 2_000;
 
 /// The controller's position in the quorum's log.
 #[derive(Debug)]
@@ -30,67 +31,89 @@ pub(super) struct Lead {
 
 impl Controller {
     /// Creates the controller of a newly elected leader. `image` contains all records of earlier
-    /// leaders. `before` is the previous leader, whose broker counts as disconnected until it sends
-    /// a heartbeat.
+    /// leaders. The broker of `previous_leader` counts as disconnected until it sends a heartbeat.
     pub(crate) fn leading(
         setup: &Arc<Setup>,
         seed: u64,
         image: Arc<Image>,
-        (now, before): (Now, Option<BrokerId>),
+        now: Now,
+        previous_leader: Option<BrokerId>,
     ) -> Self {
         let mut controller = Self::new(setup, seed);
         controller.image = image;
         controller.lead = Some(Lead { next_offset: 0, appended: None });
+
         controller.begin_brokers(now);
         if let Some(brokers) = &mut controller.brokers {
             brokers.heartbeats.take_over(brokers::ms(now));
-            if let Some(before) = before {
-                brokers.heartbeats.on_disconnect(before, brokers::ms(now));
+            if let Some(previous_leader) = previous_leader {
+                brokers.heartbeats.on_disconnect(previous_leader, brokers::ms(now));
             }
         }
         controller
     }
 
     /// Aborts a metadata transaction that a Kafka controller left open, and bootstraps a new
-    /// cluster. `formatted` holds the records from `kafka-storage format`.
-    pub(crate) fn activate(&mut self, now: Now, ops: &mut Ops, formatted: Option<Vec<Record>>) {
+    /// cluster. `bootstrap_records` holds the records from `kafka-storage format`.
+    pub(crate) fn activate(
+        &mut self,
+        now: Now,
+        ops: &mut Ops,
+        bootstrap_records: Option<Vec<Record>>,
+    ) {
         let mut records = Vec::new();
         if self.image.in_transaction() {
             let reason = Some("another controller leads".to_owned());
             records.push(Record::AbortTransaction(AbortTransactionRecord { reason }));
         }
-        records.extend(controller::bootstrap(&self.image, formatted, &self.min_isr()));
+        records.extend(controller::bootstrap(&self.image, bootstrap_records, &self.min_isr()));
+
         if !records.is_empty() {
-            self.append(now, ops, Requester::Nobody, records.into());
+            self.append(now, ops, Requester::Controller, records.into());
         }
     }
 
     /// Appends a change and the queued ones as one batch. Each is decided on the state that the
     /// earlier ones produce. No rollback is needed, because a controller whose batch is not
     /// committed is discarded.
-    pub(super) fn append_together(&mut self, now: Now, mut records: Vec<Record>, first: Responded) {
+    pub(super) fn append_with_queued(
+        &mut self,
+        now: Now,
+        mut records: Vec<Record>,
+        first: PendingResponse,
+    ) {
         let base_offset = self.next_offset();
-        let mut requesters = vec![first];
-        self.assume(now, &records);
+        let mut responses = vec![first];
+        self.apply_uncommitted(now, &records);
+
         // All records of a batch are encoded with the same `metadata.version`.
-        while records.len() < TOGETHER_RECORDS_MAX
-            && !matches!(self.queue.front(), Some((_, AdminRequest::UpdateFeatures(..), _)))
-            && let Some((entries, requester)) = self.decide_next(now)
+        while records.len() < BATCH_RECORDS_MAX
+            && !matches!(
+                self.queue.front(),
+                Some(QueuedRequest { request: AdminRequest::UpdateFeatures(..), .. })
+            )
+            && let Some((entries, response)) = self.decide_next(now)
         {
-            self.assume(now, &entries.records);
+            self.apply_uncommitted(now, &entries.records);
             records.extend(entries.records);
-            requesters.push(requester);
+            responses.push(response);
         }
+
         let batch = encode(now, &records, self.image.feature_level(METADATA_VERSION));
         self.actions.push(ControllerAction::Append(Box::new(batch), base_offset));
         self.change = Change::Appending {
-            requester: Requester::Clients(requesters),
+            requester: Requester::Clients(responses),
             entries: Entries::default(),
         };
     }
 
-    fn assume(&mut self, now: Now, records: &[Record]) {
-        let (Some(brokers), Some(lead)) = (&mut self.brokers, &mut self.lead) else { return };
+    /// Applies records before they are committed, so that the next decision sees them.
+    fn apply_uncommitted(&mut self, now: Now, records: &[Record]) {
+        let (Some(brokers), Some(lead)) = (&mut self.brokers, &mut self.lead) else {
+            debug_assert!(false, "only an elected controller combines changes");
+            return;
+        };
+
         brokers.replay(now, lead.next_offset, records);
         lead.next_offset += records.len() as i64;
         self.image = Arc::clone(brokers.state.image());
@@ -99,8 +122,8 @@ impl Controller {
     /// Whether `request` is valid and raises `kraft.version`.
     pub(crate) fn raises_kraft_version(&self, request: &AdminRequest) -> bool {
         let AdminRequest::UpdateFeatures(updates, mode) = request else { return false };
-        let by = (self.setup.node_id, &*self.min_isr());
-        let decision = controller::update_features(&self.image, by, updates, *mode);
+        let own_settings = (self.setup.node_id, &*self.min_isr());
+        let decision = controller::update_features(&self.image, own_settings, updates, *mode);
         decision.is_ok_and(|decision| decision.kraft_version.is_some())
     }
 
@@ -109,10 +132,12 @@ impl Controller {
         if self.image.quorum() == committed.quorum() {
             return;
         }
+
         let mut draft = ImageDraft::new(&self.image);
         for record in committed.quorum().records() {
             draft.replay_control(&record.key, &record.value).expect("it comes from an image");
         }
+
         self.image = draft.finish().0;
         if let Some(brokers) = &mut self.brokers {
             brokers.state.become_image(Arc::clone(&self.image));
@@ -120,14 +145,15 @@ impl Controller {
     }
 
     /// Gives up the log so that a quorum can adopt it. No request is processed until
-    /// [`Self::go_on`]. Returns `None` if work is in flight, and the caller may retry later.
+    /// [`Self::resume`]. Returns `None` if work is in flight, and the caller may retry later.
     pub(crate) fn hand_over(&mut self, now: Now) -> Option<Log> {
-        let is_at_rest = matches!(self.change, Change::None)
+        let is_idle = matches!(self.change, Change::None)
             && self.snapshot.is_none()
             && self.unregistered.is_none();
-        if !is_at_rest || !self.log.as_ref().is_some_and(Log::is_running) {
+        if !is_idle || !self.log.as_ref().is_some_and(Log::is_running) {
             return None;
         }
+
         let log = self.log.take()?;
         self.lead = Some(Lead { next_offset: log.log_end_offset().0, appended: None });
         self.change = Change::HandingOver;
@@ -146,10 +172,10 @@ impl Controller {
     }
 
     /// Resumes processing requests once the quorum has elected this node.
-    pub(crate) fn go_on(&mut self, now: Now, ops: &mut Ops) {
+    pub(crate) fn resume(&mut self, now: Now, ops: &mut Ops) {
         if matches!(self.change, Change::HandingOver) {
             self.change = Change::None;
-            self.pump(now, ops);
+            self.process_queue(now, ops);
         }
     }
 
@@ -176,22 +202,24 @@ impl Controller {
     }
 
     /// The offset that this node's shards must apply before the response is sent.
-    pub(crate) fn awaits(&self) -> Option<i64> {
+    pub(crate) fn awaited_offset(&self) -> Option<i64> {
         let is_applying = self.lead.is_some() && matches!(self.change, Change::Applying { .. });
         is_applying.then(|| self.image.offset())
     }
 
     /// Redirects all pending requests after the loss of leadership. The change in flight may or may
     /// not be committed.
-    pub(crate) fn give_up(&mut self) -> Vec<ControllerAction> {
-        let redirect = |ticket| ControllerAction::Response((ticket, AdminResponse::Elsewhere, 0));
+    pub(crate) fn resign(&mut self) -> Vec<ControllerAction> {
+        let redirect =
+            |ticket| ControllerAction::unthrottled_response(ticket, AdminResponse::Elsewhere);
+
         let change = std::mem::replace(&mut self.change, Change::None);
         if let Change::Appending { requester, .. } | Change::Applying { requester, .. } = change
-            && let Requester::Clients(all) = requester
+            && let Requester::Clients(responses) = requester
         {
-            self.actions.extend(all.into_iter().map(|it| redirect(it.0)));
+            self.actions.extend(responses.into_iter().map(|response| redirect(response.ticket)));
         }
-        self.actions.extend(self.queue.drain(..).map(|it| redirect(it.0)));
+        self.actions.extend(self.queue.drain(..).map(|request| redirect(request.ticket)));
         self.take_actions()
     }
 }

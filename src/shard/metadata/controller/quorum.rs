@@ -27,6 +27,7 @@ pub(super) fn own_voter(setup: &Setup, directory: Uuid) -> Vec<ControlRecord> {
     } else {
         configured
     };
+
     let voter = Voter {
         id: BrokerId(setup.node_id),
         directory_id: directory,
@@ -55,9 +56,9 @@ pub(super) fn state(setup: &Setup, epoch: LeaderEpoch, quorum: &Quorum) -> Bytes
             r#"{{"clusterId":"","leaderId":{node},"leaderEpoch":{epoch},"votedId":-1,"appliedOffset":0,"currentVoters":[{{"voterId":{node}}}],"data_version":0}}"#
         )
     } else {
-        let nobody = Uuid::ZERO;
+        let no_directory = Uuid::ZERO;
         format!(
-            r#"{{"leaderId":{node},"leaderEpoch":{epoch},"votedId":-1,"votedDirectoryId":"{nobody}","data_version":1}}"#
+            r#"{{"leaderId":{node},"leaderEpoch":{epoch},"votedId":-1,"votedDirectoryId":"{no_directory}","data_version":1}}"#
         )
     };
     Bytes::from(text)
@@ -68,6 +69,6 @@ fn controller_listeners(setup: &Setup) -> Vec<(String, String, u16)> {
     setup
         .controller_endpoints
         .iter()
-        .map(|it| (it.name.clone(), it.host.clone(), it.port))
+        .map(|endpoint| (endpoint.name.clone(), endpoint.host.clone(), endpoint.port))
         .collect()
 }

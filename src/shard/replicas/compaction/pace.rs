@@ -2,7 +2,7 @@
 //!
 //! An unthrottled compaction reads more than 1 GB/s and doubles the p99 latency of concurrent
 //! produce requests. Unless `log.cleaner.io.max.bytes.per.second` is set, a busy shard therefore
-//! limits compaction to [`BESIDE_CLIENTS`], and an idle shard does not limit it. See
+//! limits compaction to [`BUSY_RATE`], and an idle shard does not limit it. See
 //! docs/PERFORMANCE.md for the measurements.
 //!
 //! A throttled compaction could fall behind the producers. The limit doubles whenever a compaction
@@ -11,7 +11,7 @@
 use millrace_io::Mono;
 
 /// The combined read and write rate of all shards while clients are active, in bytes per second.
-const BESIDE_CLIENTS: u64 = 100_000_000;
+const BUSY_RATE: u64 = 100_000_000;
 /// The limit doubles at most this many times, to 1.6 GB/s.
 const DOUBLINGS_MAX: u32 = 4;
 /// The request rate at which a shard counts as busy. Idle consumers stay below it, because each one
@@ -29,7 +29,7 @@ pub(super) struct Pace {
     is_busy: bool,
     doublings: u32,
     /// Whether the latest compaction was throttled.
-    was_held: bool,
+    was_throttled: bool,
     /// The backlog when the latest compaction started.
     dirty_bytes: u64,
 }
@@ -37,16 +37,23 @@ pub(super) struct Pace {
 impl Pace {
     /// Adjusts the limit when a compaction starts. `dirty_bytes` is the shard's total backlog.
     pub(super) fn begin(&mut self, now: Mono, requests: u64, dirty_bytes: u64) {
-        let is_behind = self.was_held && dirty_bytes > self.dirty_bytes;
+        let is_behind = self.was_throttled && dirty_bytes > self.dirty_bytes;
         self.doublings = if is_behind {
             (self.doublings + 1).min(DOUBLINGS_MAX)
         } else {
             self.doublings.saturating_sub(1)
         };
+
         // The shard counts as busy until the first window has been measured.
-        let (since, is_busy) = (now, true);
         let doublings = self.doublings;
-        *self = Self { since, requests, is_busy, doublings, was_held: false, dirty_bytes };
+        *self = Self {
+            since: now,
+            requests,
+            is_busy: true,
+            doublings,
+            was_throttled: false,
+            dirty_bytes,
+        };
     }
 
     /// Returns the current limit of one shard in bytes per second. `configured` is the operator's
@@ -61,14 +68,18 @@ impl Pace {
         if let Some(rate) = configured {
             return (rate / shards).max(1);
         }
+
         let elapsed = now.since(self.since);
         if elapsed >= WINDOW_NS {
-            let taken = u128::from(requests.saturating_sub(self.requests)) * 1_000_000_000;
-            self.is_busy = taken >= u128::from(BUSY_REQUESTS_PER_S) * u128::from(elapsed);
-            (self.since, self.requests) = (now, requests);
+            let scaled_requests =
+                u128::from(requests.saturating_sub(self.requests)) * 1_000_000_000;
+            self.is_busy = scaled_requests >= u128::from(BUSY_REQUESTS_PER_S) * u128::from(elapsed);
+            self.since = now;
+            self.requests = requests;
         }
-        self.was_held |= self.is_busy;
-        if self.is_busy { (BESIDE_CLIENTS << self.doublings) / shards } else { u64::MAX }
+
+        self.was_throttled |= self.is_busy;
+        if self.is_busy { (BUSY_RATE << self.doublings) / shards } else { u64::MAX }
     }
 }
 
@@ -79,9 +90,10 @@ mod tests {
     const MS: u64 = 1_000_000;
 
     #[test]
-    fn beside_clients_it_is_held_back_and_without_them_let_go() {
+    fn compaction_is_throttled_only_while_clients_are_active() {
         let mut pace = Pace::default();
         pace.begin(Mono(0), 1000, 1);
+
         assert_eq!(pace.allowed(Mono(MS), 1000, None, 2), 50_000_000, "nothing is known yet");
         assert_eq!(pace.allowed(Mono(100 * MS), 1024, None, 2), u64::MAX, "240 a second");
         assert_eq!(pace.allowed(Mono(150 * MS), 2024, None, 2), u64::MAX, "within a window");
@@ -90,9 +102,10 @@ mod tests {
     }
 
     #[test]
-    fn a_rate_that_is_set_holds_with_clients_and_without() {
+    fn configured_rate_applies_regardless_of_clients() {
         let mut pace = Pace::default();
         pace.begin(Mono(0), 0, 1);
+
         for (ms, requests) in [(1, 0), (200, 100_000), (400, 100_000)] {
             assert_eq!(pace.allowed(Mono(ms * MS), requests, Some(7_000), 2), 3_500);
         }
@@ -100,13 +113,15 @@ mod tests {
     }
 
     #[test]
-    fn one_that_falls_behind_gets_faster_and_slower_again() {
+    fn limit_doubles_while_the_backlog_grows_and_halves_otherwise() {
         let mut pace = Pace::default();
         let mut allowed = Vec::new();
+
         for dirty in [100, 200, 300, 400, 500, 600, 700, 100, 100, 200] {
             pace.begin(Mono(0), 0, dirty);
-            allowed.push(pace.allowed(Mono(1), 0, None, 1) / BESIDE_CLIENTS);
+            allowed.push(pace.allowed(Mono(1), 0, None, 1) / BUSY_RATE);
         }
+
         assert_eq!(allowed, [1, 2, 4, 8, 16, 16, 16, 8, 4, 8]);
     }
 }

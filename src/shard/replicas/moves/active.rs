@@ -25,7 +25,7 @@ const PIECE_BYTES: u32 = 1 << 20;
 /// Writes are paused when the copy lacks at most this much, or when a pass was this short.
 const LAG_BYTES_MAX: u64 = 1 << 20;
 const SHORT_PASS_MS: u64 = 100;
-/// Writes continue if the log has not come to rest after this time.
+/// Writes continue if the log has not become idle after this time.
 const PAUSE_MS_MAX: u64 = 2_000;
 /// The delay before a step is repeated.
 const RETRY_MS: u64 = 100;
@@ -42,12 +42,15 @@ enum Stage {
     Copy,
     Pause,
     LastPass,
+    /// The old directory is renamed to `-delete`.
     Retire,
     /// An operation of another component may have been in flight during the last pass.
     Compare,
     SyncRetired,
+    /// The copy is renamed to the partition's name.
     Promote,
     SyncPromoted,
+    /// The old directory gets its name back.
     Restore,
     SyncRestored,
 }
@@ -104,7 +107,8 @@ pub(super) struct Active {
 
 impl Active {
     pub(super) fn new(cx: &Context, partition: &Partition, future: Future) -> Self {
-        let (id, to) = (partition.id, cx.setup.log_dirs[future.dir].path.clone());
+        let id = partition.id;
+        let to = cx.setup.log_dirs[future.dir].path.clone();
         Self {
             id,
             owner: partition.log.spec().owner,
@@ -115,7 +119,7 @@ impl Active {
             since: cx.now.mono,
             from: cx.setup.log_dirs[partition.log_dir].path.clone(),
             to,
-            name: format!("{}-{}", partition.topic, id.index),
+            name: partition.name(),
             stage: Stage::Create,
             end: check_space(cx, future.dir, &partition.log).err().map(End::Failed),
             not_before: Mono(0),
@@ -153,7 +157,9 @@ impl Active {
 
     /// Takes the next step. No operation may be in flight.
     pub(super) fn advance(&mut self, cx: &mut Context, partition: &mut Partition) -> Progress {
-        if let Some(end) = self.end.take_if(|_| self.stage < Stage::Restore) {
+        if self.stage < Stage::Restore
+            && let Some(end) = self.end.take()
+        {
             return Progress::End(end);
         }
         let is_offline = partition.has_failed || cx.directory_ids[self.future.dir].is_none();
@@ -163,10 +169,14 @@ impl Active {
         if cx.now.mono < self.not_before && self.stage != Stage::Resume {
             return Progress::Wait(Some(self.not_before));
         }
-        let (token, log) = (TOKEN, &mut partition.log);
-        let (old, new) = (self.from.join(&self.name), self.to.join(&self.name));
-        let (retired, future) =
-            (self.from.join(&self.replaced_name), self.to.join(&self.future.name));
+
+        let token = TOKEN;
+        let log = &mut partition.log;
+        let old = self.from.join(&self.name);
+        let new = self.to.join(&self.name);
+        let retired = self.from.join(&self.replaced_name);
+        let future = self.to.join(&self.future.name);
+
         let op = match self.stage {
             Stage::Create => Op::MakeDir { token, path: future, is_new: false },
             Stage::CheckName => Op::List { token, path: new, details: Details::None },
@@ -199,6 +209,7 @@ impl Active {
         Progress::Continue
     }
 
+    /// Copies the next piece. At the end of a pass, it decides whether another one is needed.
     fn copy_more(&mut self, cx: &mut Context, log: &mut Log) -> Progress {
         let is_last = self.stage == Stage::LastPass;
         if !is_last && !log.can_be_copied() {
@@ -208,7 +219,10 @@ impl Active {
             self.copy.invalidate_from(log, offset);
             return self.enter(Stage::Resume);
         }
-        if let Some(wanted) = self.copy.wants_bytes().filter(|_| !is_last && self.granted.is_none())
+
+        if !is_last
+            && self.granted.is_none()
+            && let Some(wanted) = self.copy.wants_bytes()
         {
             (self.granted, self.not_before) = reserve(cx, wanted);
             return Progress::Continue;
@@ -217,18 +231,22 @@ impl Active {
         if self.copy.advance(log, cx.now, bytes_max, &mut cx.ops) {
             return Progress::Submitted;
         }
+
         if is_last {
             return self.enter(Stage::Retire);
         }
-        let lag = log.size_bytes() - self.copy.progress(log).0;
+        let (copied_bytes, _) = self.copy.progress(log);
+        let lag = log.size_bytes() - copied_bytes;
         if lag > LAG_BYTES_MAX && cx.now.mono > self.since.plus_ms(SHORT_PASS_MS) {
             return self.enter(Stage::Resume);
         }
+
         log.pause_writes();
         self.since = cx.now.mono;
         self.enter(Stage::Pause)
     }
 
+    /// Begins the last pass once the paused log is idle, or resumes writes if that takes too long.
     fn freeze(&mut self, cx: &Context, log: &mut Log) -> Progress {
         let until = self.since.plus_ms(PAUSE_MS_MAX);
         if log.try_freeze() {
@@ -250,8 +268,9 @@ impl Active {
         completion: Completion<MessageBatch>,
     ) {
         if let Completion::Wrote { chunks, result: Ok(()), .. } = &completion {
-            cx.counters.log_dir_move_bytes.add(chunks.iter().map(|it| it.len() as u64).sum());
+            cx.counters.log_dir_move_bytes.add(chunks.iter().map(|chunk| chunk.len() as u64).sum());
         }
+
         let next = match (self.stage, completion) {
             (Stage::Copy | Stage::LastPass, completion) => {
                 self.copy.on_completion(log, completion, &mut cx.ops).map(|()| self.stage)
@@ -276,7 +295,6 @@ impl Active {
     fn after_success(&mut self) -> Stage {
         match self.stage {
             Stage::Create => Stage::CheckName,
-
             Stage::Retire => Stage::Compare,
             Stage::SyncRetired => Stage::Promote,
             Stage::Promote => Stage::SyncPromoted,
@@ -298,9 +316,10 @@ impl Active {
             self.not_before = cx.now.mono.plus_ms(RETRY_MS);
             return if is_copying { Stage::Resume } else { self.stage };
         }
+
         let had_no_effect = error.kind != IoErrorKind::Device;
         let failed = End::Failed(error.to_string());
-        if !self.is_switching() || self.stage == Stage::Retire && had_no_effect {
+        if !self.is_switching() || (self.stage == Stage::Retire && had_no_effect) {
             self.end = Some(failed);
             self.stage
         } else if self.stage == Stage::Promote && had_no_effect {
@@ -323,7 +342,8 @@ impl Active {
 
 /// Refuses a move that would fill the destination, where other partitions need the space.
 pub(super) fn check_space(cx: &Context, dir: usize, log: &Log) -> Result<(), String> {
-    let free = cx.disk_space.get(dir).copied().flatten().map_or(u64::MAX, |it| it.bytes_usable);
+    let free =
+        cx.disk_space.get(dir).copied().flatten().map_or(u64::MAX, |space| space.bytes_usable);
     let needed = log.size_bytes();
     if needed > free {
         Err(format!("it needs {needed} bytes, and {free} are free"))
@@ -339,6 +359,7 @@ fn reserve(cx: &Context, wanted: u64) -> (Option<u32>, Mono) {
     if rate == 0 {
         return (None, cx.now.mono.plus_ms(RETRY_MS));
     }
+
     let bytes = wanted.min(rate.div_ceil(10)).min(PIECE_BYTES.into());
     let from = cx.setup.replication_use.reserve_move(cx.now.mono, bytes * 1_000_000_000 / rate);
     (u32::try_from(bytes).ok(), from)

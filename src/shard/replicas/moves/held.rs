@@ -31,7 +31,7 @@ impl HeldOps {
     }
 
     pub(super) fn discard(&mut self, owner: u32) {
-        self.0.retain_mut(|op| paths(op).is_none_or(|it| it.0 != owner));
+        self.0.retain_mut(|op| paths(op).is_none_or(|(op_owner, ..)| op_owner != owner));
     }
 
     pub(super) fn release(&mut self, ops: &mut Ops) {

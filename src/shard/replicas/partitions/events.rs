@@ -9,6 +9,7 @@ use millrace_net::ErrorCode;
 use millrace_replication::BrokerId;
 use tracing::{error, warn};
 
+use super::Readiness;
 use super::requests::append_failure;
 use crate::logging::target;
 use crate::metrics::counters::Stage;
@@ -30,7 +31,7 @@ impl Replicas {
         let mut events = std::mem::take(&mut self.partitions.events);
         if let Some(partition) = self.partitions.slab.at_mut(slot) {
             if let Completion::Wrote { token, chunks, result } = &completion {
-                self.partitions.recovered.note_write(&partition.log, chunks);
+                self.recovered.record_write(&partition.log, chunks);
 
                 let recent_appends = &mut self.partitions.recent_appends;
                 recent_appends.invalidate(slot);
@@ -42,12 +43,14 @@ impl Replicas {
                 }
             }
             partition.log.on_completion(cx.now, completion, &mut cx.ops, &mut events);
+
             if let Some(ns) = partition.log.take_sync_ns() {
                 cx.counters.stage(Stage::Sync).observe(ns);
                 self.partitions.is_changed = true;
             }
         }
-        self.partitions.has_moved = true;
+
+        self.partitions.have_offsets_changed = true;
         self.partitions.touch(slot);
         self.on_log_events(cx, network, slot, &mut events);
         self.partitions.events = events;
@@ -73,9 +76,10 @@ impl Replicas {
             partition.touched = false;
             partition.log.end_turn(cx.now, &mut cx.ops);
             partition.log.take_events(&mut events);
+
             let deadline = partition.log.next_deadline();
             // Almost every request extends the deadline. An early timer is harmless, so it is kept.
-            if deadline.is_none_or(|at| partition.deadline.is_none_or(|set| at < set)) {
+            if deadline.is_none_or(|next| partition.deadline.is_none_or(|current| next < current)) {
                 self.deadlines.reset(&mut partition.deadline, deadline, Timer::Log(slot));
             }
             if !events.is_empty() {
@@ -104,6 +108,7 @@ impl Replicas {
         slot: u32,
         event: LogEvent,
     ) {
+        // An earlier event may have freed the slot.
         let Some(partition) = self.partitions.slab.at_mut(slot) else { return };
         match event {
             LogEvent::Ready(report) => self.on_log_ready(cx, network, slot, &report),
@@ -121,8 +126,8 @@ impl Replicas {
             }
             LogEvent::ReadReady { ticket, outcome } => {
                 let ticket = Ticket::unpack(ticket);
-                let found = partition.reads.iter().position(|(read, _)| *read == ticket);
-                if let Some(index) = found {
+                let position = partition.reads.iter().position(|(read, _)| *read == ticket);
+                if let Some(index) = position {
                     let (ticket, request) = partition.reads.swap_remove(index);
                     if let Some(result) = self.end_read(cx, slot, ticket, &request, outcome) {
                         cx.respond(ticket, OwnerResponse::Read(result));
@@ -132,49 +137,51 @@ impl Replicas {
             LogEvent::TimestampReady { ticket, outcome } => {
                 let ticket = Ticket::unpack(ticket);
                 let searches = &mut partition.committed_searches;
-                let found = searches.iter().position(|search| *search == ticket);
-                let read_committed = found.map(|index| searches.swap_remove(index)).is_some();
+                let position = searches.iter().position(|search| *search == ticket);
+                let read_committed = position.map(|index| searches.swap_remove(index)).is_some();
                 let response =
                     OwnerResponse::Offset(partition.found_offset(outcome, read_committed));
                 cx.respond(ticket, response);
             }
             LogEvent::Wrote { place, chunks, end } => {
-                self.write_ahead(cx, slot, place, end, Batches::Written(&chunks));
+                self.wals.append(cx, partition, place, end, Batches::Written(&chunks));
             }
             LogEvent::Held { place, length, end } => {
-                self.write_ahead(cx, slot, place, end, Batches::Held { length });
+                self.wals.append(cx, partition, place, end, Batches::Held { length });
             }
-            LogEvent::Void => self.void_writes(slot),
+            LogEvent::Void => self.wals.void(partition),
             LogEvent::CommittedAdvanced => self.on_committed(cx, slot),
             LogEvent::LogStartAdvanced => {
                 let id = partition.id;
                 self.followers.activate(id);
                 self.assign_to_tier(cx, id);
                 self.partitions.is_changed = true;
-                self.partitions.has_moved = true;
+                self.partitions.have_offsets_changed = true;
                 self.wake_waiters(cx, slot);
             }
             LogEvent::Compaction(event) => self.compactions.on_event(slot, event),
             LogEvent::SpaceGone => {
                 let id = partition.id;
-                self.note_space(cx, slot, true);
-                step_aside_for(cx, id);
-                self.look_at_replicas_soon(cx);
+                self.partitions.set_full(cx, slot, true);
+                request_fencing_for(cx, id);
+                self.reports.check_soon(cx, &mut self.deadlines);
             }
-            LogEvent::Exhausted { what, error } => self.on_log_exhausted(cx, slot, what, error),
-            LogEvent::SpaceBack => self.note_space(cx, slot, false),
+            LogEvent::Exhausted { what, error } => {
+                self.shortage.record(cx, format!("{}: {what}", partition.name()), error.errno);
+            }
+            LogEvent::SpaceBack => self.partitions.set_full(cx, slot, false),
             LogEvent::Corrupt { segment, position, reason } => {
                 let id = partition.id;
-                self.suspect_segment(cx, id, segment);
-                self.note_corruption(cx, slot, segment, position, reason);
+                self.scrubber().suspect_segment(cx, id, segment);
+                self.log_corruption(cx, slot, segment, position, reason);
             }
             LogEvent::Fatal { reason } => {
                 self.events.push_back(ReplicaEvent::LogFailed(partition.log_dir));
-                self.note_fatal(cx, slot, &reason);
+                self.log_failure(cx, slot, &reason);
                 self.refuse_partition(cx, slot);
             }
             LogEvent::Remains { path, error } => log_remains(&path, error),
-            LogEvent::Closed => self.end_closing(slot),
+            LogEvent::Closed => self.partitions.end_closing(slot),
             LogEvent::Deleted => self.drop_partition(cx, slot),
         }
     }
@@ -188,10 +195,13 @@ impl Replicas {
         report: &RecoveryReport,
     ) {
         let Some(partition) = self.partitions.slab.at_mut(slot) else { return };
-        let was_truncated = partition.is_truncated;
+        let was_truncated = partition.readiness == Readiness::Truncating;
         // A running log recovers by itself when it finds its active segment changed.
-        let was_changed = partition.is_ready;
-        partition.is_ready = !was_truncated;
+        let was_changed = partition.is_ready();
+        if !was_truncated {
+            partition.set_readiness(Readiness::Ready);
+        }
+
         let opening = partition.opening.take();
         let id = partition.id;
         self.moves.on_rewritten(id, report.log_end);
@@ -202,21 +212,24 @@ impl Replicas {
             let committed = partition.log.committed_offset();
             partition.log.set_high_watermark(committed);
         }
-        self.end_opening(slot);
+
+        self.partitions.end_opening(slot);
         if let Some(opening) = opening {
             self.on_recovered(cx, id, &opening, report);
         }
         if was_changed {
             self.suspect_loss(cx, id);
         }
-        self.note_recovery(cx, slot, report);
+        self.log_recovery(cx, slot, report);
         self.assign_to_tier(cx, id);
+
         // A log that was opened again may have other offsets.
         self.followers.activate(id);
         self.wake_waiters(cx, slot);
         for offset in suspects {
-            self.suspect_segment(cx, id, offset);
+            self.scrubber().suspect_segment(cx, id, offset);
         }
+
         if was_truncated {
             self.events.push_back(ReplicaEvent::Truncated(id));
         } else if is_replicated {
@@ -240,6 +253,7 @@ impl Replicas {
         let Some(replica) = &mut partition.replica else {
             return cx.respond(ticket, OwnerResponse::Appended(result));
         };
+
         let is_held = match &result {
             Ok(appended) => replica.hold(cx.now.mono, ticket, *appended),
             Err(_) => {
@@ -247,6 +261,7 @@ impl Replicas {
                 false
             }
         };
+
         let is_leading = replica.is_leading();
         if !is_held {
             cx.respond(ticket, OwnerResponse::Appended(result));
@@ -272,9 +287,10 @@ impl Replicas {
     }
 
     /// Logs any notable results of a log's recovery.
-    fn note_recovery(&mut self, cx: &mut Context, slot: u32, report: &RecoveryReport) {
+    fn log_recovery(&mut self, cx: &mut Context, slot: u32, report: &RecoveryReport) {
         cx.counters.corruptions.add(u64::from(report.damaged_batches));
         cx.counters.corruptions.add(u64::from(report.skipped.is_some()));
+
         let remarks = report.remarks();
         let name = self.partitions.name(slot);
         if let Some(offset) = report.replayed.missing_segment {
@@ -289,7 +305,7 @@ impl Replicas {
         }
     }
 
-    fn note_corruption(
+    fn log_corruption(
         &mut self,
         cx: &mut Context,
         slot: u32,
@@ -307,7 +323,7 @@ impl Replicas {
         );
     }
 
-    fn note_fatal(&mut self, cx: &mut Context, slot: u32, reason: &str) {
+    fn log_failure(&mut self, cx: &mut Context, slot: u32, reason: &str) {
         cx.counters.logs_failed.add(1);
         let name = self.partitions.name(slot);
         error!(
@@ -321,8 +337,10 @@ impl Replicas {
 /// Logs that the directory of a deleted partition cannot be removed. If it was not renamed, it also
 /// blocks a new topic with the same name.
 fn log_remains(path: &Path, error: IoError) {
-    let is_renamed = path.extension().is_some_and(|it| it.as_encoded_bytes().ends_with(b"-delete"));
-    let then = if is_renamed {
+    let is_renamed = path
+        .extension()
+        .is_some_and(|extension| extension.as_encoded_bytes().ends_with(b"-delete"));
+    let consequence = if is_renamed {
         "it uses disk space until a restart can remove it"
     } else {
         "a new topic of that name cannot be written until the directory is moved away"
@@ -330,15 +348,17 @@ fn log_remains(path: &Path, error: IoError) {
     let path = path.display();
     warn!(
         target: target::STORAGE,
-        "{path}: cannot remove the directory of a deleted partition: {error}; {then}"
+        "{path}: cannot remove the directory of a deleted partition: {error}; {consequence}"
     );
 }
 
 /// Has this broker fenced briefly when a log is full and other in-sync replicas wait for it or
 /// could lead. Fencing removes the broker from every ISR, and it rejoins those where it keeps up.
-fn step_aside_for(cx: &mut Context, id: PartitionId) {
-    let known = cx.image.topic_by_id(id.topic).and_then(|it| it.partition(id.index));
-    if known.is_some_and(|it| it.isr.len() > 1 && it.isr.contains(&BrokerId(cx.setup.node_id))) {
-        cx.send(ShardId(0), ReplicaNotice::StepAside);
+fn request_fencing_for(cx: &mut Context, id: PartitionId) {
+    let metadata = cx.partition_metadata(id);
+    if metadata.is_some_and(|metadata| {
+        metadata.isr.len() > 1 && metadata.isr.contains(&BrokerId(cx.setup.node_id))
+    }) {
+        cx.send(ShardId(0), ReplicaNotice::FencingNeeded);
     }
 }

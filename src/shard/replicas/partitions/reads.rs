@@ -8,8 +8,6 @@ use millrace_io::ticket::Ticket;
 use millrace_net::ErrorCode;
 
 use super::Partition;
-use super::damage::Remedy;
-use super::scrub::{is_scrub_on, other_isr_members};
 use crate::shard::context::{
     Context, FetchMessage, First, OwnerRequest, PartitionId, PartitionRead, ReadDone, WaiterRef,
     Watch,
@@ -24,40 +22,42 @@ impl Replicas {
         cx: &mut Context,
         id: PartitionId,
         ticket: Ticket,
-        query: &PartitionRead,
+        read: &PartitionRead,
     ) -> Option<Result<ReadDone, ErrorCode>> {
         if let Some(key) = self.partitions.by_id.get(&id).copied()
-            && self
-                .partitions
-                .slab
-                .get(key)
-                .is_some_and(|it| it.is_ready && !it.has_failed && !it.waits_for_tier)
+            && self.partitions.slab.get(key).is_some_and(|partition| {
+                partition.is_ready() && !partition.has_failed && !partition.waits_for_tier
+            })
         {
-            return self.read_here(cx, key.slot, ticket, query);
+            return self.read_locally(cx, key.slot, ticket, read);
         }
-        self.request(cx, id, ticket, OwnerRequest::Read(*query));
+        self.request(cx, id, ticket, OwnerRequest::Read(*read));
         None
     }
 
     /// Reads a partition of this shard. Returns `None` if the read waits for the disk.
-    pub(super) fn read_here(
+    pub(super) fn read_locally(
         &mut self,
         cx: &mut Context,
         slot: u32,
         ticket: Ticket,
-        query: &PartitionRead,
+        read: &PartitionRead,
     ) -> Option<Result<ReadDone, ErrorCode>> {
         let partition = self.partitions.slab.at(slot)?;
         let id = partition.id;
-        if let Some(first) = partition.check_read(cx, query).transpose() {
+        if let Some(first) = partition.check_read(cx, read).transpose() {
             return Some(first.map(|first| ReadDone { first: Some(first), ..partition.offsets() }));
         }
-        let is_throttled =
-            query.fetched.zip(partition.replica.as_ref()).is_some_and(|(it, replica)| {
-                replica.holds(it.broker) && self.held_ms(cx, cx.now.mono, Side::Leader) > 0
-            });
-        let bytes_max = if is_throttled { 0 } else { query.bytes_max };
-        let request = ReadRequest { bytes_max, ..partition.read_request(query, ticket) };
+
+        let is_throttled = match (read.fetched, &partition.replica) {
+            (Some(follower), Some(replica)) => {
+                replica.throttles(follower.broker) && self.throttles.delay_ms(cx, Side::Leader) > 0
+            }
+            _ => false,
+        };
+        let bytes_max = if is_throttled { 0 } else { read.bytes_max };
+        let request = ReadRequest { bytes_max, ..partition.read_request(read, ticket) };
+
         let log = &mut self.partitions.at_mut(slot)?.log;
         let outcome = if let Some(outcome) = log.read_recent(cx.now, request) {
             outcome
@@ -66,13 +66,14 @@ impl Replicas {
             self.partitions.touch(slot);
             outcome
         };
-        if let Some(fetched) = query.fetched
-            && !query.is_repeated
+
+        if let Some(fetched) = read.fetched
+            && !read.is_repeated
             && !matches!(outcome, ReadOutcome::OutOfRange)
         {
-            self.note_fetched(cx, id, fetched);
+            self.record_follower_fetch(cx, id, fetched);
         }
-        self.end_read(cx, slot, ticket, query, outcome)
+        self.end_read(cx, slot, ticket, read, outcome)
     }
 
     /// Turns the log's outcome into a result and registers the waiter, or parks a pending read.
@@ -81,62 +82,52 @@ impl Replicas {
         cx: &mut Context,
         slot: u32,
         ticket: Ticket,
-        query: &PartitionRead,
+        read: &PartitionRead,
         outcome: ReadOutcome,
     ) -> Option<Result<ReadDone, ErrorCode>> {
         let partition = self.partitions.slab.at_mut(slot)?;
         let plan = match outcome {
             ReadOutcome::Ready(plan) => Some(plan),
             ReadOutcome::Empty => None,
-            ReadOutcome::OutOfRange => return self.read_outside_log(cx, slot, ticket, query),
+            ReadOutcome::OutOfRange => return self.read_outside_log(cx, slot, ticket, read),
             ReadOutcome::Failed(ReadError::Corrupt) => {
-                let id = partition.id;
-                return Some(Err(self.corruption_error(cx, id)));
+                return Some(Err(self.scrubber.corruption_error(cx, partition.id)));
             }
             ReadOutcome::Failed(_) => return Some(Err(ErrorCode::KafkaStorageError)),
             ReadOutcome::Pending => {
-                partition.reads.push((ticket, *query));
+                partition.reads.push((ticket, *read));
                 return None;
             }
         };
-        let (id, offset) = (partition.id, Offset(query.offset));
-        let is_at_end = plan.is_none() && offset == partition.read_limit(query);
+
+        let id = partition.id;
+        let offset = Offset(read.offset);
+        let is_at_end = plan.is_none() && offset == partition.read_limit(read);
         let replica_number = slot * u32::from(cx.setup.shards) + u32::from(cx.id.0);
         let recent = plan.as_ref().and_then(|plan| self.partitions.recent_appends.find(slot, plan));
         let mut done = ReadDone { plan, recent, is_at_end, replica_number, ..partition.offsets() };
+
         let is_watched =
-            query.watch == Watch::Always || query.watch == Watch::IfEmpty && done.plan.is_none();
+            read.watch == Watch::Always || (read.watch == Watch::IfEmpty && done.plan.is_none());
         if is_watched && !partition.is_deleted {
             let key = self.waiters.add(&mut partition.waiters, slot, ticket);
             done.waiter = key.map(|key| WaiterRef { shard: cx.id, key });
             cx.counters.fetch_waiters.set(self.waiters.count());
         }
-        if let Some(follower) = query.fetched
+
+        // A reader that keeps requesting the same offset may have received corrupt batches.
+        if let Some(follower) = read.fetched
             && done.plan.is_some()
             && partition.log.is_sealed_at(offset)
         {
-            self.note_sealed_read(cx, id, follower.broker, offset);
+            self.scrubber().record_sealed_read(cx, id, follower.broker, offset);
         } else if done.plan.is_some()
-            && !query.is_repeated
+            && !read.is_repeated
             && partition.repeated_read.is_stuck_at(cx.now.mono, offset)
         {
-            self.suspect_segment(cx, id, offset);
+            self.scrubber().suspect_segment(cx, id, offset);
         }
         Some(Ok(done))
-    }
-
-    /// Clients retry a storage error silently, which is right only while a repair is possible.
-    #[cold]
-    fn corruption_error(&self, cx: &Context, id: PartitionId) -> ErrorCode {
-        let remedy = self.partitions.damaged.remedy(cx.now.mono, id);
-        if remedy == Some(Remedy::Unavailable)
-            || other_isr_members(cx, id).is_empty()
-            || !is_scrub_on(cx)
-        {
-            ErrorCode::CorruptMessage
-        } else {
-            ErrorCode::KafkaStorageError
-        }
     }
 
     /// Registers a waiter for the next change of one of this shard's partitions, without a read.
@@ -160,19 +151,21 @@ impl Replicas {
         cx: &mut Context,
         slot: u32,
         ticket: Ticket,
-        query: &PartitionRead,
+        read: &PartitionRead,
     ) -> Option<Result<ReadDone, ErrorCode>> {
         let partition = self.partitions.slab.at(slot)?;
-        let (log, request) = (&partition.log, partition.read_request(query, ticket));
+        let log = &partition.log;
+        let request = partition.read_request(read, ticket);
         let remote = log.log_start_offset()..log.local_start_offset();
         if log.spec().config.tier.is_none() || !remote.contains(&request.offset) {
             return Some(Err(ErrorCode::OffsetOutOfRange));
         }
-        if query.fetched.is_some() {
+        if read.fetched.is_some() {
             return Some(Err(ErrorCode::OffsetMovedToTieredStorage));
         }
+
         let outcome = self.read_tier(cx, partition.id, request);
-        self.end_read(cx, slot, ticket, query, outcome)
+        self.end_read(cx, slot, ticket, read, outcome)
     }
 
     /// Cancels a waiter on any shard, unless it has been woken already.
@@ -200,6 +193,7 @@ impl Replicas {
         if partition.waiters.is_empty() {
             return;
         }
+
         self.waiters.drain(&mut partition.waiters, |key, ticket| {
             cx.send(ticket.origin, FetchMessage::Wake(ticket, WaiterRef { shard: cx.id, key }));
         });
@@ -209,34 +203,34 @@ impl Replicas {
 
 impl Partition {
     /// Returns the error or the instruction that a reader gets instead of records, if any.
-    fn check_read(&self, cx: &Context, query: &PartitionRead) -> Result<Option<First>, ErrorCode> {
+    fn check_read(&self, cx: &Context, read: &PartitionRead) -> Result<Option<First>, ErrorCode> {
         if let Some(replica) = &self.replica
-            && let Some(broker) = replica.read_replica(&cx.image, query)?
+            && let Some(broker) = replica.read_replica(&cx.image, read)?
         {
             return Ok(Some(First::ReadAt(broker)));
         }
-        self.check_epoch(query.current_leader_epoch)?;
-        self.diverging(query)
+        self.check_epoch(read.current_leader_epoch)?;
+        self.diverging(read)
     }
 
     #[inline]
-    fn read_request(&self, query: &PartitionRead, ticket: Ticket) -> ReadRequest {
+    fn read_request(&self, read: &PartitionRead, ticket: Ticket) -> ReadRequest {
         ReadRequest {
-            offset: Offset(query.offset),
-            limit: self.read_limit(query),
-            bytes_max: query.bytes_max,
+            offset: Offset(read.offset),
+            limit: self.read_limit(read),
+            bytes_max: read.bytes_max,
             at_least_one_batch: true,
-            skips_aborted: query.read_committed,
+            skips_aborted: read.read_committed,
             ticket: ticket.pack(),
         }
     }
 
     /// Followers read past the high watermark, which advances once they have the records.
-    fn read_limit(&self, query: &PartitionRead) -> Offset {
-        if query.fetched.is_some() {
+    fn read_limit(&self, read: &PartitionRead) -> Offset {
+        if read.fetched.is_some() {
             self.log.written_offset()
         } else {
-            self.limit(query.read_committed)
+            self.limit(read.read_committed)
         }
     }
 

@@ -23,15 +23,17 @@ impl Partition {
     pub(super) fn append(
         &mut self,
         now: Now,
-        (batch, acks): (&ValidatedBatch, Acks),
+        batch: &ValidatedBatch,
+        acks: Acks,
         ticket: Ticket,
     ) -> Option<OwnerResponse> {
-        let replica = self.replica.as_mut().filter(|_| acks == Acks::All);
+        // Only an `acks=all` append waits for the other replicas.
+        let replica = if acks == Acks::All { self.replica.as_mut() } else { None };
         match self.log.append(now, batch, ticket.pack()) {
             Ok(AppendOutcome::Queued { last_offset, .. }) => {
                 *self.bytes_in.get_mut() += batch.bytes.len() as u64;
                 if let Some(replica) = replica {
-                    replica.note_queued(ticket, last_offset.next().0);
+                    replica.await_isr(ticket, last_offset.next().0);
                 }
                 None
             }
@@ -46,7 +48,7 @@ impl Partition {
                     && end > self.log.high_watermark()
                 {
                     // The batch is a duplicate whose original has not reached the whole ISR yet.
-                    replica.note_queued(ticket, end.0);
+                    replica.await_isr(ticket, end.0);
                     replica.hold(now.mono, ticket, appended);
                     return None;
                 }
@@ -78,25 +80,28 @@ impl Partition {
         if request.last_fetched_epoch < 0 {
             return Ok(None);
         }
+
         let (epoch, end) = self.epoch_end(request.last_fetched_epoch);
-        let parted = epoch < request.last_fetched_epoch || end < request.offset;
+        let has_diverged = epoch < request.last_fetched_epoch || end < request.offset;
         if epoch < 0 {
             return Err(ErrorCode::OffsetOutOfRange);
         }
-        Ok(parted.then_some(First::Diverging(epoch, end)))
+        Ok(has_diverged.then_some(First::Diverging(epoch, end)))
     }
 
+    /// Returns the latest epoch up to `epoch` and its end offset, or -1 for both.
     pub(super) fn epoch_end(&self, epoch: i32) -> (i32, i64) {
         let end = self.log.epoch_end(LeaderEpoch(epoch));
         // A mirrored log does not record its leader's epoch, which ends all epochs of the source.
         if end.is_none() && (0..self.log.spec().leader_epoch.0).contains(&epoch) {
-            let latest = self.log.epochs().latest().map_or(epoch, |it| it.epoch.0);
+            let latest = self.log.epochs().latest().map_or(epoch, |latest| latest.epoch.0);
             return (latest, self.log.written_offset().0);
         }
+
         // The leader's own epoch exists from its election, even before it has a record.
         let is_own = epoch == self.log.spec().leader_epoch.0;
-        let without = if is_own { (epoch, self.log.committed_offset().0) } else { (-1, -1) };
-        end.map_or(without, |end| (end.epoch.0, end.end_offset.0))
+        let fallback = if is_own { (epoch, self.log.committed_offset().0) } else { (-1, -1) };
+        end.map_or(fallback, |end| (end.epoch.0, end.end_offset.0))
     }
 
     /// Returns the query of ListOffsets, if its result depends on the tier.
@@ -122,23 +127,24 @@ impl Partition {
         ticket: Ticket,
     ) -> Option<OwnerResponse> {
         let epoch = self.log.spec().leader_epoch.0;
-        let at = |offset: Offset| {
+        let response_with = |offset: Offset| {
             OwnerResponse::Offset(Ok(FoundOffset {
                 offset: offset.0,
                 timestamp: -1,
                 leader_epoch: epoch,
             }))
         };
+
         let is_unsettled = self.replica.as_ref().is_some_and(|replica| !replica.is_settled);
         match timestamp {
             // The previous leader may have returned a higher offset. Source: KIP-207.
             LATEST | MAX_TIMESTAMP | 0.. if is_unsettled => {
                 Some(OwnerResponse::Offset(Err(ErrorCode::OffsetNotAvailable)))
             }
-            LATEST => Some(at(self.limit(read_committed))),
-            LOG_END => Some(at(self.log.log_end_offset())),
-            EARLIEST => Some(at(self.log.log_start_offset())),
-            EARLIEST_LOCAL => Some(at(self.log.local_start_offset())),
+            LATEST => Some(response_with(self.limit(read_committed))),
+            LOG_END => Some(response_with(self.log.log_end_offset())),
+            EARLIEST => Some(response_with(self.log.log_start_offset())),
+            EARLIEST_LOCAL => Some(response_with(self.log.local_start_offset())),
             LAST_TIERED | PENDING_UPLOAD => Some(OwnerResponse::Offset(Ok(NOTHING_FOUND))),
             MAX_TIMESTAMP => {
                 let outcome = self.log.offset_of_max_timestamp(cx.now, ticket.pack(), &mut cx.ops);
@@ -177,11 +183,11 @@ impl Partition {
         read_committed: bool,
     ) -> Result<FoundOffset, ErrorCode> {
         match outcome {
-            TimestampOutcome::Found(found) if found.offset < self.limit(read_committed) => {
+            TimestampOutcome::Found(record) if record.offset < self.limit(read_committed) => {
                 Ok(FoundOffset {
-                    offset: found.offset.0,
-                    timestamp: found.timestamp,
-                    leader_epoch: found.leader_epoch.0,
+                    offset: record.offset.0,
+                    timestamp: record.timestamp,
+                    leader_epoch: record.leader_epoch.0,
                 })
             }
             TimestampOutcome::Found(_) | TimestampOutcome::None => Ok(NOTHING_FOUND),
@@ -201,6 +207,7 @@ impl Partition {
         if target.0 < 0 || target > high_watermark {
             return Err(ErrorCode::OffsetOutOfRange);
         }
+
         match self.log.advance_log_start(cx.now, target, &mut cx.ops) {
             Ok(offset) => Ok(offset.0),
             Err(LogStartError::OutOfRange) => Err(ErrorCode::OffsetOutOfRange),
@@ -236,8 +243,8 @@ const NOTHING_FOUND: FoundOffset = FoundOffset { offset: -1, timestamp: -1, lead
 
 pub(super) fn append_failure(partition: &Partition, error: AppendError) -> AppendFailure {
     // Kafka returns the log start offset only if the producer state rejected the batch.
-    let judged = matches!(error, AppendError::Producer(_));
-    let log_start_offset = if judged { partition.log.log_start_offset().0 } else { -1 };
+    let is_producer_error = matches!(error, AppendError::Producer(_));
+    let log_start_offset = if is_producer_error { partition.log.log_start_offset().0 } else { -1 };
     let (error, message) = error_map::append_error(&error);
     AppendFailure { error, message, records: Vec::new(), log_start_offset }
 }

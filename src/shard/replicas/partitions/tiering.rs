@@ -24,7 +24,7 @@ use crate::config::tier::{broker_defaults, is_secret};
 use crate::logging::target;
 use crate::shard::context::tokens::TIER_OWNER;
 use crate::shard::context::{
-    Context, Control, MessageBatch, OwnerResponse, PartitionId, Phase, Recipient,
+    Context, Control, FoundOffset, MessageBatch, OwnerResponse, PartitionId, Phase, Recipient,
 };
 use crate::shard::replicas::following::batches;
 use crate::shard::replicas::mirrored::NO_REQUEST;
@@ -82,7 +82,7 @@ const fn id_of((topic, index): PartitionKey) -> PartitionId {
 /// Returns whether a topic is tiered or backed up.
 fn is_stored(topic: &str, config: &LogConfig) -> bool {
     config.tier.is_some()
-        || !config.is_copy_disabled && millrace_tier::is_backed_up(topic, config.cleanup_compact)
+        || (!config.is_copy_disabled && millrace_tier::is_backed_up(topic, config.cleanup_compact))
 }
 
 /// Appends batches unchanged, as far as the log takes them.
@@ -126,39 +126,37 @@ impl Partition {
         );
     }
 
-    pub(in crate::shard::replicas) fn is_open(&self) -> bool {
-        self.is_ready && !self.has_failed && self.log.is_running() && !self.log.is_being_truncated()
-    }
-
     /// Returns the replica's assignment, if it is tiered or backed up.
     fn assignment(&self, cx: &mut Context, origin: Option<Origin>) -> Option<Assignment> {
         let config = &self.log.spec().config;
         if !self.is_open() || !is_stored(&self.topic, config) {
             return None;
         }
+
         let info = cx.topics.by_id(&cx.setup, &cx.image, self.id.topic)?;
-        let known = info.topic.partition(self.id.index)?;
-        let is_unclean = known.leader_recovery_state != 0;
-        let role = if known.leader != BrokerId(cx.setup.node_id) {
+        let metadata = info.topic.partition(self.id.index)?;
+        let is_unclean = metadata.leader_recovery_state != 0;
+        let role = if metadata.leader != BrokerId(cx.setup.node_id) {
             Role::Follower
         } else if store_id(&cx.image).is_none() {
             Role::Leader
         } else if origin == Some(Origin::Store) {
             Role::RefillingLeader
-        } else if is_unclean || origin == Some(Origin::Missing) && known.isr.len() == 1 {
+        } else if is_unclean || (origin == Some(Origin::Missing) && metadata.isr.len() == 1) {
             Role::IncompleteLeader
         } else if origin.is_some() {
             Role::RestartedLeader
         } else {
             Role::Leader
         };
+
         Some(Assignment {
-            prefix: Prefix { partition: key_of(self.id), tier: config.tier.map(|it| it.id) },
-            epoch: LeaderEpoch(known.leader_epoch),
+            prefix: Prefix { partition: key_of(self.id), tier: config.tier.map(|tier| tier.id) },
+            epoch: LeaderEpoch(metadata.leader_epoch),
             role,
             allows_loss: is_unclean || info.allows_unclean_election,
             has_group_state: millrace_tier::has_group_state(&self.topic),
-            is_only_replica: known.replicas.len() == 1,
+            is_only_replica: metadata.replicas.len() == 1,
             metadata_offset: cx.image.offset(),
         })
     }
@@ -174,7 +172,7 @@ impl Replicas {
     }
 
     /// Records that startup opens a partition, whose directory may be missing.
-    pub(crate) fn note_log_at_startup(&mut self, id: PartitionId, is_missing: bool) {
+    pub(crate) fn record_log_at_startup(&mut self, id: PartitionId, is_missing: bool) {
         if let Some(tiering) = &mut self.tiering {
             tiering.unchecked.insert(id, if is_missing { Origin::Missing } else { Origin::Found });
         }
@@ -214,8 +212,11 @@ impl Replicas {
         {
             tiering.unchecked.insert(id, Origin::Store);
         }
+
         let origin = tiering.unchecked.get(&id).copied();
-        match partition.and_then(|it| Some((it.assignment(cx, origin)?, &it.log))) {
+        match partition
+            .and_then(|partition| Some((partition.assignment(cx, origin)?, &partition.log)))
+        {
             Some((assignment, log)) => tiering.tier.assign(cx.now, assignment, log),
             None => {
                 tiering.tier.remove(cx.now, key_of(id));
@@ -225,15 +226,18 @@ impl Replicas {
                 }
             }
         }
+
         self.update_tier_wait(cx, id);
         self.schedule_tiering(cx);
     }
 
+    /// Updates whether a partition rejects requests for the tier, and resumes it when the wait ends.
     fn update_tier_wait(&mut self, cx: &mut Context, id: PartitionId) {
         let (Some(tiering), Some(partition)) = (&mut self.tiering, self.partitions.get_mut(id))
         else {
             return;
         };
+
         let is_reopening =
             !partition.is_open() && tiering.unchecked.get(&id) == Some(&Origin::Store);
         let waits = is_reopening || tiering.tier.is_skipping(cx.now, key_of(id));
@@ -242,14 +246,18 @@ impl Replicas {
             return;
         }
 
-        let known = cx.image.topic_by_id(id.topic).and_then(|topic| topic.partition(id.index));
-        let me = BrokerId(cx.setup.node_id);
-        let is_leader = known.is_some_and(|it| it.leader == me);
-        let is_in_sync = known.is_some_and(|it| it.isr.len() > 1 && it.isr.contains(&me));
-        if is_leader || is_in_sync && cx.phase >= Phase::Serving {
+        let metadata = cx.partition_metadata(id);
+        let own_id = BrokerId(cx.setup.node_id);
+        let is_leader = metadata.is_some_and(|metadata| metadata.leader == own_id);
+        let is_in_sync = metadata
+            .is_some_and(|metadata| metadata.isr.len() > 1 && metadata.isr.contains(&own_id));
+        if is_leader || (is_in_sync && cx.phase >= Phase::Serving) {
             tiering.unchecked.remove(&id);
         }
-        if has_waited && is_leader && partition.replica.as_ref().is_none_or(|it| it.is_settled) {
+        if has_waited
+            && is_leader
+            && partition.replica.as_ref().is_none_or(|replica| replica.is_settled)
+        {
             self.events.push_back(ReplicaEvent::Readable(id));
         }
         if is_leader
@@ -261,7 +269,9 @@ impl Replicas {
     }
 
     pub(crate) fn apply_delta_to_tier(&mut self, cx: &Context, delta: &ImageDelta) {
-        if let Some(tiering) = self.tiering.as_mut().filter(|_| !delta.is_empty()) {
+        if let Some(tiering) = &mut self.tiering
+            && !delta.is_empty()
+        {
             tiering.tier.on_metadata_changed(cx.image.offset());
             if delta.brokers_changed || delta.broker_settings_changed {
                 tiering.update_defaults(cx);
@@ -285,9 +295,15 @@ impl Replicas {
         let Some(Tiering { tier, wake_at, check_at, .. }) = self.tiering.as_deref_mut() else {
             return;
         };
-        let at = check_at
-            .map(|at| tier.next_deadline().map_or(at, |next| next.min(at)).max(cx.now.mono));
-        self.deadlines.reset(wake_at, at.filter(|_| !cx.is_stopping()), Timer::Tier);
+
+        let deadline = match *check_at {
+            Some(check_at) if !cx.is_stopping() => {
+                let next = tier.next_deadline().map_or(check_at, |next| next.min(check_at));
+                Some(next.max(cx.now.mono))
+            }
+            Some(_) | None => None,
+        };
+        self.deadlines.reset(wake_at, deadline, Timer::Tier);
     }
 
     /// Takes one step. The timer is due again at once while there is more to do.
@@ -305,6 +321,7 @@ impl Replicas {
             is_controller: cx.id == ShardId(0) && cx.control != Control::Elsewhere,
             is_secret,
         };
+
         if tiering.check_at <= Some(cx.now.mono) {
             tiering.check_at = Some(cx.now.mono.plus_ms(settings.check_interval_ms()));
             tiering.tier.check(cx.now, view, self.partitions.full > 0);
@@ -312,16 +329,18 @@ impl Replicas {
         }
         tiering.tier.run(cx.now, view, &mut cx.ops);
         self.handle_tier_events(cx);
+
         if let Some(tiering) = &mut self.tiering
             && let Some(key) = tiering.tier.next_due()
         {
-            match self.partitions.touch_id(id_of(key)).filter(|it| it.is_open()) {
+            match self.partitions.touch_id(id_of(key)).filter(|partition| partition.is_open()) {
                 Some(partition) => tiering.tier.advance(key, &mut partition.log, &mut cx.ops),
                 None => tiering.tier.remove(cx.now, key),
             }
             self.update_tier_wait(cx, id_of(key));
             self.handle_tier_events(cx);
         }
+
         if let Some(tiering) = &mut self.tiering {
             tiering.tier.report_progress(view);
         }
@@ -329,34 +348,43 @@ impl Replicas {
     }
 
     fn handle_tier_events(&mut self, cx: &mut Context) {
-        while let Some(event) = self.tiering.as_mut().and_then(|it| it.tier.next_event()) {
+        while let Some(event) = self.tiering.as_mut().and_then(|tiering| tiering.tier.next_event())
+        {
             match event {
                 Event::Readable(key) => self.wake_partition(cx, id_of(key)),
                 Event::Found(key, ticket, found) => {
-                    self.on_found(cx, id_of(key), Ticket::unpack(ticket), found);
+                    self.on_tier_lookup(cx, id_of(key), Ticket::unpack(ticket), found);
                 }
                 Event::Change(key, change) => self.change_log(cx, id_of(key), change),
                 Event::Diverged { key, from, uploaded_ms } => {
-                    self.report_past_loss(cx, id_of(key), from, uploaded_ms);
+                    self.losses.report_past_loss(
+                        cx,
+                        &mut self.deadlines,
+                        id_of(key),
+                        from,
+                        uploaded_ms,
+                    );
                 }
                 Event::Configure(name, value) => {
                     cx.send(ShardId(0), ReplicaNotice::Configure(name, value));
                 }
                 Event::Problem(key, message) => {
                     let partition = key.and_then(|key| self.partitions.get(id_of(key)));
-                    let partition = partition.map(|it| format!("{}-{}", it.topic, it.id.index));
+                    let partition = partition.map(Partition::name);
                     warn!(target: target::STORAGE, partition, "tiered storage: {message}");
                 }
             }
         }
     }
 
+    /// Applies a change that brings a log in line with the store.
     fn change_log(&mut self, cx: &mut Context, id: PartitionId, change: LogChange) {
         let (Some(tiering), Some(partition)) = (&mut self.tiering, self.partitions.touch_id(id))
         else {
             return;
         };
-        let name = format!("{}-{}", partition.topic, id.index);
+
+        let name = partition.name();
         let log = &mut partition.log;
         match change {
             // The tier continues from the log's end, so it notices a batch that is rejected.
@@ -391,7 +419,7 @@ impl Replicas {
         if let Some(replica) = &mut partition.replica {
             replica.role = leading::Role::Waiting;
         }
-        self.stop_following(id);
+        self.followers.stop(id);
         self.assign_to_tier(cx, id);
     }
 
@@ -404,17 +432,18 @@ impl Replicas {
         data: &ReplicaData,
     ) -> bool {
         let Some(tiering) = &mut self.tiering else { return false };
-        let Some(log) =
-            self.partitions.get(id).map(|it| &it.log).filter(|it| it.spec().config.tier.is_some())
-        else {
+        let Some(Partition { log, .. }) = self.partitions.get(id) else { return false };
+        if log.spec().config.tier.is_none() {
             return false;
-        };
+        }
+
         let is_required = data.error_code == ErrorCode::OffsetMovedToTieredStorage.code();
         // Producers do not wait for a replica that is behind the high watermark.
         let end = log.log_end_offset();
-        if is_required || log.local_start_offset() == end && end.0 < data.high_watermark {
+        if is_required || (log.local_start_offset() == end && end.0 < data.high_watermark) {
             tiering.tier.skip(cx.now, key_of(id), is_required);
         }
+
         let is_skipping = tiering.tier.is_skipping(cx.now, key_of(id));
         self.schedule_tiering(cx);
         is_skipping
@@ -446,35 +475,34 @@ impl Replicas {
         lookup: Lookup,
     ) {
         let Some(tiering) = &mut self.tiering else {
-            return self.on_found(cx, id, ticket, Found::Unavailable);
+            return self.on_tier_lookup(cx, id, ticket, Found::Unavailable);
         };
         tiering.tier.look_up(cx.now, key_of(id), lookup, ticket.pack());
         self.schedule_tiering(cx);
     }
 
-    fn on_found(&mut self, cx: &mut Context, id: PartitionId, ticket: Ticket, found: Found) {
+    /// Completes a query of ListOffsets with the tier's result, or continues it in the local log.
+    fn on_tier_lookup(&mut self, cx: &mut Context, id: PartitionId, ticket: Ticket, result: Found) {
         let Some(partition) = self.partitions.touch_id(id) else {
             return cx.respond(ticket, OwnerResponse::Offset(Err(ErrorCode::NotLeaderOrFollower)));
         };
         let read_committed =
-            partition.committed_searches.extract_if(.., |it| *it == ticket).count() > 0;
-        let (log, number) = (&mut partition.log, ticket.pack());
-        let outcome = match found {
+            partition.committed_searches.extract_if(.., |search| *search == ticket).count() > 0;
+
+        let log = &mut partition.log;
+        let packed_ticket = ticket.pack();
+        let outcome = match result {
             Found::Boundary(offset) => {
                 let leader_epoch = log.epoch_of(offset).map_or(-1, |epoch| epoch.0);
-                let found = crate::shard::context::FoundOffset {
-                    offset: offset.0,
-                    timestamp: -1,
-                    leader_epoch,
-                };
-                return cx.respond(ticket, OwnerResponse::Offset(Ok(found)));
+                let boundary = FoundOffset { offset: offset.0, timestamp: -1, leader_epoch };
+                return cx.respond(ticket, OwnerResponse::Offset(Ok(boundary)));
             }
             Found::Record(record) => TimestampOutcome::Found(record),
             Found::Nothing => TimestampOutcome::None,
             Found::Local(Lookup::Timestamp(ms)) => {
-                log.offset_for_timestamp(cx.now, ms, number, &mut cx.ops)
+                log.offset_for_timestamp(cx.now, ms, packed_ticket, &mut cx.ops)
             }
-            Found::Local(_) => log.offset_of_max_timestamp(cx.now, number, &mut cx.ops),
+            Found::Local(_) => log.offset_of_max_timestamp(cx.now, packed_ticket, &mut cx.ops),
             Found::Unavailable => TimestampOutcome::Failed(ReadError::NotReady),
         };
         if let Some(response) = partition.timestamp_response(outcome, read_committed, ticket) {
@@ -502,7 +530,9 @@ impl Tiering {
                  the store; it must be a Millrace node with the same millrace.tier.url"
             );
         }
-        let (gauges, counters) = (self.tier.gauges(), &cx.counters);
+
+        let gauges = self.tier.gauges();
+        let counters = &cx.counters;
         counters.tier_requests.set(gauges.traffic.requests);
         counters.tier_request_errors.set(gauges.traffic.errors);
         counters.tier_uploaded_bytes.set(gauges.traffic.bytes_written);
@@ -521,7 +551,8 @@ impl Tiering {
 }
 
 fn set_quotas(cx: &Context) {
-    let (Some(settings), view) = (&cx.setup.tier, cx.view()) else { return };
+    let Some(settings) = &cx.setup.tier else { return };
+    let view = cx.view();
     settings.upload_quota.set_rate(view.unsigned("remote.log.manager.copy.max.bytes.per.second"));
     settings.fetch_quota.set_rate(view.unsigned("remote.log.manager.fetch.max.bytes.per.second"));
 }

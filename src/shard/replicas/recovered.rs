@@ -31,60 +31,37 @@ pub(super) struct Recovered {
 }
 
 impl Recovered {
-    pub(super) fn note_write(&mut self, log: &Log, chunks: &[Bytes]) {
+    pub(super) fn record_write(&mut self, log: &Log, chunks: &[Bytes]) {
         let bytes = chunks.iter().map(Bytes::len).sum::<usize>() as u64;
         self.work_bytes += if log.wants_wal() { bytes * SYNCED_WEIGHT } else { bytes };
     }
-}
 
-impl Replicas {
     /// Whether enough was written to justify a checkpoint of this size. If so, the count restarts.
-    pub(crate) fn take_much_written(&mut self, checkpoint_bytes: u64) -> bool {
-        let work = &mut self.partitions.recovered.work_bytes;
-        let is_much = *work >= WORK_BYTES_MAX && *work >= checkpoint_bytes * CHECKPOINT_MULTIPLE;
-        if is_much {
+    #[inline]
+    pub(super) fn take_checkpoint_due(&mut self, checkpoint_bytes: u64) -> bool {
+        let work = &mut self.work_bytes;
+        let is_due = *work >= WORK_BYTES_MAX && *work >= checkpoint_bytes * CHECKPOINT_MULTIPLE;
+        if is_due {
             *work = 0;
         }
-        is_much
+        is_due
     }
 
-    pub(super) fn on_recovered(
-        &mut self,
-        cx: &Context,
-        id: PartitionId,
-        opening: &Opening,
-        report: &RecoveryReport,
-    ) {
-        if self.partitions.get(id).is_some_and(|it| may_be_shortened(cx, &it.log, opening, report))
-        {
-            self.suspect_loss(cx, id);
-        }
-        if let Some(partition) = self.partitions.get(id) {
-            self.rebuilds.check_start(id, &partition.log, opening);
-        }
-        if let Some(deferred) = &mut self.deferred
-            && opening.has_diverged(report)
-        {
-            deferred.diverged.insert(id);
-        }
-        let totals = &mut self.partitions.recovered;
-        totals.restored += report.replayed.restored;
+    fn add(&mut self, opening: &Opening, report: &RecoveryReport) {
+        self.restored += report.replayed.restored;
         if !opening.is_clean {
-            totals.logs += 1;
-            totals.batches += report.scanned_batches;
-            totals.bytes += report.scanned_bytes;
-            totals.truncated_logs += u64::from(report.truncation.is_some());
-            totals.truncated_bytes += report.truncation.map_or(0, |truncation| truncation.bytes);
+            self.logs += 1;
+            self.batches += report.scanned_batches;
+            self.bytes += report.scanned_bytes;
+            self.truncated_logs += u64::from(report.truncation.is_some());
+            self.truncated_bytes += report.truncation.map_or(0, |truncation| truncation.bytes);
         }
     }
 
-    /// Logs the totals once every log has opened or failed at startup. Returns the partitions that
-    /// were not opened.
-    pub(crate) fn report_recovery(&mut self, cx: &Context) -> Vec<PartitionId> {
-        let failed = self.partitions.iter().filter(|it| it.opening.is_some()).map(|it| it.id);
-        let failed: Vec<_> = failed.chain(self.partitions.offline.iter().copied()).collect();
-        let Recovered { logs, batches, bytes, truncated_logs, truncated_bytes, restored, .. } =
-            std::mem::take(&mut self.partitions.recovered);
+    /// Logs the totals and resets them.
+    fn report(&mut self, cx: &Context) {
+        let Self { logs, batches, bytes, truncated_logs, truncated_bytes, restored, .. } =
+            std::mem::take(self);
         if restored > 0 {
             let shard = cx.id.0;
             info!(
@@ -93,8 +70,9 @@ impl Replicas {
             );
         }
         if logs == 0 {
-            return failed;
+            return;
         }
+
         let truncated = match truncated_logs {
             0 => "nothing was truncated".to_owned(),
             _ => format!("{truncated_bytes} bytes were truncated from {truncated_logs} partitions"),
@@ -105,6 +83,37 @@ impl Replicas {
              ({bytes} bytes) were verified, {truncated}",
             cx.id.0
         );
-        failed
+    }
+}
+
+impl Replicas {
+    /// Passes the result of a log's recovery at startup to the parts that it concerns.
+    pub(super) fn on_recovered(
+        &mut self,
+        cx: &Context,
+        id: PartitionId,
+        opening: &Opening,
+        report: &RecoveryReport,
+    ) {
+        if let Some(partition) = self.partitions.get(id) {
+            if may_be_shortened(cx, &partition.log, opening, report) {
+                self.losses.suspect(cx, &mut self.deadlines, id);
+            }
+            self.rebuilds.check_start(id, &partition.log, opening);
+        }
+
+        if let Some(deferred) = &mut self.deferred
+            && opening.has_diverged(report)
+        {
+            deferred.mark_diverged(id);
+        }
+        self.recovered.add(opening, report);
+    }
+
+    /// Logs the totals once every log has opened or failed at startup. Returns the partitions that
+    /// were not opened.
+    pub(crate) fn report_recovery(&mut self, cx: &Context) -> Vec<PartitionId> {
+        self.recovered.report(cx);
+        self.partitions.unrecovered()
     }
 }

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use millrace_engine::checkpoint_file::{OffsetEntry, read_offsets};
 use millrace_engine::wal::replay::Tail;
 use millrace_engine::{Offset, Opening, OtherReplicas, PartitionCheckpoint, ShardCheckpoint};
+use millrace_replication::BrokerId;
 use millrace_replication::image::Partition;
-use millrace_replication::{BrokerId, Image};
 use millrace_wire::Uuid;
 
 use crate::shard::context::partition::PartitionId;
@@ -21,7 +21,7 @@ pub(super) type Offsets = BTreeMap<(usize, String, i32), Offset>;
 
 /// The on-disk state found at startup.
 #[derive(Debug, Default)]
-pub(crate) struct Known {
+pub(crate) struct StartupState {
     /// The id of each log directory, or `None` if it is not in use.
     pub(crate) directory_ids: Vec<Option<Uuid>>,
     /// None of the log directories that the node had registered is present.
@@ -45,7 +45,7 @@ pub(crate) struct Known {
     /// True if Millrace checkpoints exist, which means that the previous process was not Kafka.
     has_checkpoints: bool,
     /// The log directories that hold version 1 checkpoint files.
-    by_path_in: BTreeSet<usize>,
+    v1_checkpoint_dirs: BTreeSet<usize>,
     /// Keyed by log directory and partition directory. Version 1 entries have no log directory.
     checkpoints: BTreeMap<(Option<usize>, String), Entry>,
     /// The number of entries that were added to `checkpoints`, including those replaced since.
@@ -68,30 +68,32 @@ struct Entry {
     state: PartitionCheckpoint,
 }
 
-impl Known {
+impl StartupState {
     /// Adds a checkpoint file from log directory `dir`. `cache_id` identifies that directory's page
     /// cache contents. Version 1 files use the boot id and the log directory paths instead.
     pub(crate) fn add_checkpoint(
         &mut self,
-        (dir, cache_id): (usize, u128),
-        (boot_id, log_dirs): (u128, &[String]),
+        dir: usize,
+        cache_id: u128,
+        boot_id: u128,
+        log_dirs: &[String],
         checkpoint: ShardCheckpoint,
     ) {
-        let ShardCheckpoint { cache_id: written_at, broker_epoch, partitions } = checkpoint;
+        let ShardCheckpoint { cache_id: written_cache_id, broker_epoch, partitions } = checkpoint;
         if let Some(epoch) = broker_epoch {
             let newest = self.epochs.entry(dir).or_insert(epoch);
             *newest = epoch.max(*newest);
+        } else {
+            self.v1_checkpoint_dirs.insert(dir);
         }
-        if broker_epoch.is_none() {
-            self.by_path_in.insert(dir);
-        }
+
         self.entries_read += partitions.len();
         for (directory, topic, state) in partitions {
             let (key, is_cached) = match directory.rsplit_once('/') {
-                None => ((Some(dir), directory), written_at == cache_id),
+                None => ((Some(dir), directory), written_cache_id == cache_id),
                 Some((parent, name)) => {
-                    let is_there = log_dirs.iter().any(|dir| dir == parent);
-                    ((None, name.to_owned()), is_there && written_at == boot_id)
+                    let is_configured = log_dirs.iter().any(|dir| dir == parent);
+                    ((None, name.to_owned()), is_configured && written_cache_id == boot_id)
                 }
             };
             self.checkpoints
@@ -112,26 +114,26 @@ impl Known {
     }
 
     /// Sets `has_checkpoints`. Call this after all log directories have been listed.
-    pub(crate) fn note_checkpoints(&mut self) {
+    pub(crate) fn detect_checkpoints(&mut self) {
         self.has_checkpoints = !self.checkpointed_shards().is_empty();
     }
 
     /// Returns a partition directory's checkpoint. Other log directories are searched too, because
     /// the operator may have moved the partition.
     fn checkpoint(&self, dir: usize, directory: &str, topic: Uuid) -> Option<&Entry> {
-        let of = |dir| {
+        let entry_in = |dir| {
             let entry = self.checkpoints.get(&(dir, directory.to_owned()));
             entry.filter(|entry| entry.topic == topic)
         };
-        let others = || self.used_dirs().find_map(|other| of(Some(other)));
-        of(Some(dir)).or_else(|| of(None)).or_else(others)
+        let others = || self.used_dirs().find_map(|other| entry_in(Some(other)));
+        entry_in(Some(dir)).or_else(|| entry_in(None)).or_else(others)
     }
 
     /// Returns true if a partition directory has no checkpoint in this log directory. If it has one
     /// in another, its files are copies.
     fn is_foreign(&self, dir: usize, directory: &str) -> bool {
-        let has = |dir| self.checkpoints.contains_key(&(dir, directory.to_owned()));
-        !has(Some(dir)) && !has(None)
+        let has_entry_in = |dir| self.checkpoints.contains_key(&(dir, directory.to_owned()));
+        !has_entry_in(Some(dir)) && !has_entry_in(None)
     }
 
     /// Returns true if a checkpoint shows that a partition directory belongs to this topic id. A
@@ -145,14 +147,14 @@ impl Known {
     /// Whether a partition's directory may have taken the place of a lost one.
     pub(crate) fn may_be_replaced(
         &self,
-        home: Location,
+        location: Location,
         directory: &str,
         topic: Uuid,
         has_peers: bool,
     ) -> bool {
-        let (Location::Found(dir) | Location::New(dir)) = home else { return false };
+        let (Location::Found(dir) | Location::New(dir)) = location else { return false };
         if self.checkpoint(dir, directory, topic).is_some() {
-            return home == Location::New(dir) && self.vouches_for(dir, directory, topic);
+            return location == Location::New(dir) && self.vouches_for(dir, directory, topic);
         }
 
         // Without a checkpoint, a single node that has crashed had only just created the partition.
@@ -161,7 +163,7 @@ impl Known {
     }
 
     /// Returns a partition's location, or `None` if this node has no replica of it.
-    pub(crate) fn home(&self, partition: PartitionId) -> Option<Location> {
+    pub(crate) fn location(&self, partition: PartitionId) -> Option<Location> {
         self.locations.get(&partition).copied()
     }
 
@@ -178,28 +180,31 @@ impl Known {
         &self,
         dir: usize,
         directory: &str,
-        (topic, id): (&str, PartitionId),
+        topic: &str,
+        id: PartitionId,
     ) -> Opening {
         let offset = |map: &Offsets| {
-            let of = |dir| map.get(&(dir, topic.to_owned(), id.index)).copied();
-            let others = || self.used_dirs().find_map(of);
-            of(dir).or_else(others).unwrap_or(Offset(0))
+            let offset_in = |dir| map.get(&(dir, topic.to_owned(), id.index)).copied();
+            let others = || self.used_dirs().find_map(offset_in);
+            offset_in(dir).or_else(others).unwrap_or(Offset(0))
         };
-        let stopped = self.clean.get(dir).copied().flatten();
-        let is_current = |entry: &&Entry| match (stopped, entry.broker_epoch) {
-            (Some(stopped), Some(written)) => stopped == written,
+
+        let stopped_epoch = self.clean.get(dir).copied().flatten();
+        let is_current = |entry: &&Entry| match (stopped_epoch, entry.broker_epoch) {
+            (Some(stopped_epoch), Some(written)) => stopped_epoch == written,
             (None, _) | (_, None) => true,
         };
         let checkpoint = self.checkpoint(dir, directory, id.topic).filter(is_current);
+
         let mut opening = Opening {
-            is_clean: stopped.is_some(),
+            is_clean: stopped_epoch.is_some(),
             is_same_boot: checkpoint
                 .is_some_and(|entry| entry.is_cached && !self.is_foreign(dir, directory)),
             checkpoint: checkpoint.map(|entry| entry.state.clone()),
             tails: self.tails.get(&id).cloned().unwrap_or_default(),
             ..Opening::default()
         };
-        if stopped.is_some() || !self.has_checkpoints {
+        if stopped_epoch.is_some() || !self.has_checkpoints {
             opening.recovery_point = offset(&self.recovery_points);
             opening.log_start = offset(&self.log_starts);
             opening.high_watermark = offset(&self.high_watermarks);
@@ -214,23 +219,25 @@ impl Known {
 
     /// Returns true if a log directory has a version 1 checkpoint, which covers all log
     /// directories.
-    pub(crate) fn has_checkpoint_by_path(&self, dir: usize) -> bool {
-        self.by_path_in.contains(&dir)
+    pub(crate) fn has_v1_checkpoint(&self, dir: usize) -> bool {
+        self.v1_checkpoint_dirs.contains(&dir)
     }
 
     /// Returns true if the checkpoints could outlive the data that they describe, and so must be
     /// replaced before anything is appended. See `renewal.rs`.
     pub(crate) fn has_stale_checkpoints(&self, shards: u16) -> bool {
-        let found = self.checkpointed_shards();
+        let checkpointed = self.checkpointed_shards();
         let is_clean = self.used_dirs().all(|dir| self.clean[dir].is_some());
-        let is_by_path = !self.by_path_in.is_empty();
-        !found.is_empty() && (!is_clean || is_by_path || !found.iter().copied().eq(0..shards))
+        let has_v1_checkpoints = !self.v1_checkpoint_dirs.is_empty();
+        !checkpointed.is_empty()
+            && (!is_clean || has_v1_checkpoints || !checkpointed.iter().copied().eq(0..shards))
     }
 
     /// Returns true if the previous process shut down cleanly with the same number of shards and
     /// wrote its checkpoints during that shutdown.
-    pub(crate) fn is_as_left(&self, shards: u16) -> bool {
-        let is_current = |dir| self.epochs.get(&dir).is_some_and(|it| self.clean[dir] == Some(*it));
+    pub(crate) fn is_clean_restart(&self, shards: u16) -> bool {
+        let is_current =
+            |dir| self.epochs.get(&dir).is_some_and(|epoch| self.clean[dir] == Some(*epoch));
         !self.has_stale_checkpoints(shards) && self.used_dirs().all(is_current)
     }
 
@@ -242,7 +249,7 @@ impl Known {
         let names: BTreeSet<&String> = cached.map(|((_, name), _)| name).collect();
         names.len() == self.entries_read
             && self.clean.iter().all(Option::is_none)
-            && !self.locations.values().any(|home| matches!(home, Location::New(_)))
+            && !self.locations.values().any(|location| matches!(location, Location::New(_)))
     }
 
     /// Returns the indexes of the log directories that are in use.
@@ -257,30 +264,16 @@ impl Known {
 
     /// Returns the log directory and shard of every checkpoint file.
     pub(crate) fn checkpoint_files(&self) -> impl Iterator<Item = (usize, u16)> {
-        let names = self.names.iter().enumerate();
-        let shards = |(dir, names): (usize, &BTreeSet<String>)| {
+        self.names.iter().enumerate().flat_map(|(dir, names)| {
             let shards = names.iter().filter_map(|name| checkpointed_shard(name));
-            shards.map(move |shard| (dir, shard)).collect::<Vec<_>>()
-        };
-        names.flat_map(shards)
-    }
-
-    /// Returns the log cleaner's offsets for the partitions that exist in `image`.
-    pub(crate) fn cleaned_in(&self, image: &Image) -> BTreeMap<(usize, Arc<str>, i32), Offset> {
-        let is_there = |topic: &str, index: i32| {
-            image.topic(topic).is_some_and(|topic| topic.partition(index).is_some())
-        };
-        let cleaned = self.cleaned.iter().filter(|((_, topic, index), _)| is_there(topic, *index));
-        let named = |((dir, topic, index), offset): (&(usize, String, i32), &Offset)| {
-            ((*dir, Arc::from(topic.as_str()), *index), *offset)
-        };
-        cleaned.map(named).collect()
+            shards.map(move |shard| (dir, shard))
+        })
     }
 }
 
 /// Adds the entries of a Kafka checkpoint file. A corrupt file adds none, so its logs are
 /// recovered.
-pub(crate) fn note_offsets(map: &mut Offsets, dir: usize, bytes: &[u8]) {
+pub(crate) fn add_offsets(map: &mut Offsets, dir: usize, bytes: &[u8]) {
     for OffsetEntry { topic, partition, offset } in read_offsets(bytes).unwrap_or_default() {
         map.insert((dir, topic, partition), offset);
     }
@@ -299,12 +292,6 @@ pub(crate) struct LogOffsets {
     pub high_watermark: Offset,
     /// True if the log has failed, so that its directory does not count as cleanly shut down.
     pub is_failed: bool,
-}
-
-impl LogOffsets {
-    pub(crate) const fn log_dir(&self) -> usize {
-        self.log_dir
-    }
 }
 
 /// The log directory of a partition.
@@ -347,7 +334,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_shard_checkpoints_are_taken_for_such() {
+    fn checkpointed_shard_parses_only_checkpoint_names() {
         assert_eq!(checkpointed_shard(&checkpoint_name(0)), Some(0));
         assert_eq!(checkpointed_shard("millrace-shard-12.checkpoint"), Some(12));
         assert_eq!(checkpointed_shard("millrace-shard-0.checkpoint.tmp"), None);

@@ -28,7 +28,7 @@ pub(super) type SegmentKey = (PartitionId, Offset);
 
 /// How damage can be repaired. The greatest value among a replica's segments applies to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Remedy {
+pub(super) enum Remedy {
     /// A repair in place has just begun.
     Pending,
     /// Another replica has the records, and a repair in place is taking long.
@@ -59,7 +59,7 @@ struct DamagedSegment {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct DamagedSegments(BTreeMap<SegmentKey, DamagedSegment>);
+pub(super) struct DamagedSegments(BTreeMap<SegmentKey, DamagedSegment>);
 
 impl DamagedSegments {
     pub(super) fn count(&self) -> u64 {
@@ -109,12 +109,12 @@ impl DamagedSegments {
     }
 
     /// Returns the partition of each segment.
-    pub(crate) fn partitions(&self) -> impl Iterator<Item = PartitionId> {
+    pub(super) fn partitions(&self) -> impl Iterator<Item = PartitionId> {
         self.0.keys().map(|(id, _)| *id)
     }
 
     /// Returns `None` if the replica has no known damage.
-    pub(crate) fn remedy(&self, now: Mono, id: PartitionId) -> Option<Remedy> {
+    pub(super) fn remedy(&self, now: Mono, id: PartitionId) -> Option<Remedy> {
         let segments = self.0.range((id, Offset(0))..=(id, Offset(i64::MAX)));
         let remedies = segments.map(|(_, segment)| match segment.last_attempt {
             Some(Attempt::NoSource) => Remedy::Unavailable,

@@ -20,17 +20,22 @@ use bytes::Bytes;
 use millrace_engine::scrub::{CRC_MISMATCH, Damage, Repair, Scrub, SegmentExtent};
 use millrace_engine::segment::log_name;
 use millrace_engine::{BatchIter, BatchView, Log, Offset};
+use millrace_io::deadlines::Deadlines;
 use millrace_io::{Completion, Computed, FileRef, IoErrorKind, Mono, Op, OpenMode, Token, Work};
+use millrace_net::ErrorCode;
 use millrace_replication::BrokerId;
 use tracing::{error, info};
 
-use super::damage::{Attempt, STUCK_READS, SegmentKey};
-use crate::config::topic_config;
+use super::damage::{Attempt, DamagedSegments, Remedy, STUCK_READS, SegmentKey};
 use crate::logging::target;
 use crate::shard::context::{Context, MessageBatch, PartitionId, SCRUB_OWNER};
 use crate::shard::network::Network;
+use crate::shard::replicas::Timer;
+use crate::shard::replicas::compaction::Compactions;
+use crate::shard::replicas::moves::Moves;
+use crate::shard::replicas::partitions::Partitions;
 use crate::shard::replicas::repair::{begin_repair_fetch, end_repair_fetch};
-use crate::shard::replicas::{Replicas, Timer};
+use crate::shard::replicas::reports::Reports;
 
 /// The longest delay before the first pass and between reads of the settings.
 const RETRY_MS: u64 = 60_000;
@@ -53,11 +58,12 @@ pub(super) struct Scrubber {
     suspects: BTreeSet<SegmentKey>,
     /// The last offset that each lagging follower was sent batches for, and how many times.
     follower_reads: BTreeMap<(PartitionId, BrokerId), (Offset, u32)>,
+    damaged: DamagedSegments,
 }
 
 /// The segment that is being verified.
 #[derive(Debug)]
-pub(crate) struct Job {
+struct Job {
     id: PartitionId,
     scrub: Scrub,
     is_of_pass: bool,
@@ -75,8 +81,8 @@ pub(crate) struct Job {
 
 /// What a job waits for.
 #[derive(Debug)]
-pub(crate) enum Step {
-    Resting,
+enum Step {
+    Throttled,
     Opening,
     Reading,
     Verifying,
@@ -89,6 +95,20 @@ pub(crate) enum Step {
 }
 
 impl Job {
+    const fn new(id: PartitionId, scrub: Scrub) -> Self {
+        Self {
+            id,
+            scrub,
+            is_of_pass: false,
+            file: None,
+            step: Step::Throttled,
+            sources: Vec::new(),
+            attempt: Attempt::NoSource,
+            repair_mode: OpenMode::ReadWrite,
+            is_cancelled: false,
+        }
+    }
+
     const fn key(&self) -> SegmentKey {
         (self.id, self.scrub.segment().base)
     }
@@ -101,28 +121,80 @@ impl Job {
 
 const TOKEN: Token = Token { owner: SCRUB_OWNER, seq: 0 };
 
-impl Replicas {
+impl Scrubber {
+    pub(super) const fn damaged(&self) -> &DamagedSegments {
+        &self.damaged
+    }
+
+    /// Drops the findings about a replica that is removed.
+    pub(super) fn forget(&mut self, cx: &Context, id: PartitionId) {
+        self.paused.take_if(|(paused, _)| *paused == id);
+        if let Some(job) = &mut self.job {
+            job.is_cancelled |= job.id == id;
+        }
+
+        self.damaged.remove_partition(id);
+        cx.counters.segments_corrupt.set(self.damaged.count());
+    }
+
+    /// Verifies a moved log's current segment again, because the open file is the old one.
+    pub(super) fn on_relocated(&mut self, id: PartitionId) {
+        if let Some(job) = &mut self.job
+            && job.id == id
+        {
+            job.is_cancelled = true;
+            self.suspects.insert(job.key());
+        }
+    }
+
+    /// Returns the error for a read of corrupt data. Clients retry a storage error silently, which is
+    /// right only while a repair is possible.
+    #[cold]
+    pub(super) fn corruption_error(&self, cx: &Context, id: PartitionId) -> ErrorCode {
+        let remedy = self.damaged.remedy(cx.now.mono, id);
+        if remedy == Some(Remedy::Unavailable)
+            || other_isr_members(cx, id).is_empty()
+            || !is_scrub_on(cx)
+        {
+            ErrorCode::CorruptMessage
+        } else {
+            ErrorCode::KafkaStorageError
+        }
+    }
+}
+
+/// [`Scrubber`] with the logs and the parts that a repair affects, borrowed for one call.
+pub(super) struct ScrubberMut<'a> {
+    pub state: &'a mut Scrubber,
+    pub partitions: &'a mut Partitions,
+    pub compactions: &'a mut Compactions,
+    pub moves: &'a mut Moves,
+    pub reports: &'a mut Reports,
+    pub deadlines: &'a mut Deadlines<Timer>,
+}
+
+impl ScrubberMut<'_> {
     /// Schedules the next pass or repair.
-    pub(crate) fn begin_scrub(&mut self, cx: &Context) {
+    pub(super) fn schedule(&mut self, cx: &Context) {
         let pass_ms = scrub_setting(cx, "millrace.scrub.interval.ms").min(RETRY_MS);
-        self.wake_scrub_in(cx, pass_ms.min(self.ms_to_urgent_scrub(cx)));
+        self.wake_in(cx, pass_ms.min(self.ms_to_urgent_job(cx)));
     }
 
     /// Returns the time until a suspect or a damaged segment must be verified.
-    fn ms_to_urgent_scrub(&self, cx: &Context) -> u64 {
+    fn ms_to_urgent_job(&self, cx: &Context) -> u64 {
         if !is_scrub_on(cx) {
             return u64::MAX;
         }
-        if !self.partitions.scrubber.suspects.is_empty() {
+        if !self.state.suspects.is_empty() {
             return 0;
         }
-        let retry_at = self.partitions.damaged.next_retry();
-        retry_at.map_or(u64::MAX, |at| at.since(cx.now.mono).div_ceil(1_000_000))
+        let retry_at = self.state.damaged.next_retry();
+        retry_at.map_or(u64::MAX, |retry_at| retry_at.since(cx.now.mono).div_ceil(1_000_000))
     }
 
-    fn wake_scrub_in(&mut self, cx: &Context, ms: u64) {
-        let at = cx.now.mono.plus_ms(ms.max(1));
-        self.deadlines.reset(&mut self.partitions.scrubber.deadline, Some(at), Timer::Scrub);
+    fn wake_in(&mut self, cx: &Context, ms: u64) {
+        let deadline = cx.now.mono.plus_ms(ms.max(1));
+        self.deadlines.reset(&mut self.state.deadline, Some(deadline), Timer::Scrub);
     }
 
     /// Queues the segment that holds `offset` for verification ahead of the pass.
@@ -130,21 +202,21 @@ impl Replicas {
         let segment = self
             .partitions
             .get(id)
-            .filter(|it| !it.has_failed)
-            .and_then(|it| it.log.extent_from(offset));
+            .filter(|partition| !partition.has_failed)
+            .and_then(|partition| partition.log.extent_from(offset));
         let Some(segment) = segment else { return };
-        let is_serving = cx.is_serving();
-        let scrubber = &mut self.partitions.scrubber;
-        scrubber.suspects.insert((id, segment.base));
-        if scrubber.job.is_none() && is_serving {
-            self.deadlines.reset(&mut scrubber.deadline, Some(Mono(0)), Timer::Scrub);
+
+        self.state.suspects.insert((id, segment.base));
+        if self.state.job.is_none() && cx.is_serving() {
+            self.deadlines.reset(&mut self.state.deadline, Some(Mono(0)), Timer::Scrub);
         }
     }
 
     /// Queues all sealed segments of a log for verification ahead of the pass.
-    pub(in crate::shard::replicas) fn suspect_log(&mut self, cx: &Context, id: PartitionId) {
+    pub(super) fn suspect_log(&mut self, cx: &Context, id: PartitionId) {
         let mut offset = Offset(0);
-        while let Some(segment) = self.partitions.get(id).and_then(|it| it.log.extent_from(offset))
+        while let Some(segment) =
+            self.partitions.get(id).and_then(|partition| partition.log.extent_from(offset))
             && !segment.is_active
         {
             self.suspect_segment(cx, id, segment.base);
@@ -152,45 +224,25 @@ impl Replicas {
         }
     }
 
-    /// Drops the findings about a replica that is removed.
-    pub(super) fn forget_scrub(&mut self, cx: &Context, id: PartitionId) {
-        let scrubber = &mut self.partitions.scrubber;
-        scrubber.paused.take_if(|(paused, _)| *paused == id);
-        if let Some(job) = &mut scrubber.job {
-            job.is_cancelled |= job.id == id;
-        }
-
-        self.partitions.damaged.remove_partition(id);
-        cx.counters.segments_corrupt.set(self.partitions.damaged.count());
-    }
-
     /// Records a follower's read of a sealed segment. Repeated reads make the segment a suspect.
-    pub(super) fn note_sealed_read(
+    pub(super) fn record_sealed_read(
         &mut self,
         cx: &Context,
         id: PartitionId,
         follower: BrokerId,
         offset: Offset,
     ) {
-        let reads = self.partitions.scrubber.follower_reads.entry((id, follower)).or_default();
-        *reads = (offset, if reads.0 == offset { reads.1.saturating_add(1) } else { 1 });
-        if reads.1 == STUCK_READS {
+        let (last_offset, count) = self.state.follower_reads.entry((id, follower)).or_default();
+        *count = if *last_offset == offset { count.saturating_add(1) } else { 1 };
+        *last_offset = offset;
+        if *count == STUCK_READS {
             self.suspect_segment(cx, id, offset);
-        }
-    }
-
-    /// Verifies a moved log's current segment again, because the open file is the old one.
-    pub(in crate::shard::replicas) fn reopen_scrubbed(&mut self, id: PartitionId) {
-        let scrubber = &mut self.partitions.scrubber;
-        if let Some(job) = scrubber.job.as_mut().filter(|it| it.id == id) {
-            job.is_cancelled = true;
-            scrubber.suspects.insert(job.key());
         }
     }
 
     /// Returns a job's log, unless its segment has changed or is gone.
     fn log_of(&self, job: &Job) -> Option<&Log> {
-        let log = &self.partitions.get(job.id).filter(|it| !it.has_failed)?.log;
+        let log = &self.partitions.get(job.id).filter(|partition| !partition.has_failed)?.log;
         (log.has_extent(job.scrub.segment()) && !job.is_cancelled).then_some(log)
     }
 
@@ -198,22 +250,24 @@ impl Replicas {
     fn is_repair(&self, job: &Job) -> bool {
         let base = job.scrub.segment().base;
         let is_quarantined = |log: &Log| log.quarantined_segments().any(|other| other == base);
-        self.partitions.damaged.contains(job.key()) || self.log_of(job).is_some_and(is_quarantined)
+        self.state.damaged.contains(job.key()) || self.log_of(job).is_some_and(is_quarantined)
     }
 
-    pub(crate) fn on_scrub_due(&mut self, cx: &mut Context, network: &mut Network) {
-        self.partitions.scrubber.deadline = None;
+    pub(super) fn on_timer(&mut self, cx: &mut Context, network: &mut Network) {
+        self.state.deadline = None;
         if cx.is_stopping() {
             return;
         }
-        let has_urgent = self.ms_to_urgent_scrub(cx) == 0;
-        let scrubber = &mut self.partitions.scrubber;
+
+        let has_urgent = self.ms_to_urgent_job(cx) == 0;
+        let scrubber = &mut *self.state;
         match scrubber.job.take() {
             Some(job @ Job { step: Step::Fetching(source), .. }) => {
+                // The replica has not responded in time.
                 end_repair_fetch(cx, network, source);
                 return self.try_next_source(cx, network, job);
             }
-            Some(job) if !matches!(job.step, Step::Resting) => {
+            Some(job) if !matches!(job.step, Step::Throttled) => {
                 // Its operation is in flight; the deadline was that of an earlier step.
                 scrubber.job = Some(job);
                 return;
@@ -223,77 +277,77 @@ impl Replicas {
             }
             job => scrubber.job = job,
         }
+
         if !is_scrub_on(cx) {
-            self.partitions.scrubber.job = None;
-            return self.begin_scrub(cx);
+            self.state.job = None;
+            return self.schedule(cx);
         }
-        match self.partitions.scrubber.job.take().or_else(|| self.next_scrub_job(cx)) {
-            Some(job) => self.continue_scrub(cx, job),
-            None => self.begin_scrub(cx),
+        match self.state.job.take().or_else(|| self.next_job(cx)) {
+            Some(job) => self.continue_job(cx, job),
+            None => self.schedule(cx),
         }
     }
 
     /// Chooses a suspect, else a corrupt segment whose retry is due, else the pass's next segment.
-    fn next_scrub_job(&mut self, cx: &Context) -> Option<Job> {
-        let job = |(id, scrub), is_of_pass| Job {
-            id,
-            scrub,
-            is_of_pass,
-            file: None,
-            step: Step::Resting,
-            sources: Vec::new(),
-            attempt: Attempt::NoSource,
-            repair_mode: OpenMode::ReadWrite,
-            is_cancelled: false,
-        };
-        let now = cx.now.mono;
-        while let Some((id, base)) = self.partitions.scrubber.suspects.pop_first() {
-            if let Some(segment) = self.partitions.get(id).and_then(|it| it.log.extent_from(base)) {
-                return Some(job((id, Scrub::new(segment)), false));
+    fn next_job(&mut self, cx: &Context) -> Option<Job> {
+        while let Some((id, base)) = self.state.suspects.pop_first() {
+            if let Some(segment) =
+                self.partitions.get(id).and_then(|partition| partition.log.extent_from(base))
+            {
+                return Some(Job::new(id, Scrub::new(segment)));
             }
         }
-        if let Some(due) = self.partitions.damaged.take_due(now) {
-            return Some(job(due, false));
+        if let Some((id, scrub)) = self.state.damaged.take_due(cx.now.mono) {
+            return Some(Job::new(id, scrub));
         }
-        let paused = self.partitions.scrubber.paused.take();
-        paused.or_else(|| self.next_of_pass(cx)).map(|next| job(next, true))
+
+        let (id, scrub) = self.state.paused.take().or_else(|| self.next_of_pass(cx))?;
+        Some(Job { is_of_pass: true, ..Job::new(id, scrub) })
     }
 
+    /// Returns the next segment of the pass, and begins a new pass if one is due.
     fn next_of_pass(&mut self, cx: &Context) -> Option<(PartitionId, Scrub)> {
         let interval_ms = scrub_setting(cx, "millrace.scrub.interval.ms");
-        let partitions = &mut self.partitions;
-        let started = partitions.scrubber.pass_started;
-        if partitions.scrubber.pass.is_empty() {
-            if started.is_some_and(|at| cx.now.mono < at.plus_ms(interval_ms)) {
+        let partitions = &*self.partitions;
+        let started = self.state.pass_started;
+        if self.state.pass.is_empty() {
+            if started.is_some_and(|started| cx.now.mono < started.plus_ms(interval_ms)) {
                 return None;
             }
-            let mut pass: VecDeque<_> = partitions.iter().map(|it| (it.id, Offset(0))).collect();
+            let mut pass: VecDeque<_> =
+                partitions.iter().map(|partition| (partition.id, Offset(0))).collect();
             // Progress is not stored. A varying start keeps restarts from starving any partition.
             let first = usize::try_from(cx.now.wall.0).unwrap_or(0).checked_rem(pass.len())?;
             pass.rotate_left(first);
-            (partitions.scrubber.pass, partitions.scrubber.pass_started) =
-                (pass, Some(cx.now.mono));
-            partitions.scrubber.follower_reads.clear();
+            self.state.pass = pass;
+            self.state.pass_started = Some(cx.now.mono);
+            self.state.follower_reads.clear();
         }
-        while let Some((id, offset)) = partitions.scrubber.pass.pop_front() {
-            if let Some(segment) = partitions.get(id).and_then(|it| it.log.extent_from(offset)) {
+
+        while let Some((id, offset)) = self.state.pass.pop_front() {
+            if let Some(segment) =
+                partitions.get(id).and_then(|partition| partition.log.extent_from(offset))
+            {
                 // The active segment grows, so the pass does not come back for its new batches.
                 let next = if segment.is_active { Offset(i64::MAX) } else { segment.end };
-                partitions.scrubber.pass.push_front((id, next));
+                self.state.pass.push_front((id, next));
                 return Some((id, Scrub::new(segment)));
             }
         }
+
         cx.counters.scrub_passes.add(1);
         None
     }
 
     /// Opens the segment or reads its next piece, or ends the job.
-    fn continue_scrub(&mut self, cx: &mut Context, mut job: Job) {
+    fn continue_job(&mut self, cx: &mut Context, mut job: Job) {
         let segment = job.scrub.segment();
         let Some(log) = self.log_of(&job) else {
-            return self.drop_scrub_job(cx, &job);
+            return self.drop_job(cx, &job);
         };
-        let (position, length) = (job.scrub.boundary().position, job.scrub.read_bytes());
+
+        let position = job.scrub.boundary().position;
+        let length = job.scrub.read_bytes();
         if length == 0 {
             return self.on_segment_intact(cx, &job);
         }
@@ -305,40 +359,41 @@ impl Replicas {
             let path = log.spec().dir.join(log_name(segment.base));
             cx.ops.push(Op::Open { token: TOKEN, path, mode: OpenMode::Read });
         }
-        self.partitions.scrubber.job = Some(job);
+        self.state.job = Some(job);
     }
 
     /// Unmarks a segment that is intact, gone or replaced. Returns true if it was corrupt.
     fn forget_damage(&mut self, cx: &Context, job: &Job) -> bool {
-        let was_corrupt = self.partitions.damaged.remove(job.key());
-        cx.counters.segments_corrupt.set(self.partitions.damaged.count());
+        let was_corrupt = self.state.damaged.remove(job.key());
+        cx.counters.segments_corrupt.set(self.state.damaged.count());
         was_corrupt
     }
 
-    fn drop_scrub_job(&mut self, cx: &Context, job: &Job) {
+    fn drop_job(&mut self, cx: &Context, job: &Job) {
         // The segment may only have been sealed.
         if self.forget_damage(cx, job) || !job.is_of_pass {
             self.suspect_segment(cx, job.id, job.scrub.segment().base);
         }
-        self.wake_scrub_in(cx, 0);
+        self.wake_in(cx, 0);
     }
 
     fn on_segment_intact(&mut self, cx: &mut Context, job: &Job) {
         let SegmentExtent { base, bytes, .. } = job.scrub.segment();
         if self.forget_damage(cx, job) {
             self.log_segment(job, false, "is intact again");
-            self.retry_compaction(cx, job.id);
+            self.compactions.retry(cx, job.id);
         }
+
         if let Some(partition) = self.partitions.touch_id(job.id) {
             partition.log.lift_quarantine(base, bytes, &mut cx.ops);
         }
-        self.wake_scrub_in(cx, 0);
+        self.wake_in(cx, 0);
     }
 
     fn log_segment(&self, job: &Job, is_corrupt: bool, text: &str) {
         if let Some(partition) = self.partitions.get(job.id) {
             let file = log_name(job.scrub.segment().base);
-            let name = format!("{}-{}", partition.topic, job.id.index);
+            let name = partition.name();
             if is_corrupt {
                 error!(target: target::STORAGE, partition = name, "segment {file} {text}");
             } else {
@@ -347,32 +402,33 @@ impl Replicas {
         }
     }
 
-    pub(crate) fn on_scrub_completion(
+    pub(super) fn on_completion(
         &mut self,
         cx: &mut Context,
         network: &mut Network,
-        done: Completion<MessageBatch>,
+        completion: Completion<MessageBatch>,
     ) {
-        let Some(mut job) = self.partitions.scrubber.job.take().filter(|_| !cx.is_stopping())
-        else {
+        let Some(mut job) = self.state.job.take() else { return };
+        if cx.is_stopping() {
             return;
-        };
-        if self.log_of(&job).is_none() {
-            return self.drop_scrub_job(cx, &job);
         }
+        if self.log_of(&job).is_none() {
+            return self.drop_job(cx, &job);
+        }
+
         let from = job.scrub.boundary();
         let segment = job.scrub.segment();
-        match (std::mem::replace(&mut job.step, Step::Resting), done) {
+        match (std::mem::replace(&mut job.step, Step::Throttled), completion) {
             (Step::Opening, Completion::Opened { result: Ok((file, _)), .. }) => {
                 job.file = Some(file);
-                if let Some(partition) =
-                    self.partitions.get_mut(job.id).filter(|_| !segment.is_active)
+                if !segment.is_active
+                    && let Some(partition) = self.partitions.get_mut(job.id)
                 {
                     // The segment may leave the page cache, so fetches must prefetch it.
                     let hot_mark = partition.log.hot_mark().max(segment.end);
                     partition.log.set_hot_mark(hot_mark);
                 }
-                self.continue_scrub(cx, job);
+                self.continue_job(cx, job);
             }
             (Step::Opening, Completion::Opened { result: Err(error), .. })
                 if error.kind == IoErrorKind::NotFound =>
@@ -381,13 +437,19 @@ impl Replicas {
                 self.on_damage(cx, network, job, Damage { from, reason: FILE_MISSING });
             }
             (Step::Reading, Completion::Read { result: Ok(bytes), .. }) => {
-                let (position, length) = (from.position, bytes.len() as u64);
-                let sealed = job.file.clone().filter(|_| !segment.is_active && length > 0);
-                cx.ops.extend(sealed.map(|file| Op::DropCache { file, position, length }));
+                let position = from.position;
+                let length = bytes.len() as u64;
+                if !segment.is_active
+                    && length > 0
+                    && let Some(file) = job.file.clone()
+                {
+                    cx.ops.push(Op::DropCache { file, position, length });
+                }
                 cx.counters.scrub_bytes.add(length);
+
                 let work = Work::new((job.scrub, bytes), |(scrub, bytes)| scrub.verify(&bytes));
                 cx.ops.push(Op::Compute { token: TOKEN, work });
-                self.partitions.scrubber.job = Some(Job { step: Step::Verifying, ..job });
+                self.state.job = Some(Job { step: Step::Verifying, ..job });
             }
             (Step::Reading, Completion::Read { result: Err(error), .. })
                 if error.kind == IoErrorKind::Device =>
@@ -398,28 +460,29 @@ impl Replicas {
                 match result.ok().and_then(Computed::take::<Result<Scrub, Damage>>) {
                     Some(Ok(scrub)) => {
                         let bytes = job.scrub.read_bytes();
-                        self.rest_scrub(cx, Job { scrub, ..job }, bytes);
+                        self.throttle(cx, Job { scrub, ..job }, bytes);
                     }
                     Some(Err(damage)) => self.on_damage(cx, network, job, damage),
-                    None => self.wake_scrub_in(cx, 0),
+                    None => self.wake_in(cx, 0),
                 }
             }
             // File descriptors ran out. The next pass retries.
-            (Step::Opening | Step::Reading, _) => self.wake_scrub_in(cx, 0),
-            (step, done) => self.on_repair_completion(cx, network, job, step, done),
+            (Step::Opening | Step::Reading, _) => self.wake_in(cx, 0),
+            (step, completion) => self.on_repair_completion(cx, network, job, step, completion),
         }
     }
 
     /// Waits as long as the rate demands for `bytes`. Shards share the rate for their passes.
-    fn rest_scrub(&mut self, cx: &Context, job: Job, bytes: u32) {
+    fn throttle(&mut self, cx: &Context, job: Job, bytes: u32) {
         let shares = if job.is_of_pass { cx.setup.shards } else { 1 };
         let rate = scrub_setting(cx, "millrace.scrub.bytes.per.second");
         let ms = (u64::from(bytes) * u64::from(shares) * 1000).checked_div(rate).unwrap_or(0);
         let ms = if self.is_repair(&job) { 0 } else { ms };
-        self.partitions.scrubber.job = Some(job);
-        self.wake_scrub_in(cx, ms.min(RETRY_MS));
+        self.state.job = Some(job);
+        self.wake_in(cx, ms.min(RETRY_MS));
     }
 
+    /// Records and logs damage, and starts its repair.
     fn on_damage(
         &mut self,
         cx: &mut Context,
@@ -443,9 +506,9 @@ impl Replicas {
             _ => _ = log.quarantine(segment.base, from.position, reason),
         }
 
-        let is_new = !self.partitions.damaged.contains(job.key());
-        self.partitions.damaged.insert(cx.now.mono, job.key(), job.scrub);
-        cx.counters.segments_corrupt.set(self.partitions.damaged.count());
+        let is_new = !self.state.damaged.contains(job.key());
+        self.state.damaged.insert(cx.now.mono, job.key(), job.scrub);
+        cx.counters.segments_corrupt.set(self.state.damaged.count());
         if is_new {
             let remedy = if job.sources.is_empty() {
                 "no other replica is in sync. Restore the file from a backup. To give up its \
@@ -454,7 +517,8 @@ impl Replicas {
             } else {
                 "repairing it from another replica"
             };
-            let (offset, position) = (from.offset, from.position);
+            let offset = from.offset;
+            let position = from.position;
             let text =
                 format!("is corrupt at offset {offset}, byte {position} ({reason}); {remedy}");
             self.log_segment(&job, true, &text);
@@ -464,24 +528,29 @@ impl Replicas {
 
     fn try_next_source(&mut self, cx: &Context, network: &mut Network, mut job: Job) {
         let Some(source) = job.sources.pop() else {
-            self.partitions.damaged.on_attempt(cx.now.mono, job.key(), job.attempt);
-            self.look_at_replicas_soon(cx);
-            return self.wake_scrub_in(cx, 0);
+            self.state.damaged.on_attempt(cx.now.mono, job.key(), job.attempt);
+            self.reports.check_soon(cx, self.deadlines);
+            return self.wake_in(cx, 0);
         };
-        self.partitions.scrubber.job = Some(Job { step: Step::Fetching(source), ..job });
+
+        self.state.job = Some(Job { step: Step::Fetching(source), ..job });
         begin_repair_fetch(cx, network, source);
-        self.wake_scrub_in(cx, FETCH_TIMEOUT_MS);
+        self.wake_in(cx, FETCH_TIMEOUT_MS);
     }
 
     /// The partition and offset to fetch from `source`, if a repair waits for that broker.
-    pub(crate) fn wanted_for_repair(&self, source: BrokerId) -> Option<(PartitionId, Offset)> {
-        let job = self.partitions.scrubber.job.as_ref()?;
+    pub(super) fn wanted_for_repair(&self, source: BrokerId) -> Option<(PartitionId, Offset)> {
+        let job = self.state.job.as_ref()?;
         let log = &self.partitions.get(job.id)?.log;
-        matches!(job.step, Step::Fetching(it) if it == source).then(|| (job.id, job.wanted(log)))
+        let is_waiting = matches!(job.step, Step::Fetching(broker) if broker == source);
+        if !is_waiting {
+            return None;
+        }
+        Some((job.id, job.wanted(log)))
     }
 
     /// Handles the batches that a replica sent for a repair. They are empty if the fetch failed.
-    pub(crate) fn on_repair_fetched(
+    pub(super) fn on_repair_fetched(
         &mut self,
         cx: &mut Context,
         network: &mut Network,
@@ -489,10 +558,11 @@ impl Replicas {
         fetched: Bytes,
     ) {
         end_repair_fetch(cx, network, source);
-        let is_waiting = |job: &mut Job| matches!(job.step, Step::Fetching(it) if it == source);
-        let Some(mut job) = self.partitions.scrubber.job.take_if(is_waiting) else { return };
+        let is_waiting =
+            |job: &mut Job| matches!(job.step, Step::Fetching(broker) if broker == source);
+        let Some(mut job) = self.state.job.take_if(is_waiting) else { return };
         let segment = job.scrub.segment();
-        let Some(log) = self.log_of(&job) else { return self.drop_scrub_job(cx, &job) };
+        let Some(log) = self.log_of(&job) else { return self.drop_job(cx, &job) };
         let Some(first) = BatchIter::new(&fetched).next().filter(BatchView::is_crc_right) else {
             return self.try_next_source(cx, network, job);
         };
@@ -501,29 +571,33 @@ impl Replicas {
         if first.header.base_offset <= job.wanted(log) || !log.is_uncompacted() {
             job.attempt = Attempt::Misfit;
         }
+
         let path = log.spec().dir.join(log_name(segment.base));
         cx.ops.push(Op::Open { token: TOKEN, path, mode: job.repair_mode });
-        self.partitions.scrubber.job =
-            Some(Job { step: Step::OpeningToRepair(source, fetched), ..job });
+        self.state.job = Some(Job { step: Step::OpeningToRepair(source, fetched), ..job });
     }
 
+    /// Starts the operation that follows `step` in a repair.
     fn on_repair_completion(
         &mut self,
         cx: &mut Context,
         network: &mut Network,
         mut job: Job,
         step: Step,
-        done: Completion<MessageBatch>,
+        completion: Completion<MessageBatch>,
     ) {
-        let (segment, from) = (job.scrub.segment(), job.scrub.boundary());
-        let (token, position) = (TOKEN, from.position);
-        if let Completion::Opened { result, .. } = &done {
+        let segment = job.scrub.segment();
+        let from = job.scrub.boundary();
+        let token = TOKEN;
+        let position = from.position;
+        if let Completion::Opened { result, .. } = &completion {
             job.file = result.as_ref().ok().map(|(file, _)| file.clone());
         }
         let (Some(log), Some(file)) = (self.log_of(&job), job.file.clone()) else {
             return self.try_next_source(cx, network, job);
         };
-        let (step, op) = match (step, done) {
+
+        let (step, op) = match (step, completion) {
             (Step::OpeningToRepair(source, fetched), _) => {
                 let length = Repair::local_bytes(fetched.len());
                 (Step::ReadingToRepair(source, fetched), Op::Read { token, file, position, length })
@@ -532,7 +606,8 @@ impl Replicas {
                 Step::ReadingToRepair(source, fetched),
                 Completion::Read { result: Ok(local), .. },
             ) => {
-                let (high_watermark, is_uncompacted) = (log.high_watermark(), log.is_uncompacted());
+                let high_watermark = log.high_watermark();
+                let is_uncompacted = log.is_uncompacted();
                 let repair =
                     Repair { segment, from, fetched, local, high_watermark, is_uncompacted };
                 (
@@ -546,7 +621,7 @@ impl Replicas {
                 else {
                     return self.try_next_source(cx, network, job);
                 };
-                self.partitions.damaged.on_attempt(cx.now.mono, job.key(), Attempt::Fit);
+                self.state.damaged.on_attempt(cx.now.mono, job.key(), Attempt::Fit);
                 (
                     Step::Writing(source, patch.len()),
                     Op::Write { token, file, position, chunks: vec![patch] },
@@ -563,33 +638,32 @@ impl Replicas {
                     from.offset
                 );
                 self.log_segment(&job, false, &text);
-                return self.rest_scrub(cx, job, u32::try_from(bytes).unwrap_or(u32::MAX));
+                return self.throttle(cx, job, u32::try_from(bytes).unwrap_or(u32::MAX));
             }
             (Step::Syncing(..), Completion::Done { result: Err(error), .. }) => {
                 // Another scrub would find the patch in the page cache, although the disk may lack it.
                 let log = &mut self.partitions.touch_id(job.id).expect("the job has a log").log;
                 log.fail(format!("syncing the repaired segment {} failed: {error}", segment.base));
-                return self.wake_scrub_in(cx, 0);
+                return self.wake_in(cx, 0);
             }
             // A file operation failed. The segment stays corrupt and is retried.
-            _ => return self.wake_scrub_in(cx, 0),
+            _ => return self.wake_in(cx, 0),
         };
         cx.ops.push(op);
-        self.partitions.scrubber.job = Some(Job { step, ..job });
+        self.state.job = Some(Job { step, ..job });
     }
 }
 
 /// Returns the brokers from which a replica can be repaired.
-pub(super) fn other_isr_members(cx: &Context, id: PartitionId) -> Vec<BrokerId> {
-    let known = cx.image.topic_by_id(id.topic).and_then(|topic| topic.partition(id.index));
-    let members = known.iter().flat_map(|partition| &partition.isr).copied();
+fn other_isr_members(cx: &Context, id: PartitionId) -> Vec<BrokerId> {
+    let members = cx.partition_metadata(id).into_iter().flat_map(|metadata| &metadata.isr).copied();
     members.filter(|broker| broker.0 != cx.setup.node_id).collect()
 }
 
-pub(super) fn is_scrub_on(cx: &Context) -> bool {
+fn is_scrub_on(cx: &Context) -> bool {
     scrub_setting(cx, "millrace.scrub.bytes.per.second") > 0
 }
 
 fn scrub_setting(cx: &Context, name: &'static str) -> u64 {
-    topic_config::view(&cx.setup, &cx.image).number(name).unsigned_abs()
+    cx.view().number(name).unsigned_abs()
 }

@@ -48,8 +48,10 @@ impl BufferPool {
             .get(class)
             .and_then(|free| free.lock().unwrap_or_else(PoisonError::into_inner).pop());
         let capacity = if class < CLASS_COUNT { CLASS_BYTES_MIN << class } else { bytes };
+
         let bytes = reused.unwrap_or_else(|| Vec::with_capacity(capacity));
         debug_assert!(bytes.is_empty(), "a pooled buffer comes back empty");
+
         self.inner.bytes_in_use.fetch_add(capacity, Ordering::Relaxed);
         PooledBuffer { bytes, capacity, pool: Arc::clone(&self.inner) }
     }
@@ -96,11 +98,13 @@ impl Drop for PooledBuffer {
         self.pool.bytes_in_use.fetch_sub(self.capacity, Ordering::Relaxed);
         let mut bytes = std::mem::take(&mut self.bytes);
         bytes.clear();
+
         let class = class_of(bytes.capacity());
         // Only buffers of an exact class size are kept, so a class never returns a smaller one.
         if class >= CLASS_COUNT || bytes.capacity() != CLASS_BYTES_MIN << class {
             return;
         }
+
         let mut free = self.pool.classes[class].lock().unwrap_or_else(PoisonError::into_inner);
         if (free.len() + 1) * bytes.capacity() <= self.pool.class_bytes_max {
             free.push(bytes);
@@ -124,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_buffer_comes_back_when_its_last_slice_drops() {
+    fn buffer_returns_to_pool_when_last_slice_is_dropped() {
         let pool = BufferPool::new(1 << 20);
         let mut buffer = pool.take(5000);
         assert_eq!(buffer.as_mut_vec().capacity(), 8192);
@@ -132,14 +136,16 @@ mod tests {
         let address = buffer.as_ptr();
         let bytes = buffer.freeze();
         let slice = bytes.slice(1..);
+
         drop(bytes);
         assert_ne!(pool.take(8192).as_mut_vec().as_ptr(), address, "still held by a slice");
+
         drop(slice);
         assert_eq!(pool.take(8000).as_mut_vec().as_ptr(), address, "reused, last in first out");
     }
 
     #[test]
-    fn a_class_keeps_no_more_than_its_bytes() {
+    fn size_class_retains_at_most_its_limit() {
         let pool = BufferPool::new(8192);
         drop([pool.take(4096), pool.take(4096), pool.take(4096)]);
         assert_eq!(pool.inner.classes[0].lock().map(|free| free.len()).ok(), Some(2));

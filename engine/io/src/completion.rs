@@ -218,7 +218,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_error_is_told_in_words() {
+    fn io_error_displays_os_message_or_kind() {
         let text = |errno| IoError { kind: IoErrorKind::Other, errno }.to_string();
         assert_eq!(text(13), "Permission denied (os error 13)");
         assert_eq!(text(0), "Other");

@@ -21,14 +21,14 @@ impl<T: Ord> Default for Deadlines<T> {
 
 impl<T: Ord> Deadlines<T> {
     /// Adds a deadline. An item may have several.
-    pub fn add(&mut self, at: Mono, what: T) {
-        self.set.insert((at, what));
+    pub fn add(&mut self, at: Mono, item: T) {
+        self.set.insert((at, item));
         self.first = Some(self.first.map_or(at, |first| first.min(at)));
     }
 
     /// Cancels a deadline.
-    pub fn remove(&mut self, at: Mono, what: T) {
-        self.set.remove(&(at, what));
+    pub fn remove(&mut self, at: Mono, item: T) {
+        self.set.remove(&(at, item));
         if self.first == Some(at) {
             self.first = self.set.first().map(|(at, _)| *at);
         }
@@ -36,19 +36,20 @@ impl<T: Ord> Deadlines<T> {
 
     /// Moves or cancels the deadline of an item that has at most one.
     ///
-    /// `set` is the owner's record of the item's current deadline, and is updated to `at`.
-    pub fn reset(&mut self, set: &mut Option<Mono>, at: Option<Mono>, what: T)
+    /// `current` is the owner's record of the item's current deadline, and is updated to `at`.
+    pub fn reset(&mut self, current: &mut Option<Mono>, at: Option<Mono>, item: T)
     where
         T: Copy,
     {
-        if *set == at {
+        if *current == at {
             return;
         }
-        if let Some(before) = std::mem::replace(set, at) {
-            self.remove(before, what);
+
+        if let Some(previous) = std::mem::replace(current, at) {
+            self.remove(previous, item);
         }
         if let Some(at) = at {
-            self.add(at, what);
+            self.add(at, item);
         }
     }
 
@@ -62,9 +63,10 @@ impl<T: Ord> Deadlines<T> {
         if self.first? > now {
             return None;
         }
-        let (_, what) = self.set.pop_first()?;
+
+        let (_, item) = self.set.pop_first()?;
         self.first = self.set.first().map(|(at, _)| *at);
-        Some(what)
+        Some(item)
     }
 
     /// Returns the number of pending deadlines.
@@ -78,11 +80,13 @@ impl<T: Ord> Deadlines<T> {
     }
 }
 
-/// The earliest of several deadlines.
+/// Returns the earliest of several deadlines.
 #[inline]
 pub fn earliest<const N: usize>(deadlines: [Option<Mono>; N]) -> Option<Mono> {
-    let at = deadlines.into_iter().fold(u64::MAX, |at, it| at.min(it.map_or(u64::MAX, |it| it.0)));
-    (at < u64::MAX).then_some(Mono(at))
+    let earliest_ns = deadlines.into_iter().fold(u64::MAX, |earliest_ns, deadline| {
+        earliest_ns.min(deadline.map_or(u64::MAX, |at| at.0))
+    });
+    (earliest_ns < u64::MAX).then_some(Mono(earliest_ns))
 }
 
 #[cfg(test)]
@@ -92,10 +96,11 @@ mod tests {
     #[test]
     fn deadlines_fire_earliest_first_and_not_before_they_are_due() {
         let mut deadlines = Deadlines::default();
-        for (at, what) in [(30, 'c'), (10, 'a'), (20, 'b'), (20, 'x')] {
-            deadlines.add(Mono(at), what);
+        for (at, item) in [(30, 'c'), (10, 'a'), (20, 'b'), (20, 'x')] {
+            deadlines.add(Mono(at), item);
         }
         deadlines.remove(Mono(20), 'x');
+
         assert_eq!(deadlines.next(), Some(Mono(10)));
         assert_eq!(deadlines.pop_due(Mono(9)), None);
         assert_eq!(deadlines.pop_due(Mono(25)), Some('a'));
@@ -106,10 +111,11 @@ mod tests {
 
     #[test]
     fn a_deadline_that_is_reset_fires_once() {
-        let (mut deadlines, mut set) = (Deadlines::default(), None);
+        let mut deadlines = Deadlines::default();
+        let mut current = None;
         for at in [Some(Mono(5)), Some(Mono(9)), Some(Mono(9)), None, Some(Mono(7))] {
-            deadlines.reset(&mut set, at, 'a');
-            assert_eq!((set, deadlines.next()), (at, at));
+            deadlines.reset(&mut current, at, 'a');
+            assert_eq!((current, deadlines.next()), (at, at));
         }
         assert_eq!(deadlines.len(), 1);
     }

@@ -26,21 +26,21 @@ thread_local! {
 
 /// An element type whose vectors are reused.
 pub trait Element: Sized {
-    /// Calls `act` with the thread's free vectors.
-    fn with_free<R>(act: impl FnOnce(&mut Vec<Vec<Self>>) -> R) -> R;
+    /// Calls `action` with the thread's free vectors.
+    fn with_free<R>(action: impl FnOnce(&mut Vec<Vec<Self>>) -> R) -> R;
 }
 
 impl Element for u8 {
     #[inline]
-    fn with_free<R>(act: impl FnOnce(&mut Vec<Vec<Self>>) -> R) -> R {
-        BYTES.with_borrow_mut(act)
+    fn with_free<R>(action: impl FnOnce(&mut Vec<Vec<Self>>) -> R) -> R {
+        BYTES.with_borrow_mut(action)
     }
 }
 
 impl Element for Chunk {
     #[inline]
-    fn with_free<R>(act: impl FnOnce(&mut Vec<Vec<Self>>) -> R) -> R {
-        CHUNKS.with_borrow_mut(act)
+    fn with_free<R>(action: impl FnOnce(&mut Vec<Vec<Self>>) -> R) -> R {
+        CHUNKS.with_borrow_mut(action)
     }
 }
 
@@ -67,6 +67,7 @@ pub fn share(bytes: Vec<u8>) -> Bytes {
     if bytes.len() > SMALL_BYTES_MAX {
         return bytes.into();
     }
+
     let shared = BLOCKS.with_borrow_mut(|[block, previous]| {
         if block.capacity() < bytes.len() && !block.try_reclaim(BLOCK_BYTES) {
             std::mem::swap(block, previous);
@@ -75,6 +76,7 @@ pub fn share(bytes: Vec<u8>) -> Bytes {
         block.extend_from_slice(&bytes);
         block.split().freeze()
     });
+
     put(bytes);
     shared
 }
@@ -90,12 +92,14 @@ mod tests {
         let held = share(vec![255; 1024]);
         let mut last = share(vec![0; 1024]);
         let mut addresses = BTreeSet::new();
+
         for byte in 1..=250 {
             let next = share(vec![byte; 1024]);
             assert_eq!(last, vec![byte - 1; 1024]);
             addresses.insert(next.as_ptr());
             last = next;
         }
+
         assert_eq!(held, vec![255; 1024]);
         assert!(addresses.len() <= 3 * BLOCK_BYTES / 1024, "{}", addresses.len());
     }

@@ -13,7 +13,7 @@ pub struct Key {
 }
 
 #[derive(Debug)]
-struct Place<T> {
+struct Entry<T> {
     generation: u16,
     value: Option<T>,
 }
@@ -22,7 +22,7 @@ struct Place<T> {
 /// likely to be in the CPU cache.
 #[derive(Debug)]
 pub struct Slab<T> {
-    places: Vec<Place<T>>,
+    entries: Vec<Entry<T>>,
     free: Vec<u32>,
     count_max: u32,
 }
@@ -30,12 +30,12 @@ pub struct Slab<T> {
 impl<T> Slab<T> {
     /// Creates an empty slab that holds at most `count_max` values.
     pub const fn new(count_max: u32) -> Self {
-        Self { places: Vec::new(), free: Vec::new(), count_max }
+        Self { entries: Vec::new(), free: Vec::new(), count_max }
     }
 
     /// Returns the number of stored values.
     pub fn len(&self) -> usize {
-        self.places.len() - self.free.len()
+        self.entries.len() - self.free.len()
     }
 
     /// Returns whether the slab holds no values.
@@ -45,12 +45,13 @@ impl<T> Slab<T> {
 
     /// Returns whether the slab has reached its limit.
     pub fn is_full(&self) -> bool {
-        self.free.is_empty() && self.places.len() >= self.count_max as usize
+        self.free.is_empty() && self.entries.len() >= self.count_max as usize
     }
 
     /// Returns the slot that the next [`Self::insert`] will use.
     pub fn next_slot(&self) -> u32 {
-        let fresh = u32::try_from(self.places.len()).unwrap_or(u32::MAX);
+        // The conversion cannot fail, because there are at most `count_max` slots.
+        let fresh = u32::try_from(self.entries.len()).unwrap_or(u32::MAX);
         self.free.last().copied().unwrap_or(fresh)
     }
 
@@ -58,32 +59,37 @@ impl<T> Slab<T> {
     #[inline]
     pub fn next_key(&self) -> Key {
         let slot = self.next_slot();
-        Key { slot, generation: self.places.get(slot as usize).map_or(0, |it| it.generation) }
+        Key {
+            slot,
+            generation: self.entries.get(slot as usize).map_or(0, |entry| entry.generation),
+        }
     }
 
     /// Inserts a value. It panics if the slab is full, so check [`Self::is_full`] first.
     #[inline]
     pub fn insert(&mut self, value: T) -> Key {
         if let Some(slot) = self.free.pop() {
-            let place = &mut self.places[slot as usize];
-            place.value = Some(value);
-            return Key { slot, generation: place.generation };
+            let entry = &mut self.entries[slot as usize];
+            entry.value = Some(value);
+            return Key { slot, generation: entry.generation };
         }
-        let slot = u32::try_from(self.places.len()).unwrap_or(u32::MAX);
+
+        let slot = u32::try_from(self.entries.len()).unwrap_or(u32::MAX);
         assert!(slot < self.count_max, "slab is full at {} values", self.count_max);
-        self.places.push(Place { generation: 0, value: Some(value) });
+        self.entries.push(Entry { generation: 0, value: Some(value) });
         Key { slot, generation: 0 }
     }
 
     /// Removes and returns the value for `key`, unless the key is stale.
     #[inline]
     pub fn remove(&mut self, key: Key) -> Option<T> {
-        let place = self.places.get_mut(key.slot as usize)?;
-        if place.generation != key.generation {
+        let entry = self.entries.get_mut(key.slot as usize)?;
+        if entry.generation != key.generation {
             return None;
         }
-        let value = place.value.take()?;
-        place.generation = place.generation.wrapping_add(1);
+
+        let value = entry.value.take()?;
+        entry.generation = entry.generation.wrapping_add(1);
         self.free.push(key.slot);
         Some(value)
     }
@@ -91,48 +97,53 @@ impl<T> Slab<T> {
     /// Returns the value for `key`, unless the key is stale.
     #[inline]
     pub fn get(&self, key: Key) -> Option<&T> {
-        let place = self.places.get(key.slot as usize)?;
-        place.value.as_ref().filter(|_| place.generation == key.generation)
+        let entry = self.entries.get(key.slot as usize)?;
+        if entry.generation != key.generation {
+            return None;
+        }
+        entry.value.as_ref()
     }
 
     /// Returns the value for `key` mutably, unless the key is stale.
     #[inline]
     pub fn get_mut(&mut self, key: Key) -> Option<&mut T> {
-        let place = self.places.get_mut(key.slot as usize)?;
-        let generation = place.generation;
-        place.value.as_mut().filter(|_| generation == key.generation)
+        let entry = self.entries.get_mut(key.slot as usize)?;
+        if entry.generation != key.generation {
+            return None;
+        }
+        entry.value.as_mut()
     }
 
     /// Returns the value in a slot mutably, regardless of its generation.
     #[inline]
     pub fn at_mut(&mut self, slot: u32) -> Option<&mut T> {
-        self.places.get_mut(slot as usize)?.value.as_mut()
+        self.entries.get_mut(slot as usize)?.value.as_mut()
     }
 
     /// Returns the value in a slot, regardless of its generation.
     pub fn at(&self, slot: u32) -> Option<&T> {
-        self.places.get(slot as usize)?.value.as_ref()
+        self.entries.get(slot as usize)?.value.as_ref()
     }
 
     /// Returns the current key of an occupied slot.
     pub fn key_at(&self, slot: u32) -> Option<Key> {
-        let place = self.places.get(slot as usize)?;
-        place.value.as_ref().map(|_| Key { slot, generation: place.generation })
+        let entry = self.entries.get(slot as usize)?;
+        entry.value.as_ref().map(|_| Key { slot, generation: entry.generation })
     }
 
     /// Iterates over keys and values in slot order.
     pub fn iter(&self) -> impl Iterator<Item = (Key, &T)> {
-        self.places.iter().zip(0..).filter_map(|(place, slot)| {
-            let key = Key { slot, generation: place.generation };
-            place.value.as_ref().map(|value| (key, value))
+        self.entries.iter().zip(0..).filter_map(|(entry, slot)| {
+            let key = Key { slot, generation: entry.generation };
+            entry.value.as_ref().map(|value| (key, value))
         })
     }
 
     /// Iterates over keys and mutable values in slot order.
     pub fn iter_mut(&mut self) -> impl Iterator<Item = (Key, &mut T)> {
-        self.places.iter_mut().zip(0..).filter_map(|(place, slot)| {
-            let key = Key { slot, generation: place.generation };
-            place.value.as_mut().map(|value| (key, value))
+        self.entries.iter_mut().zip(0..).filter_map(|(entry, slot)| {
+            let key = Key { slot, generation: entry.generation };
+            entry.value.as_mut().map(|value| (key, value))
         })
     }
 }
@@ -142,16 +153,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stale_key_finds_nothing_after_its_place_is_used_again() {
+    fn stale_key_does_not_resolve_after_slot_is_reused() {
         let mut slab = Slab::new(2);
         let first = slab.insert('a');
         assert_eq!(slab.remove(first), Some('a'));
+
         let second = slab.insert('b');
         assert_eq!(second.slot, first.slot);
         assert_eq!(slab.get(first), None);
         assert_eq!(slab.remove(first), None);
         assert_eq!(slab.get(second), Some(&'b'));
         assert_eq!(slab.key_at(second.slot), Some(second));
+
         slab.insert('c');
         assert!(slab.is_full());
         assert_eq!(slab.len(), 2);

@@ -49,7 +49,7 @@ mod tests {
     use super::Spare as _;
 
     #[test]
-    fn only_a_large_and_empty_queue_loses_its_room() {
+    fn only_large_empty_queue_releases_capacity() {
         let mut queues = [Vec::with_capacity(100), Vec::with_capacity(5_000), vec![0_u8; 5_000]];
         queues.iter_mut().for_each(Vec::release_spare);
         assert_eq!(queues.each_ref().map(Vec::capacity), [100, 0, 5_000]);

@@ -43,6 +43,7 @@ impl Ticket {
     /// Restores a ticket from the result of [`Self::pack`].
     #[inline]
     pub fn unpack(packed: u64) -> Self {
+        // Neither conversion can fail, because each field is masked to its width first.
         let bits = |shift: u32, width: u32| -> u32 {
             u32::try_from((packed >> shift) & ((1 << width) - 1)).unwrap_or(u32::MAX)
         };

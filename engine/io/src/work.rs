@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_function_gives_comes_back_as_its_own_type_only() {
+    fn result_downcasts_only_to_its_own_type() {
         let work = || Work::new(vec![1_u8, 2, 3], |bytes| bytes.len());
         assert_eq!(work().run().take::<usize>(), Some(3));
         assert_eq!(work().run().take::<u8>(), None);

@@ -79,7 +79,7 @@ impl Backup {
 
     async fn parse(io: &Io, id: BackupId, bytes: Bytes) -> Result<Self> {
         let image = io.compute(bytes, |bytes| snapshot::read(1, &bytes)).await?;
-        image.map(|image| Self { id, image }).map_err(|why| Error::corrupt(&id.key(), why))
+        image.map(|image| Self { id, image }).map_err(|error| Error::corrupt(&id.key(), error))
     }
 
     /// Downloads the last intact one of `ids`. A corrupt backup must not prevent all later ones.
@@ -87,7 +87,7 @@ impl Backup {
         for id in ids.iter().rev() {
             let bytes = io.get(&id.key()).await?;
             match Self::parse(io, *id, bytes.clone()).await {
-                // The second read tells a corrupt object from a corrupt transfer.
+                // The second read distinguishes a corrupt object from a corrupt transfer.
                 Err(error) if error.is_damage() && io.get(&id.key()).await? == bytes => {}
                 result => return result.map(Some),
             }
@@ -98,17 +98,21 @@ impl Backup {
     /// Returns the topics of which this backup has partitions that `image` neither has nor deletes.
     pub(crate) fn topics_unknown_to(&self, image: &Image) -> Vec<&str> {
         let is_recorded = |deletion: Deletion| {
-            image.cluster_config().is_some_and(|it| it.contains_key(&deletion.setting()))
+            image
+                .cluster_config()
+                .is_some_and(|settings| settings.contains_key(&deletion.setting()))
         };
+
         let unknown = self.image.topics().filter(|topic| {
-            let Some(own) = image.topic_by_id(topic.id) else {
+            let Some(current) = image.topic_by_id(topic.id) else {
                 return !is_recorded(Deletion { topic: topic.id, tier: None });
             };
+
             let tier = tier_id(&self.image, &topic.name);
             let has_tier = tier.is_none()
                 || tier == tier_id(image, &topic.name)
                 || is_recorded(Deletion { topic: topic.id, tier });
-            !has_tier || own.partitions().count() < topic.partitions().count()
+            !has_tier || current.partitions().count() < topic.partitions().count()
         });
         unknown.map(|topic| &*topic.name).collect()
     }
@@ -171,7 +175,7 @@ impl BackupWriter {
         for _ in 0..ATTEMPTS {
             let mut ids = list(io).await?;
             ids.retain(|other| other.generation == id.generation);
-            if ids.last() != self.included.as_ref().map(|(known, _)| known) {
+            if ids.last() != self.included.as_ref().map(|(included, _)| included) {
                 self.included = match Backup::newest(io, &ids).await? {
                     Some(newest) if !newest.is_included_in(image) => return Ok(Some(newest)),
                     newest => newest.map(|backup| (backup.id, History::of(&backup.image))),
@@ -188,9 +192,10 @@ impl BackupWriter {
 
             let now = io.now().wall;
             let input = (Arc::clone(image), now, is_secret);
-            let body = io.compute(input, |(image, now, is_secret)| encode(&image, now, is_secret));
-            let body =
-                body.await?.ok_or_else(|| Error::conflict("a metadata transaction is open"))?;
+            let body = io
+                .compute(input, |(image, now, is_secret)| encode(&image, now, is_secret))
+                .await?
+                .ok_or_else(|| Error::conflict("a metadata transaction is open"))?;
             match io.put(&id.key(), body, Condition::Absent).await {
                 Err(error) if error.is(StoreErrorKind::ConditionFailed) => continue,
                 result => result?,
@@ -217,7 +222,9 @@ impl BackupWriter {
                 None => written_at(io, id).await,
             };
             // A backup of unknown age is kept.
-            backups.extend(time.ok().map(|time| (id, time)));
+            if let Ok(time) = time {
+                backups.push((id, time));
+            }
         }
 
         let keys: Vec<String> =
@@ -251,6 +258,7 @@ fn expired(
     })
 }
 
+/// Encodes a snapshot without secrets. Returns `None` while a metadata transaction is open.
 fn encode(image: &Image, now: WallMs, is_secret: fn(&str) -> bool) -> Option<Bytes> {
     let mut records = image.snapshot().ok()?;
     records.retain(|record| {

@@ -31,8 +31,23 @@ const IDLE_MS: u64 = 60_000;
 /// A file is assumed to stay in the page cache for this many milliseconds.
 const RESIDENT_MS: u64 = 10_000;
 
-/// Identifies an entry's index (`None`) or its chunk at a position.
-pub(crate) type Key = (ObjectId, Option<u32>);
+/// Identifies an entry's index or one of its chunks.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Key {
+    entry: ObjectId,
+    /// The position of the chunk, or `None` for the index.
+    chunk_position: Option<u32>,
+}
+
+impl Key {
+    fn new(entry: ObjectId, chunk: Option<Chunk>) -> Self {
+        Self { entry, chunk_position: chunk.map(|chunk| chunk.position) }
+    }
+
+    const fn is_chunk(self) -> bool {
+        self.chunk_position.is_some()
+    }
+}
 
 pub(crate) enum Content {
     Loading,
@@ -41,7 +56,7 @@ pub(crate) enum Content {
     Chunk(FileRef, Vec<Batch>),
 }
 
-/// The place of a batch in a chunk. Offsets count back from the chunk's end, to save memory.
+/// The location of a batch in a chunk. Offsets count back from the chunk's end, to save memory.
 #[derive(Clone, Copy)]
 pub(crate) struct Batch {
     base_from_end: u32,
@@ -58,7 +73,7 @@ struct Item {
     bytes: u64,
     loaded_at: Mono,
     used_at: Mono,
-    /// Whether the item was downloaded before a reader asked for it.
+    /// Whether the item was downloaded before a reader requested it.
     is_ahead: bool,
     /// Whether a reader has reached the item's end.
     is_finished: bool,
@@ -114,6 +129,19 @@ impl Cache {
         self.items.values().map(|item| item.bytes).sum()
     }
 
+    /// Asserts in debug builds that every download has an item to receive its result.
+    pub(crate) fn check_invariants(&self) {
+        debug_assert!(self.items.len() <= ITEMS_MAX);
+        for key in self.downloads.iter().flatten() {
+            let content = self.items.get(key).map(|item| &item.content);
+            debug_assert!(
+                matches!(content, Some(Content::Loading)),
+                "{:?} is not loading",
+                key.entry
+            );
+        }
+    }
+
     /// Returns the first batches at or after the request's offset, and reads ahead.
     pub(crate) fn read(
         &mut self,
@@ -129,26 +157,25 @@ impl Cache {
                 entry.check_gap(manifest.prefix).map_err(|_| Miss::Failed)?;
                 continue;
             }
+
             let index = self.index(env, origin, *entry)?;
             // Compaction may have removed the entry's last offsets.
-            let Some(chunk) = index.chunks.iter().find(|it| it.end > request.offset) else {
+            let Some(chunk) = index.chunks.iter().find(|chunk| chunk.end > request.offset) else {
                 continue;
             };
+
             let item = self.item(env, origin, *entry, Some(*chunk))?;
             let depth = if item.is_ahead { READ_AHEAD } else { 1 };
-            let plan = item.plan(env, (entry.id, *chunk), &index, request);
-            self.read_ahead(
-                env,
-                Origin { is_ahead: true, ..origin },
-                manifest,
-                chunk.end..request.limit,
-                depth,
-            );
+            let plan = item.plan(env, entry.id, *chunk, &index, request);
+
+            let ahead = Origin { is_ahead: true, ..origin };
+            self.read_ahead(env, ahead, manifest, chunk.end..request.limit, depth);
             return plan;
         }
         Err(Miss::NoBatch)
     }
 
+    /// Starts to download the first `depth` chunks within `offsets`. A missing index counts as one.
     fn read_ahead(
         &mut self,
         env: &mut Env,
@@ -161,11 +188,12 @@ impl Cache {
             if depth == 0 || entry.id.base >= offsets.end {
                 return;
             }
+
             let Ok(index) = self.index(env, origin, *entry) else {
                 depth -= 1;
                 continue;
             };
-            for chunk in index.chunks.iter().filter(|it| it.end > offsets.start).take(depth) {
+            for chunk in index.chunks.iter().filter(|chunk| chunk.end > offsets.start).take(depth) {
                 if self.item(env, origin, *entry, Some(*chunk)).is_err() {
                     return;
                 }
@@ -195,50 +223,74 @@ impl Cache {
         entry: Entry,
         chunk: Option<Chunk>,
     ) -> std::result::Result<&mut Item, Miss> {
-        let (key, now) = ((entry.id, chunk.map(|it| it.position)), env.now.mono);
+        let key = Key::new(entry.id, chunk);
         if !self.items.contains_key(&key) {
-            let Origin { prefix, directory, is_ahead } = origin;
-            let bytes = chunk.map_or(0, |it| it.length.into());
-            // Reading ahead leaves some slots to the readers that are waiting.
-            let slots = if is_ahead { DOWNLOADS_MAX * 3 / 4 } else { DOWNLOADS_MAX };
-            let slot = self.downloads[..slots].iter().position(Option::is_none);
-            let Some(slot) = slot.filter(|_| self.make_room(env, bytes, is_ahead)) else {
-                self.starved.extend((!is_ahead).then_some(prefix.partition));
-                return Err(Miss::Waiting);
-            };
-            self.downloads[slot] = Some(key);
-            let item = Item {
-                partition: prefix.partition,
-                offset: chunk.map_or(entry.end, |chunk| chunk.end).plus(-1),
-                content: Content::Loading,
-                bytes,
-                loaded_at: now,
-                used_at: now,
-                is_ahead,
-                is_finished: false,
-            };
-            self.items.insert(key, item);
-            let path = directory.join(format!("millrace-tier-{}-{slot}.tmp", self.shard));
-            let quota = env.settings.fetch_quota.clone();
-            let memory = env.settings.download_memory.clone();
-            let task = |io: Io| async move {
-                let Some(chunk) = chunk else {
-                    let index = read::index(&io, prefix, entry).await?;
-                    return Ok(Content::Index(Arc::new(Index {
-                        producers: Bytes::new(),
-                        ..index
-                    })));
-                };
-                quota.take(&io, chunk.length).await;
-                let _memory = reserve(&io, &memory, chunk.length as usize).await;
-                store(&io, path, chunk, read::chunk(&io, prefix, entry, chunk).await?).await
-            };
-            env.spawn(task, move |result| Output::Cached(key, result));
+            self.start_download(env, origin, entry, chunk)?;
         }
-        let item = self.items.get_mut(&key).filter(|it| !matches!(it.content, Content::Failed));
-        let item = item.ok_or(Miss::Failed)?;
-        item.used_at = now;
-        Ok(item)
+
+        match self.items.get_mut(&key) {
+            None | Some(Item { content: Content::Failed, .. }) => Err(Miss::Failed),
+            Some(item) => {
+                item.used_at = env.now.mono;
+                Ok(item)
+            }
+        }
+    }
+
+    /// Adds the item for a chunk, or else for the entry's index, unless there is no room for it.
+    fn start_download(
+        &mut self,
+        env: &mut Env,
+        origin: Origin<'_>,
+        entry: Entry,
+        chunk: Option<Chunk>,
+    ) -> std::result::Result<(), Miss> {
+        let Origin { prefix, directory, is_ahead } = origin;
+        let bytes = chunk.map_or(0, |chunk| chunk.length.into());
+
+        // Reading ahead leaves some slots to the readers that are waiting.
+        let slots = if is_ahead { DOWNLOADS_MAX * 3 / 4 } else { DOWNLOADS_MAX };
+        let slot = match self.downloads[..slots].iter().position(Option::is_none) {
+            Some(slot) if self.make_room(env, bytes, is_ahead) => slot,
+            _ => {
+                if !is_ahead {
+                    self.starved.insert(prefix.partition);
+                }
+                return Err(Miss::Waiting);
+            }
+        };
+
+        let key = Key::new(entry.id, chunk);
+        let item = Item {
+            partition: prefix.partition,
+            offset: chunk.map_or(entry.end, |chunk| chunk.end).plus(-1),
+            content: Content::Loading,
+            bytes,
+            loaded_at: env.now.mono,
+            used_at: env.now.mono,
+            is_ahead,
+            is_finished: false,
+        };
+        self.downloads[slot] = Some(key);
+        self.items.insert(key, item);
+
+        let path = directory.join(format!("millrace-tier-{}-{slot}.tmp", self.shard));
+        let quota = env.settings.fetch_quota.clone();
+        let memory = env.settings.download_memory.clone();
+        let task = |io: Io| async move {
+            let Some(chunk) = chunk else {
+                // Reads do not need the producer snapshot.
+                let index = read::index(&io, prefix, entry).await?;
+                return Ok(Content::Index(Arc::new(Index { producers: Bytes::new(), ..index })));
+            };
+
+            quota.take(&io, chunk.length).await;
+            let _memory = reserve(&io, &memory, chunk.length as usize).await;
+            let batches = read::chunk(&io, prefix, entry, chunk).await?;
+            store(&io, path, chunk, batches).await
+        };
+        env.spawn(task, move |result| Output::Cached(key, result));
+        Ok(())
     }
 
     /// Evicts items until `bytes` fit. Returns false if that would take items from other readers,
@@ -246,20 +298,19 @@ impl Cache {
     fn make_room(&mut self, env: &Env, bytes: u64, is_ahead: bool) -> bool {
         let limit = env.settings.cache_bytes / if is_ahead { 2 } else { 1 };
         loop {
-            let is_crowded = self.items.len() >= ITEMS_MAX;
-            let has_chunks = self.items.keys().any(|key| key.1.is_some());
-            if !is_crowded && (self.bytes() + bytes <= limit || !is_ahead && !has_chunks) {
+            let has_too_many = self.items.len() >= ITEMS_MAX;
+            let is_only_chunk = !is_ahead && !self.items.keys().any(|key| key.is_chunk());
+            if !has_too_many && (self.bytes() + bytes <= limit || is_only_chunk) {
                 return true;
             }
-            let is_spare = |(key, it): &(&Key, &Item)| {
-                let is_unused = !is_ahead && it.used_at.plus_ms(RECENT_MS) <= env.now.mono;
-                it.is_evictable()
-                    && (is_unused || it.is_finished && (is_crowded || key.1.is_some()))
-            };
-            let spare = self.items.iter().filter(is_spare);
-            let Some((&key, _)) = spare.min_by_key(|(_, it)| (!it.is_finished, it.used_at)) else {
-                return false;
-            };
+
+            let candidates = self.items.iter().filter(|(key, item)| {
+                let is_unused = !is_ahead && item.used_at.plus_ms(RECENT_MS) <= env.now.mono;
+                let is_consumed = item.is_finished && (has_too_many || key.is_chunk());
+                item.is_evictable() && (is_unused || is_consumed)
+            });
+            let victim = candidates.min_by_key(|(_, item)| (!item.is_finished, item.used_at));
+            let Some((&key, _)) = victim else { return false };
             self.items.remove(&key);
         }
     }
@@ -271,20 +322,29 @@ impl Cache {
         key: Key,
         result: Result<Content>,
     ) -> Option<(PartitionKey, Offset)> {
-        self.downloads.iter_mut().find_map(|slot| slot.take_if(|it| *it == key));
-        env.events.extend(std::mem::take(&mut self.starved).into_iter().map(Event::Readable));
+        // A prefetch also ends here, and has no slot.
+        if let Some(slot) = self.downloads.iter_mut().find(|slot| **slot == Some(key)) {
+            *slot = None;
+        }
+        self.wake_starved(env);
+
         let item = self.items.get_mut(&key)?;
         env.events.push_back(Event::Readable(item.partition));
-        (item.loaded_at, item.used_at) = (env.now.mono, env.now.mono);
+        item.loaded_at = env.now.mono;
+        item.used_at = env.now.mono;
         item.content = result.unwrap_or_else(|error| {
-            env.on_failure(Some(item.partition), &mut 0, error);
+            env.report_failure(item.partition, error);
             Content::Failed
         });
+
         item.bytes = match &item.content {
             Content::Loading | Content::Failed => 0,
-            Content::Index(it) => size_of_val(&*it.chunks) + size_of_val(&*it.aborted),
-            Content::Chunk(_, it) => it.last().map_or(0, |last| last.end_position as usize),
+            Content::Index(index) => size_of_val(&*index.chunks) + size_of_val(&*index.aborted),
+            Content::Chunk(_, batches) => {
+                batches.last().map_or(0, |last| last.end_position as usize)
+            }
         } as u64;
+
         matches!(item.content, Content::Failed).then_some((item.partition, item.offset))
     }
 
@@ -292,11 +352,17 @@ impl Cache {
     /// after its reader has passed frees its pages, usually before they are written to the disk.
     pub(crate) fn expire(&mut self, env: &mut Env, is_disk_full: bool) {
         self.items.retain(|key, item| {
-            let is_over =
-                item.is_finished && key.1.is_some() || matches!(item.content, Content::Failed);
-            let until = item.used_at.plus_ms(if is_over { RECENT_MS } else { IDLE_MS });
-            !item.is_evictable() || env.now.mono < until && !is_disk_full
+            let is_consumed = item.is_finished && key.is_chunk();
+            let has_failed = matches!(item.content, Content::Failed);
+            let idle_ms = if is_consumed || has_failed { RECENT_MS } else { IDLE_MS };
+            let is_expired = is_disk_full || item.used_at.plus_ms(idle_ms) <= env.now.mono;
+            !(is_expired && item.is_evictable())
         });
+        self.wake_starved(env);
+    }
+
+    /// Makes the reads that found no room try again.
+    fn wake_starved(&mut self, env: &mut Env) {
         env.events.extend(std::mem::take(&mut self.starved).into_iter().map(Event::Readable));
     }
 }
@@ -306,21 +372,27 @@ impl Item {
     fn plan(
         &mut self,
         env: &mut Env,
-        (id, chunk): (ObjectId, Chunk),
+        id: ObjectId,
+        chunk: Chunk,
         index: &Index,
         request: ReadRequest,
     ) -> std::result::Result<ReadPlan, Miss> {
         let Content::Chunk(file, batches) = &self.content else { return Err(Miss::Waiting) };
         let file = file.clone();
+
         let offset = |from_end: u32| chunk.end.plus(-i64::from(from_end));
-        let (before, rest) = batches
-            .split_at(batches.partition_point(|it| offset(it.next_from_end) <= request.offset));
-        let rest = &rest[..rest.partition_point(|it| offset(it.base_from_end) < request.limit)];
+        let first = batches.partition_point(|batch| offset(batch.next_from_end) <= request.offset);
+        let (before, rest) = batches.split_at(first);
+        let below_limit = rest.partition_point(|batch| offset(batch.base_from_end) < request.limit);
+        let rest = &rest[..below_limit];
         let base_offset = offset(rest.first().ok_or(Miss::NoBatch)?.base_from_end);
-        let position = before.last().map_or(0, |it| it.end_position);
-        let last = rest
-            [rest.partition_point(|it| it.end_position - position <= request.bytes_max).max(1) - 1];
+
+        let position = before.last().map_or(0, |batch| batch.end_position);
+        let fitting =
+            rest.partition_point(|batch| batch.end_position - position <= request.bytes_max);
+        let last = rest[fitting.max(1) - 1];
         let end = offset(last.next_from_end);
+
         // `sendfile` would block the shard on pages that were evicted.
         if self.loaded_at.plus_ms(RESIDENT_MS) <= env.now.mono {
             let content = std::mem::replace(&mut self.content, Content::Loading);
@@ -328,18 +400,25 @@ impl Item {
             let task = |io: Io| async move {
                 io.file(Path::new("the cache"), prefetch).await.map(|_| content)
             };
-            env.spawn(task, move |result| Output::Cached((id, Some(chunk.position)), result));
+            env.spawn(task, move |result| Output::Cached(Key::new(id, Some(chunk)), result));
             return Err(Miss::Waiting);
         }
+
         self.is_finished = end == chunk.end;
-        let aborted = index.aborted.iter().take_while(|_| request.skips_aborted);
-        let aborted =
-            aborted.filter(|txn| txn.first_offset < end && txn.last_offset >= request.offset);
-        let (length, aborted) = (last.end_position - position, aborted.copied().collect());
+        let mut aborted = Vec::new();
+        if request.skips_aborted {
+            aborted.extend(
+                index
+                    .aborted
+                    .iter()
+                    .filter(|txn| txn.first_offset < end && txn.last_offset >= request.offset),
+            );
+        }
+
         Ok(ReadPlan {
             file,
             position: position.into(),
-            length,
+            length: last.end_position - position,
             base_offset,
             readable: u64::MAX,
             aborted,
@@ -354,16 +433,19 @@ async fn store(io: &Io, path: PathBuf, chunk: Chunk, bytes: Bytes) -> Result<Con
     };
     io.file(&path, Request::Remove(path.clone())).await?;
     io.file(&path, Request::Write(file.clone(), bytes.clone())).await?;
-    Ok(Content::Chunk(file, io.compute((bytes, chunk.end), locate_batches).await?))
+
+    let batches =
+        io.compute((bytes, chunk.end), |(bytes, end)| locate_batches(&bytes, end)).await?;
+    Ok(Content::Chunk(file, batches))
 }
 
-fn locate_batches((bytes, end): (Bytes, Offset)) -> Vec<Batch> {
+fn locate_batches(bytes: &[u8], end: Offset) -> Vec<Batch> {
     // A chunk comes from one segment, whose offsets and positions span less than 32 bits.
     let from_end = |offset: Offset| u32::try_from(end.0 - offset.0).unwrap_or(u32::MAX);
-    let batches = BatchIter::new(&bytes).map(|it| Batch {
-        base_from_end: from_end(it.header.base_offset),
-        next_from_end: from_end(it.header.next_offset()),
-        end_position: u32::try_from(it.position + it.bytes.len()).unwrap_or(u32::MAX),
+    let batches = BatchIter::new(bytes).map(|batch| Batch {
+        base_from_end: from_end(batch.header.base_offset),
+        next_from_end: from_end(batch.header.next_offset()),
+        end_position: u32::try_from(batch.position + batch.bytes.len()).unwrap_or(u32::MAX),
     });
     batches.collect()
 }

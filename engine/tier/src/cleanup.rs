@@ -59,8 +59,10 @@ impl Cleanup {
         if self.is_busy || now < self.retry_at {
             return;
         }
-        let own = self.jobs.iter().filter(|(job, _)| is_controller || matches!(job, Job::Sweep(_)));
-        let Some((&job, _)) = own.filter(|(_, due)| **due <= now).min_by_key(|(_, due)| **due)
+
+        let allowed =
+            self.jobs.iter().filter(|(job, _)| is_controller || matches!(job, Job::Sweep(_)));
+        let Some((&job, _)) = allowed.filter(|(_, due)| **due <= now).min_by_key(|(_, due)| **due)
         else {
             self.failures = 0;
             return;

@@ -54,8 +54,9 @@ impl Identity {
 
     /// Reads the object, and checks it against the ids in the cluster's metadata.
     pub(crate) async fn expect(io: &Io, cluster_id: &str, store_id: Option<Uuid>) -> Result<Self> {
-        let (found, _) = Self::read(io).await?;
-        found.check(cluster_id, store_id).map(|()| found)
+        let (identity, _) = Self::read(io).await?;
+        identity.check(cluster_id, store_id)?;
+        Ok(identity)
     }
 
     pub(crate) fn check(&self, cluster_id: &str, store_id: Option<Uuid>) -> Result<()> {
@@ -105,11 +106,13 @@ impl Identity {
                     "the store has a cluster's data, but no `cluster` object",
                 ));
             }
+
             crate::probe::run(io).await?;
             let identity =
                 Self { store_id: io.uuid(), cluster_id: cluster_id.to_owned(), generation: 0 };
             identity.write(io, None).await?;
         }
+
         Self::expect(io, cluster_id, None).await
     }
 }

@@ -45,7 +45,7 @@ pub struct ClusterView<'a> {
 }
 
 /// The result of a successful task.
-pub(crate) enum Done {
+pub(crate) enum Outcome {
     /// The store has this cluster's id, and this newest backup.
     Initialized(Identity, Option<Backup>),
     /// The store is the one in the metadata, and the cluster must include this backup.
@@ -106,13 +106,29 @@ impl Control {
         self.access == Access::Writable
     }
 
+    /// Asserts in debug builds that the shard uses only a store that it has verified.
+    pub(crate) fn check_invariants(&self) {
+        if let Some(identity) = &self.identity {
+            debug_assert_eq!(Some(identity.store_id), self.store_id);
+        } else {
+            debug_assert!(matches!(self.access, Access::Unchecked | Access::Replaced));
+        }
+    }
+
+    /// Returns the store's identity if the shard may write to the store.
+    pub(crate) fn writable_identity(&self) -> Option<&Identity> {
+        if self.is_writable() { self.identity.as_ref() } else { None }
+    }
+
     /// Starts the next task, if one is due.
     pub(crate) fn advance(&mut self, env: &mut Env, view: ClusterView<'_>) {
         self.follow_metadata(view.image);
-        let writable = self.identity.clone().filter(|_| self.is_writable());
+
+        let writable = self.writable_identity().cloned();
         if let Some(identity) = &writable {
             self.cleanup.advance(env, identity, view.is_controller);
         }
+
         if self.is_busy || env.now.mono < self.retry_at {
             return;
         }
@@ -122,7 +138,7 @@ impl Control {
         } else if self.access == Access::Included {
             self.spawn(
                 env,
-                |io| async move { crate::probe::run(&io).await.map(|()| Done::Probed) },
+                |io| async move { crate::probe::run(&io).await.map(|()| Outcome::Probed) },
             );
         } else if self.access != Access::Rehearsal {
             self.verify(env, view);
@@ -139,10 +155,12 @@ impl Control {
         if store_id != self.store_id || !history.includes(&self.history) {
             self.check_again();
         }
+
         self.store_id = store_id;
         self.history = history;
     }
 
+    /// Stops writing until the store has been verified again.
     fn check_again(&mut self) {
         self.access = Access::Unchecked;
         self.backed_up = 0;
@@ -151,30 +169,33 @@ impl Control {
         self.cleanup.set_deletions(Vec::new());
     }
 
+    /// Starts to compare the store with the metadata, or to initialize it if that names none.
     fn verify(&mut self, env: &mut Env, view: ClusterView<'_>) {
         let cluster_id = view.cluster_id.to_owned();
         let store_id = self.store_id;
+
         if access::is_rehearsal(view.image) {
             self.spawn(env, |io| async move {
                 let (owner, _) = Identity::read(&io).await?;
                 owner.check(&owner.cluster_id, store_id)?;
-                Ok(Done::Verified(owner, None))
+                Ok(Outcome::Verified(owner, None))
             });
         } else if store_id.is_some() {
             self.spawn(env, |io| async move {
                 let identity = Identity::expect(&io, &cluster_id, store_id).await?;
                 let newest = access::binding_backup(&io, &identity).await?;
-                Ok(Done::Verified(identity, newest))
+                Ok(Outcome::Verified(identity, newest))
             });
         } else if view.is_controller {
             self.spawn(env, |io| async move {
                 let identity = Identity::initialize(&io, &cluster_id).await?;
                 let newest = Backup::newest(&io, &backup::list(&io).await?).await?;
-                Ok(Done::Initialized(identity, newest))
+                Ok(Outcome::Initialized(identity, newest))
             });
         }
     }
 
+    /// Starts the most urgent of storing the defaults, backing up, and watching for a restore.
     fn maintain(&mut self, env: &mut Env, view: ClusterView<'_>, identity: Identity) {
         let now = env.now.mono;
         let needs_backup = self.backed_up < self.backup_needed
@@ -187,14 +208,14 @@ impl Control {
             self.spawn(env, |io| async move {
                 identity.confirm(&io).await?;
                 defaults.write(&io, identity.generation, node).await?;
-                Ok(Done::StoredDefaults(defaults))
+                Ok(Outcome::StoredDefaults(defaults))
             });
         } else if needs_backup && self.backup_at <= now {
             self.back_up(env, view, identity);
         } else if view.shard == 0 && self.watch_at <= now {
             self.spawn(env, |io| async move {
                 let Identity { cluster_id, store_id, .. } = identity;
-                Identity::expect(&io, &cluster_id, Some(store_id)).await.map(Done::Identified)
+                Identity::expect(&io, &cluster_id, Some(store_id)).await.map(Outcome::Identified)
             });
         }
     }
@@ -209,20 +230,20 @@ impl Control {
             let owner =
                 Identity::expect(&io, &identity.cluster_id, Some(identity.store_id)).await?;
             if owner != identity {
-                return Ok(Done::Identified(owner));
+                return Ok(Outcome::Identified(owner));
             }
             if let Some(newest) = writer.write(&io, identity.generation, &image, is_secret).await? {
-                return Ok(Done::Overtaken(newest));
+                return Ok(Outcome::Overtaken(newest));
             }
 
             let expired =
                 if is_controller { writer.expire(&io, retention_ms).await } else { Ok(()) };
             let deletions = Deletion::all(&image).collect();
-            Ok(Done::BackedUp(BackedUp { offset: image.offset(), deletions, writer, expired }))
+            Ok(Outcome::BackedUp(BackedUp { offset: image.offset(), deletions, writer, expired }))
         });
     }
 
-    fn spawn<F: Future<Output = Result<Done>> + Send + 'static>(
+    fn spawn<F: Future<Output = Result<Outcome>> + Send + 'static>(
         &mut self,
         env: &mut Env,
         task: impl FnOnce(Io) -> F,
@@ -243,11 +264,16 @@ impl Control {
         }
     }
 
-    pub(crate) fn on_done(&mut self, env: &mut Env, view: ClusterView<'_>, result: Result<Done>) {
+    pub(crate) fn on_done(
+        &mut self,
+        env: &mut Env,
+        view: ClusterView<'_>,
+        result: Result<Outcome>,
+    ) {
         self.is_busy = false;
         self.follow_metadata(view.image);
 
-        match result.and_then(|done| self.apply(env, view, done)) {
+        match result.and_then(|outcome| self.apply(env, view, outcome)) {
             Ok(()) => {
                 self.failures = 0;
                 self.watch_at =
@@ -264,9 +290,9 @@ impl Control {
     }
 
     /// Backups are compared here, because the metadata may have caught up while they were read.
-    fn apply(&mut self, env: &mut Env, view: ClusterView<'_>, done: Done) -> Result<()> {
-        match done {
-            Done::Initialized(identity, newest) if self.store_id.is_none() => {
+    fn apply(&mut self, env: &mut Env, view: ClusterView<'_>, outcome: Outcome) -> Result<()> {
+        match outcome {
+            Outcome::Initialized(identity, newest) if self.store_id.is_none() => {
                 let newest = newest.filter(|backup| !access::supersedes(view.image, backup));
                 access::check_history(view.image, newest.as_ref())?;
                 let id = identity.store_id.to_string();
@@ -274,16 +300,18 @@ impl Control {
                 // If the change is lost, the next check repeats this task.
                 self.retry_at = env.now.mono.plus_ms(1);
             }
-            Done::Verified(identity, newest) if self.store_id == Some(identity.store_id) => {
+            Outcome::Verified(identity, newest) if self.store_id == Some(identity.store_id) => {
                 return self.on_verified(env, view, identity, newest.as_ref());
             }
-            Done::Probed if self.access == Access::Included => self.access = Access::Writable,
-            Done::Identified(owner) if self.identity.as_ref() != Some(&owner) => self.check_again(),
-            Done::Overtaken(newest) if !newest.is_included_in(view.image) => self.check_again(),
-            Done::StoredDefaults(defaults) if self.is_writable() => {
+            Outcome::Probed if self.access == Access::Included => self.access = Access::Writable,
+            Outcome::Identified(owner) if self.identity.as_ref() != Some(&owner) => {
+                self.check_again();
+            }
+            Outcome::Overtaken(newest) if !newest.is_included_in(view.image) => self.check_again(),
+            Outcome::StoredDefaults(defaults) if self.is_writable() => {
                 self.stored_defaults = Some(defaults);
             }
-            Done::BackedUp(BackedUp { offset, deletions, writer, expired })
+            Outcome::BackedUp(BackedUp { offset, deletions, writer, expired })
                 if self.is_writable() =>
             {
                 self.backed_up = offset;
@@ -291,16 +319,18 @@ impl Control {
                 // A burst of changes shares the next backup.
                 self.backup_at = env.now.mono.plus_ms(env.settings.check_interval_ms() / 2);
                 self.cleanup.set_deletions(deletions);
-                env.events.extend(expired.err().map(|error| Event::Problem(None, error.message)));
+                if let Err(error) = expired {
+                    env.events.push_back(Event::Problem(None, error.message));
+                }
             }
             // The result changes nothing, or the shard has started over meanwhile.
-            Done::Initialized(..)
-            | Done::Verified(..)
-            | Done::Probed
-            | Done::Identified(_)
-            | Done::Overtaken(_)
-            | Done::StoredDefaults(_)
-            | Done::BackedUp(_) => {}
+            Outcome::Initialized(..)
+            | Outcome::Verified(..)
+            | Outcome::Probed
+            | Outcome::Identified(_)
+            | Outcome::Overtaken(_)
+            | Outcome::StoredDefaults(_)
+            | Outcome::BackedUp(_) => {}
         }
         Ok(())
     }
@@ -320,11 +350,13 @@ impl Control {
             self.access = Access::Rehearsal;
             let message = "this node serves a rehearsal, and writes nothing to the store";
             env.events.push_back(Event::Problem(None, message.to_owned()));
-        } else if let Some(Backup { id, .. }) = superseded.filter(|_| view.is_controller) {
+        } else if view.is_controller
+            && let Some(Backup { id, .. }) = superseded
+        {
             let message = format!("the cluster continues without the changes in backup {id}");
             env.events.push_back(Event::Problem(None, message));
             self.spawn(env, |io| async move {
-                identity.begin_generation(&io).await.map(Done::Identified)
+                identity.begin_generation(&io).await.map(Outcome::Identified)
             });
         } else {
             access::check_history(view.image, newest)?;

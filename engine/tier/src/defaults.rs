@@ -71,7 +71,8 @@ fn write_settings(writer: &mut Writer, settings: &Overrides) {
 fn read_settings(reader: &mut Reader<'_>) -> Parsed<Overrides> {
     let settings = read_array(reader, |reader| {
         let name = reader.nullable_string()?.unwrap_or_default().to_owned();
-        Ok((name, reader.nullable_string()?.unwrap_or_default().to_owned()))
+        let value = reader.nullable_string()?.unwrap_or_default().to_owned();
+        Ok((name, value))
     })?;
     Ok(settings.into_iter().collect())
 }

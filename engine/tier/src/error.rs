@@ -32,16 +32,16 @@ pub enum ErrorKind {
 }
 
 impl Error {
-    pub(crate) fn corrupt(key: &str, why: impl fmt::Display) -> Self {
-        Self { kind: ErrorKind::Corrupt, message: format!("{key} is corrupt: {why}") }
+    pub(crate) fn corrupt(key: &str, cause: impl fmt::Display) -> Self {
+        Self { kind: ErrorKind::Corrupt, message: format!("{key} is corrupt: {cause}") }
     }
 
     pub(crate) fn conflict(message: impl Into<String>) -> Self {
         Self { kind: ErrorKind::Conflict, message: message.into() }
     }
 
-    pub(crate) fn local(what: impl fmt::Display, why: impl fmt::Display) -> Self {
-        Self { kind: ErrorKind::Local, message: format!("{what}: {why}") }
+    pub(crate) fn local(subject: impl fmt::Display, cause: impl fmt::Display) -> Self {
+        Self { kind: ErrorKind::Local, message: format!("{subject}: {cause}") }
     }
 
     pub(crate) fn is(&self, kind: StoreErrorKind) -> bool {

@@ -15,6 +15,8 @@ use millrace_wire::{Reader, Uuid, WireError, Writer};
 
 use crate::{Error, PartitionKey, Result};
 
+/// The first bytes of every encoded object.
+const MAGIC: &[u8] = b"MILLRTIR";
 /// The version of the layout and of every encoding.
 const VERSION: u32 = 1;
 /// The suffix of an object with record batches.
@@ -118,7 +120,7 @@ impl ObjectId {
 /// Encodes an object. It contains its own key, so that it cannot be taken for another one.
 pub(crate) fn encode(key: &str, body: impl FnOnce(&mut Writer)) -> Bytes {
     let mut writer = Writer::new();
-    writer.raw(b"MILLRTIR");
+    writer.raw(MAGIC);
     writer.u32(VERSION);
     writer.nullable_string(Some(key));
     body(&mut writer);
@@ -132,11 +134,14 @@ pub(crate) fn decode<T>(
     bytes: &[u8],
     body: impl FnOnce(&mut Reader<'_>) -> Parsed<T>,
 ) -> Result<T> {
+    let content = bytes
+        .split_last_chunk()
+        .filter(|(content, crc)| crc32c(content).to_be_bytes() == **crc)
+        .and_then(|(content, _)| content.strip_prefix(MAGIC))
+        .ok_or_else(|| Error::corrupt(key, "its checksum is wrong"))?;
+
     let corrupt = |error: WireError| Error::corrupt(key, error);
-    let checked = bytes.split_last_chunk().filter(|(it, crc)| crc32c(it).to_be_bytes() == **crc);
-    let content = checked.and_then(|(content, _)| content.strip_prefix(b"MILLRTIR"));
-    let mut reader =
-        Reader::new(content.ok_or_else(|| Error::corrupt(key, "its checksum is wrong"))?);
+    let mut reader = Reader::new(content);
     let version = reader.u32().map_err(corrupt)?;
     if version != VERSION {
         return Err(Error::conflict(format!(
@@ -146,6 +151,7 @@ pub(crate) fn decode<T>(
     if reader.nullable_string().map_err(corrupt)? != Some(key) {
         return Err(Error::corrupt(key, "it was written under another key"));
     }
+
     body(&mut reader).map_err(corrupt)
 }
 

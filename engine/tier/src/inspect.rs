@@ -51,7 +51,8 @@ impl Catalog {
     /// Returns the ids of the brokers that are registered or have replicas, in order.
     pub(crate) fn broker_ids(&self) -> Vec<BrokerId> {
         let partitions = self.image.topics().flat_map(|topic| topic.partitions());
-        let mut ids: BTreeSet<_> = partitions.flat_map(|it| it.replicas.iter().copied()).collect();
+        let mut ids: BTreeSet<_> =
+            partitions.flat_map(|partition| partition.replicas.iter().copied()).collect();
         ids.extend(self.image.brokers().map(|broker| broker.id));
         ids.into_iter().collect()
     }
@@ -61,7 +62,7 @@ impl Catalog {
         let factors = self
             .image
             .topics()
-            .flat_map(|it| it.partitions())
+            .flat_map(|topic| topic.partitions())
             .map(millrace_replication::image::Partition::replication_factor);
         factors.fold(self.image.brokers().count().max(1), usize::max)
     }
@@ -70,8 +71,8 @@ impl Catalog {
     pub fn partitions(&self) -> Vec<(Arc<str>, Prefix)> {
         let all = self.image.topics().flat_map(|topic| {
             let tier = tier::tier_id(&self.image, &topic.name);
-            topic.partitions().map(move |it| {
-                (Arc::clone(&topic.name), Prefix { partition: (topic.id, it.index), tier })
+            topic.partitions().map(move |partition| {
+                (Arc::clone(&topic.name), Prefix { partition: (topic.id, partition.index), tier })
             })
         });
         all.collect()
@@ -81,9 +82,11 @@ impl Catalog {
     /// longer compacted is outdated, and counts as absent.
     pub(crate) fn has_records(&self, prefix: Prefix) -> bool {
         let topic = self.image.topic_by_id(prefix.partition.0);
-        let policy = topic.and_then(|it| self.image.topic_config(&it.name)?.get("cleanup.policy"));
-        let is_compacted = policy.is_none_or(|it| split_list(it).contains(&"compact"));
-        prefix.tier.is_some() || topic.is_none_or(|it| crate::is_backed_up(&it.name, is_compacted))
+        let policy =
+            topic.and_then(|topic| self.image.topic_config(&topic.name)?.get("cleanup.policy"));
+        let is_compacted = policy.is_none_or(|policy| split_list(policy).contains(&"compact"));
+        prefix.tier.is_some()
+            || topic.is_none_or(|topic| crate::is_backed_up(&topic.name, is_compacted))
     }
 
     /// Reads a partition's manifest.
@@ -111,7 +114,7 @@ pub struct Findings {
 
 /// Downloads and checks everything that a manifest names. The cluster may be running.
 pub async fn verify(io: &Io, manifest: &Manifest) -> Result<Findings> {
-    let (prefix, mut findings) = (manifest.prefix, Findings::default());
+    let prefix = manifest.prefix;
     let entries: Vec<Entry> = manifest.entries().copied().collect();
     let mut damaged = Vec::new();
     for entry in entries {
@@ -120,25 +123,33 @@ pub async fn verify(io: &Io, manifest: &Manifest) -> Result<Findings> {
             result => result?,
         }
     }
-    findings.orphans = io.list(&prefix.to_string()).await?;
+
+    let keys = io.list(&prefix.to_string()).await?;
     // Retention may have deleted entries meanwhile, and uploads have added others.
     let latest = manifest::load(io, prefix, &manifest.pages).await?;
-    findings.damage.extend(damaged.into_iter().filter(|it| latest.names(it.0)).map(|it| it.1));
-    findings
-        .damage
-        .extend(manifest::check_current(&latest, &findings.orphans).err().map(|it| it.message));
-    findings.orphans.retain(|key| ObjectId::of_key(key).is_some_and(|id| !latest.names(id)));
-    findings.orphans.extend(io.uploads(&prefix.to_string()).await?.into_iter().map(|it| it.0));
-    Ok(findings)
+    damaged.retain(|(id, _)| latest.names(*id));
+    let mut damage: Vec<String> = damaged.into_iter().map(|(_, message)| message).collect();
+    if let Err(error) = manifest::check_current(&latest, &keys) {
+        damage.push(error.message);
+    }
+
+    let mut orphans = keys;
+    orphans.retain(|key| ObjectId::of_key(key).is_some_and(|id| !latest.names(id)));
+    let uploads = io.uploads(&prefix.to_string()).await?;
+    orphans.extend(uploads.into_iter().map(|(key, _)| key));
+    Ok(Findings { damage, orphans })
 }
 
+/// Downloads an entry, and checks the order, the checksums and the total size of its batches.
 pub(crate) async fn verify_entry(io: &Io, prefix: Prefix, entry: Entry) -> Result<()> {
     let (_, bytes) = read::entry(io, prefix, entry).await?;
+
     let mut batches = BatchIter::new(&bytes);
-    let end = batches.try_fold(Offset(0), |end, it| {
-        let is_next = it.header.base_offset >= end && it.header.next_offset() > entry.id.base;
-        (is_next && it.is_crc_right()).then(|| it.header.next_offset())
+    let end = batches.try_fold(Offset(0), |end, batch| {
+        let is_next = batch.header.base_offset >= end && batch.header.next_offset() > entry.id.base;
+        (is_next && batch.is_crc_right()).then(|| batch.header.next_offset())
     });
+
     if end.is_none_or(|end| end > entry.end) || batches.position() != entry.bytes as usize {
         return Err(Error::corrupt(
             &entry.batches_key(prefix),

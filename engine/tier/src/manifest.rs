@@ -8,24 +8,27 @@ use crate::store::{Call, PARALLEL_MAX};
 use crate::task::Io;
 use crate::{Error, Result};
 
-/// Reads a manifest with its pages, except for the `known` ones.
-pub async fn load(io: &Io, prefix: Prefix, known: &[Page]) -> Result<Manifest> {
+/// Reads a manifest with its pages, except for the `cached` ones.
+pub async fn load(io: &Io, prefix: Prefix, cached: &[Page]) -> Result<Manifest> {
     let Some((bytes, version)) = io.find(&prefix.manifest()).await? else {
         return Ok(Manifest::absent(prefix));
     };
     let mut manifest = Manifest::decode(prefix, &bytes, version)?;
+
     let mut missing = Vec::new();
     for page in &mut manifest.pages {
-        match known.binary_search_by_key(&page.id, |it| it.id) {
-            Ok(at) => *page = known[at].clone(),
+        match cached.binary_search_by_key(&page.id, |page| page.id) {
+            Ok(index) => *page = cached[index].clone(),
             Err(_) => missing.push((prefix.object(page.id, PAGE), page)),
         }
     }
+
     for group in missing.chunks_mut(PARALLEL_MAX) {
         let calls: Vec<Call> =
             group.iter().map(|(key, _)| io.call(key, StoreAction::Get(None))).collect();
         for ((key, page), call) in group.iter_mut().zip(calls) {
-            **page = Page::decode(page.id, key, &call.object().await?.0)?;
+            let (bytes, _) = call.object().await?;
+            **page = Page::decode(page.id, key, &bytes)?;
         }
     }
 
@@ -61,9 +64,11 @@ pub(crate) async fn commit(
         io.put(&key, page.encode(&key), Condition::None).await?;
         draft.pages.push(page);
     }
+
     draft.recent.shrink_to_fit();
     draft.epochs.truncate_from_end(draft.end);
     draft.sequence += 1;
+
     let version =
         io.swap(&draft.prefix.manifest(), current.version.clone(), draft.encode()).await?;
     draft.version = Some(version);
@@ -74,6 +79,7 @@ pub(crate) async fn commit(
 /// uploads rewrite the manifest many times for each ordinary entry, so their pages start small.
 fn next_page(draft: &Manifest, page_entries: usize) -> Option<usize> {
     let provisional = draft.provisional().len();
+    // The sizes are 4, 16, 64, 256 and then 1,024 entries.
     let growing = 4 << (2 * draft.pages.len().min(4));
     let count = if provisional > 0 { page_entries.min(growing) } else { page_entries };
     (draft.recent.len() - provisional >= count).then_some(count)
@@ -104,6 +110,7 @@ pub(crate) fn check_current(manifest: &Manifest, keys: &[String]) -> Result<()> 
 pub(crate) async fn sweep(io: &Io, manifest: &Manifest, mut keys: Vec<String>) -> Result<()> {
     keys.retain(|key| manifest.is_garbage(key));
     io.delete(&keys).await?;
+
     // A directory store lists an interrupted write of the manifest too. A live writer just retries.
     let is_dead = |key: &str| {
         ObjectId::of_key(key).is_some_and(|id| id.sequence <= manifest.sequence)

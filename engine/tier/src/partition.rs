@@ -70,7 +70,7 @@ pub enum Role {
 }
 
 /// The result of a successful task.
-pub(crate) enum Done {
+pub(crate) enum Outcome {
     Loaded(Manifest),
     /// The manifest was replaced. The error is that of deleting what it no longer names.
     Committed(Manifest, Result<()>),
@@ -121,6 +121,7 @@ impl Partition {
             Role::IncompleteLeader if log.log_end_offset() == Offset(0) => Some(u64::MAX),
             Role::IncompleteLeader | Role::RestartedLeader => Some(OPTIONAL_WAIT_MS),
         };
+
         Self {
             assignment,
             manifest: None,
@@ -140,13 +141,26 @@ impl Partition {
         }
     }
 
+    /// Asserts in debug builds that the parts of the state agree with the assignment.
+    pub(crate) fn check_invariants(&self) {
+        debug_assert_eq!(self.leader.is_some(), self.assignment.role != Role::Follower);
+        debug_assert!(self.refill.is_none() || self.leader.is_some(), "only a leader refills");
+        if let Some(manifest) = &self.manifest {
+            debug_assert_eq!(manifest.prefix, self.assignment.prefix);
+        }
+        self.lookups.check_invariants();
+    }
+
     /// Cancels all work.
     pub(crate) fn close(mut self, env: &mut Env, control: &mut Control) {
         let prefix = self.assignment.prefix;
         if let Some(task) = self.task {
             env.tasks.cancel(task);
-            self.leader.inspect(|_| control.sweep_later(env, prefix));
+            if self.leader.is_some() {
+                control.sweep_later(env, prefix);
+            }
         }
+
         env.end_upload(prefix.partition);
         self.lookups.fail_all(env, prefix.partition);
         env.events.push_back(Event::Readable(prefix.partition));
@@ -175,9 +189,9 @@ impl Partition {
     /// Returns the manifest if the current leader wrote it. Only that leader may truncate the tier,
     /// and it does so in its first commit.
     fn current_manifest(&self) -> Option<&Arc<Manifest>> {
-        self.manifest.as_ref().filter(|it| {
-            it.leader_epoch == self.assignment.epoch
-                && self.leader.as_ref().is_none_or(|leader| leader.has_written(it))
+        self.manifest.as_ref().filter(|manifest| {
+            manifest.leader_epoch == self.assignment.epoch
+                && self.leader.as_ref().is_none_or(|leader| leader.has_written(manifest))
         })
     }
 
@@ -188,11 +202,12 @@ impl Partition {
         Some(self.audit.replaceable(manifest, log).map_or(end, |damaged| damaged.min(end)))
     }
 
-    /// Ends a leader's wait once the store has nothing to add to its log, and looks for a gap.
+    /// Ends a leader's wait once the store has nothing to add to its log, and checks for a gap.
     fn compare_with_store(&mut self, control: &Control, log: &Log) {
         if self.leader.is_none() {
             return;
         }
+
         let is_wait_over = match &self.manifest {
             // What the store gains belongs to another cluster.
             _ if matches!(control.access(), Access::Rehearsal | Access::Replaced) => true,
@@ -230,27 +245,32 @@ impl Partition {
             }
             self.retry_at = now.mono.plus_ms(RELOAD_MS);
         }
+
         self.compare_with_store(control, log);
         let has_lookups = self.advance_lookups(env, control, log, ops);
+
         // Once a damaged segment has left the disk, its records are read from the tier.
         let damaged = damaged_end(env, log).filter(|end| {
             self.assignment.prefix.tier.is_some() && Some(*end) <= self.common_end(log)
         });
         let expired = log.local_retention_end(now, ops).max(damaged);
         let uploaded = self.offloadable_end(log);
-        if let Some(end) = expired.min(uploaded).filter(|_| !has_lookups) {
+        if !has_lookups && let Some(end) = expired.min(uploaded) {
             log.offload(now, end, ops);
         }
+
         self.measure_lag(env, log);
         if self.task.is_some() || now.mono < self.retry_at || control.identity.is_none() {
             return;
         }
-        if let Some(known) = &self.manifest
+
+        if let Some(manifest) = &self.manifest
             && self.leader.as_ref().is_none_or(|leader| leader.is_idle() || !control.is_writable())
-            && let Some(check) = self.audit.next(env, known, log, self.leader.is_some())
+            && let Some(check) = self.audit.next(env, manifest, log, self.leader.is_some())
         {
-            return self.spawn(env, |io| async move { check.run(&io).await.map(Done::Audited) });
+            return self.spawn(env, |io| async move { check.run(&io).await.map(Outcome::Audited) });
         }
+
         if self.leader.is_some() {
             let result = if control.is_writable() {
                 self.lead(env, control, log, expired, ops)
@@ -273,16 +293,25 @@ impl Partition {
         if self.is_skipping(now) && !self.is_outdated {
             match self.current_manifest().cloned() {
                 // Every replica must have the records of provisional entries.
-                Some(it) if it.sealed_end() > log.log_end_offset() => {
-                    return self.read_tier_end(env, Arc::new(it.sealed()));
+                Some(manifest) if manifest.sealed_end() > log.log_end_offset() => {
+                    return self.read_tier_end(env, Arc::new(manifest.sealed()));
                 }
                 // The leader has yet to make its first commit.
-                None if self.manifest.as_ref().is_none_or(|it| it.end > log.log_end_offset()) => {
+                None if self
+                    .manifest
+                    .as_ref()
+                    .is_none_or(|manifest| manifest.end > log.log_end_offset()) =>
+                {
                     self.is_outdated = true;
                 }
-                _ => (self.skips_until, self.failures) = (Some(now), 0),
+                // The tier has nothing to skip to, so the wait ends.
+                _ => {
+                    self.skips_until = Some(now);
+                    self.failures = 0;
+                }
             }
         }
+
         let pause_ms = if self.is_outdated { RELOAD_MS } else { env.settings.task_interval_ms };
         let due = self.loaded_at.map_or(now, |at| at.plus_ms(pause_ms));
         if due <= now && (self.is_outdated || expects_upload) {
@@ -292,28 +321,31 @@ impl Partition {
         }
     }
 
+    /// Starts to read the manifest.
     fn load(&mut self, env: &mut Env, control: &Control) {
-        let (prefix, known) = (self.assignment.prefix, self.manifest.clone());
-        let generation = control.identity.as_ref().map(|it| it.generation);
+        let prefix = self.assignment.prefix;
+        let cached = self.manifest.clone();
+        let generation = control.identity.as_ref().map(|identity| identity.generation);
+
         self.spawn(env, |io| async move {
-            let pages = known.as_ref().map_or(&[][..], |it| &it.pages);
+            let pages = cached.as_ref().map_or(&[][..], |manifest| &manifest.pages);
             let manifest = manifest::load(&io, prefix, pages).await?;
             if Some(manifest.generation) > generation {
                 let message = "another cluster was restored from this store and has taken it over";
                 return Err(Error { kind: ErrorKind::Replaced, message: message.to_owned() });
             }
-            Ok(Done::Loaded(manifest))
+            Ok(Outcome::Loaded(manifest))
         });
     }
 
     fn read_tier_end(&mut self, env: &mut Env, manifest: Arc<Manifest>) {
         self.spawn(
             env,
-            |io| async move { read::tier_end(&io, &manifest).await.map(Done::TierEnd) },
+            |io| async move { read::tier_end(&io, &manifest).await.map(Outcome::TierEnd) },
         );
     }
 
-    fn spawn<F: Future<Output = Result<Done>> + Send + 'static>(
+    fn spawn<F: Future<Output = Result<Outcome>> + Send + 'static>(
         &mut self,
         env: &mut Env,
         task: impl FnOnce(Io) -> F,
@@ -328,10 +360,16 @@ impl Partition {
         }));
     }
 
-    pub(crate) fn on_done(&mut self, env: &mut Env, control: &mut Control, result: Result<Done>) {
-        if let Ok(Done::Claimed(.., missing)) = &result {
+    pub(crate) fn on_done(
+        &mut self,
+        env: &mut Env,
+        control: &mut Control,
+        result: Result<Outcome>,
+    ) {
+        if let Ok(Outcome::Claimed(.., missing)) = &result {
             self.audit.on_damaged(missing);
         }
+
         let prefix = self.assignment.prefix;
         self.task = None;
         env.end_upload(prefix.partition);
@@ -341,40 +379,43 @@ impl Partition {
         if self.is_outdated {
             env.events.push_back(Event::Readable(prefix.partition));
         }
+
         match result {
-            Ok(Done::Loaded(manifest)) => {
+            Ok(Outcome::Loaded(manifest)) => {
                 // If more work follows, it may fail again, and the backoff must keep growing.
                 if self.leader.is_none() && !self.is_skipping(env.now.mono) {
                     self.failures = 0;
                 }
-                (self.loaded_at, self.is_outdated) = (Some(env.now.mono), false);
+                self.loaded_at = Some(env.now.mono);
+                self.is_outdated = false;
                 self.manifest = Some(Arc::new(manifest));
             }
-            Ok(Done::Committed(manifest, deleted) | Done::Claimed(manifest, deleted, _)) => {
+            Ok(Outcome::Committed(manifest, deleted) | Outcome::Claimed(manifest, deleted, _)) => {
                 if self.manifest.as_ref().is_some_and(|old| old.end != manifest.end) {
                     self.failures = 0;
                 }
-                (self.manifest, self.skips_until, self.is_outdated) =
-                    (Some(Arc::new(manifest)), None, false);
+                self.manifest = Some(Arc::new(manifest));
+                self.skips_until = None;
+                self.is_outdated = false;
                 if let Err(error) = deleted {
-                    env.on_failure(Some(prefix.partition), &mut 0, error);
+                    env.report_failure(prefix.partition, error);
                     control.sweep_later(env, prefix);
                 }
             }
-            Ok(Done::Staged(_) | Done::Compared(_)) => {}
-            Ok(Done::Audited(report)) => {
+            Ok(Outcome::Staged(_) | Outcome::Compared(_)) => {}
+            Ok(Outcome::Audited(report)) => {
                 self.is_outdated |= report.is_outdated;
                 self.audit.on_report(env, prefix.partition, report);
             }
-            Ok(Done::Refillable(sequence)) => self.refill = Some(Refill::new(sequence)),
-            Ok(Done::Change(change)) => {
+            Ok(Outcome::Refillable(sequence)) => self.refill = Some(Refill::new(sequence)),
+            Ok(Outcome::Change(change)) => {
                 env.events.push_back(Event::Change(prefix.partition, change));
                 if self.refill.is_none() {
-                    // A log that rejects the change is not asked again at once.
+                    // If the log rejects the change, it is not repeated at once.
                     self.retry_at = env.now.mono.plus_ms(RELOAD_MS);
                 }
             }
-            Ok(Done::TierEnd(end)) => self.tier_end = Some(Box::new(end)),
+            Ok(Outcome::TierEnd(end)) => self.tier_end = Some(Box::new(end)),
             Err(error) => {
                 if let Some(refill) = &mut self.refill {
                     refill.on_failure();

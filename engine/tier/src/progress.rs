@@ -1,4 +1,4 @@
-//! Tells a restore up to which time the store has all records, so that it can discard the group
+//! Records up to which time the store has all records, so that a restore can discard the group
 //! offsets that were committed later.
 //!
 //! Each shard of a cluster with groups keeps one [`Report`] in the store. With several brokers, it
@@ -108,12 +108,13 @@ impl Report {
         ends: Ends,
     ) -> Result<Written> {
         if version.is_none()
-            && let Some((bytes, found)) = io.find(key).await?
+            && let Some((bytes, stored_version)) = io.find(key).await?
         {
             let inherited = Self::decode(key, &bytes).map(|(stored, _)| stored.doubtful);
             self.doubtful = inherited.unwrap_or_default().followed_by(self.doubtful);
-            version = Some(found);
+            version = Some(stored_version);
         }
+
         let body = encode(key, |writer| {
             writer.i64(self.broker_epoch);
             writer.u32(self.shards);
@@ -126,8 +127,10 @@ impl Report {
                 prefix.write(writer);
                 writer.i64(end.0);
             });
+            // `swap` recognizes its own write by the content, which must therefore be unique.
             writer.i64(io.random().cast_signed());
         });
+
         let version = io.swap(key, version, body).await?;
         Ok(Written { report: self, key: key.to_owned(), version, at: io.now().mono })
     }
@@ -167,6 +170,7 @@ impl Samples {
             self.uploaded_until = Some(time);
             self.waiting.pop_front();
         }
+
         let step_ms = env.settings.upload_interval_ms / 8;
         let is_due = self.waiting.back().is_none_or(|(time, _)| now.0.abs_diff(time.0) > step_ms);
         if is_due {
@@ -210,11 +214,19 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
+    /// Asserts in debug builds that `incomplete` is an index of `logs`.
+    pub(crate) fn check_invariants(&self) {
+        for (time, key) in &self.incomplete {
+            debug_assert_eq!(self.logs.get(key).map(|samples| samples.complete_until), Some(*time));
+        }
+    }
+
     /// Starts to track a replica, before its first append.
     pub(crate) fn add(&mut self, env: &Env, assignment: Assignment, log: &Log) {
         if assignment.role == Role::Follower || assignment.has_group_state {
             return;
         }
+
         let key = assignment.prefix.partition;
         let waiting = VecDeque::from([(env.now.wall, log.log_end_offset())]);
         self.logs.insert(
@@ -255,6 +267,7 @@ impl Progress {
         }
     }
 
+    /// Delays the upload of commits until the reports that cover them were due.
     fn hold_back(&mut self, env: &mut Env, partition: &mut Partition, log: &Log) {
         let key = partition.assignment.prefix.partition;
         let now = env.now.mono;
@@ -262,7 +275,10 @@ impl Progress {
             .written
             .as_ref()
             .is_some_and(|written| written.report.complete_until <= self.known_complete_until());
-        if let Some(&(end, _)) = self.held.get(&key).filter(|(_, at)| *at <= now && is_reported) {
+        if is_reported
+            && let Some(&(end, at)) = self.held.get(&key)
+            && at <= now
+        {
             partition.upload_limit = end;
             self.held.remove(&key);
         }
@@ -280,6 +296,7 @@ impl Progress {
         }
     }
 
+    /// Returns the time up to which all logs are uploaded, except those whose manifests are unread.
     fn known_complete_until(&self) -> WallMs {
         let first_known = (Some(WallMs(i64::MIN)), (millrace_wire::Uuid::ZERO, 0));
         self.incomplete.range(first_known..).next().and_then(|(time, _)| *time).unwrap_or(NEVER)
@@ -331,10 +348,12 @@ impl Progress {
             complete_until: handed_over.fold(complete_until, WallMs::min),
             doubtful: env.doubtful_commits,
         };
+
         let key = Report::key(generation, view.node, view.shard.into());
         let previous = self.written.as_ref().filter(|written| written.key == key);
         let version = previous.map(|written| written.version.clone());
         let ends = self.logs.values().filter_map(|samples| samples.stored_end).collect();
+
         self.has_new_ends = false;
         self.is_busy = true;
         env.spawn(

@@ -20,6 +20,7 @@ pub async fn index(io: &Io, prefix: Prefix, entry: Entry) -> Result<Index> {
         let object = io.get(&key).await?;
         return Index::decode(&key, object.get(entry.bytes as usize..).unwrap_or_default());
     }
+
     let key = prefix.object(entry.id, INDEX);
     Index::decode(&key, &io.get(&key).await?)
 }
@@ -31,14 +32,18 @@ pub(crate) fn chunk(
     entry: Entry,
     chunk: Chunk,
 ) -> impl Future<Output = Result<Bytes>> + use<> {
-    let (io, key, start) = (io.clone(), entry.batches_key(prefix), u64::from(chunk.position));
+    let io = io.clone();
+    let key = entry.batches_key(prefix);
+    let start = u64::from(chunk.position);
     let call = io.call(&key, StoreAction::Get(Some(start..start + u64::from(chunk.length))));
+
     async move {
         let (bytes, _) = call.object().await?;
         let crc = io.compute(bytes.clone(), |bytes| crc32c(&bytes)).await?;
         if bytes.len() != chunk.length as usize || crc != chunk.crc {
-            let why = format!("the {} bytes at position {start} fail their checksum", chunk.length);
-            return Err(Error::corrupt(&key, why));
+            let cause =
+                format!("the {} bytes at position {start} fail their checksum", chunk.length);
+            return Err(Error::corrupt(&key, cause));
         }
         Ok(bytes)
     }
@@ -48,9 +53,11 @@ pub(crate) fn chunk(
 pub async fn entry(io: &Io, prefix: Prefix, entry: Entry) -> Result<(Index, Vec<u8>)> {
     entry.check_gap(prefix)?;
     let index = index(io, prefix, entry).await?;
+
     let mut batches = Vec::with_capacity(entry.bytes as usize);
     for group in index.chunks.chunks(PARALLEL_MAX) {
-        let downloads: Vec<_> = group.iter().map(|it| chunk(io, prefix, entry, *it)).collect();
+        let downloads: Vec<_> =
+            group.iter().map(|range| chunk(io, prefix, entry, *range)).collect();
         for download in downloads {
             batches.extend_from_slice(&download.await?);
         }
@@ -68,10 +75,10 @@ pub(crate) async fn chunk_at(
 ) -> Result<Option<Bytes>> {
     entry.check_gap(prefix)?;
     let chunks = index(io, prefix, entry).await?.chunks;
-    let Some(found) = chunks.into_iter().find(|chunk| chunk.end > offset) else { return Ok(None) };
+    let Some(wanted) = chunks.into_iter().find(|chunk| chunk.end > offset) else { return Ok(None) };
 
-    let _memory = reserve(io, &settings.download_memory, found.length as usize).await;
-    chunk(io, prefix, entry, found).await.map(Some)
+    let _memory = reserve(io, &settings.download_memory, wanted.length as usize).await;
+    chunk(io, prefix, entry, wanted).await.map(Some)
 }
 
 /// Reads the index of the last entry. Without entries, it has no producers.
@@ -80,6 +87,7 @@ pub(crate) async fn last_index(io: &Io, manifest: &Manifest) -> Result<Index> {
     if let Some(last) = last {
         return index(io, manifest.prefix, last).await;
     }
+
     let producers = producer_snapshot::encode(&ProducerState::default()).into();
     Ok(Index { producers, ..Index::default() })
 }
@@ -102,28 +110,35 @@ pub(crate) async fn search(
     offsets: std::ops::Range<Offset>,
     target: i64,
 ) -> Result<Option<TimestampedOffset>> {
-    let (prefix, mut from) = (manifest.prefix, offsets.start);
+    let prefix = manifest.prefix;
+    let mut from = offsets.start;
     loop {
         let may_have =
             |entry: &&Entry| entry.max_timestamp >= target || entry.check_gap(prefix).is_err();
         let candidate = manifest.entries_from(from).find(may_have).copied();
-        let Some(entry) = candidate.filter(|it| it.id.base < offsets.end) else { return Ok(None) };
+        let Some(entry) = candidate.filter(|entry| entry.id.base < offsets.end) else {
+            return Ok(None);
+        };
         entry.check_gap(prefix)?;
-        for it in index(io, prefix, entry).await?.chunks {
-            if it.max_timestamp < target || it.end <= from {
+
+        for range in index(io, prefix, entry).await?.chunks {
+            if range.max_timestamp < target || range.end <= from {
                 continue;
             }
-            let input = (chunk(io, prefix, entry, it).await?, from, target);
-            if let Some(found) = io.compute(input, search_chunk).await? {
-                return Ok((found.offset < offsets.end).then_some(found));
+
+            let input = (chunk(io, prefix, entry, range).await?, from, target);
+            let search =
+                io.compute(input, |(bytes, from, target)| search_chunk(&bytes, from, target));
+            if let Some(record) = search.await? {
+                return Ok((record.offset < offsets.end).then_some(record));
             }
         }
         from = entry.end;
     }
 }
 
-fn search_chunk((bytes, from, target): (Bytes, Offset, i64)) -> Option<TimestampedOffset> {
-    BatchIter::new(&bytes)
-        .filter(|it| it.header.max_timestamp >= target && it.header.next_offset() > from)
-        .find_map(|it| find_timestamp(&it.header, it.bytes, target, from))
+fn search_chunk(bytes: &[u8], from: Offset, target: i64) -> Option<TimestampedOffset> {
+    BatchIter::new(bytes)
+        .filter(|batch| batch.header.max_timestamp >= target && batch.header.next_offset() > from)
+        .find_map(|batch| find_timestamp(&batch.header, batch.bytes, target, from))
 }

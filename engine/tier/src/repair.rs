@@ -126,25 +126,30 @@ pub async fn execute(io: &Io, plan: &Plan) -> Result<()> {
             Err(error) if error.is(StoreErrorKind::ConditionFailed) || error.is_damage() => error,
             result => return result,
         };
+
         let latest = manifest::load(io, current.prefix, &current.pages).await?;
         if latest.version == current.version || latest.end < current.end {
             return Err(error);
         }
         current = latest;
     }
+
     Err(Error::conflict(format!(
         "{} keeps changing; set remote.log.copy.disable=true during the repair",
         current.prefix.manifest()
     )))
 }
 
+/// Commits a manifest in which copies of their intact parts replace the damaged entries.
 async fn replace_entries(io: &Io, plan: &Plan, current: &Manifest) -> Result<()> {
     let entries: Vec<Entry> = current.entries().copied().collect();
     let mut draft = current.clone();
     draft.reset(current.start);
+
     // No ordinary entry may follow a provisional one, so those before a replacement are copied too.
     let is_damaged = |entry: &Entry| plan.damaged.contains(&entry.id);
-    let last_ordinary = entries.iter().rposition(|it| is_damaged(it) || !it.is_provisional);
+    let last_ordinary =
+        entries.iter().rposition(|entry| is_damaged(entry) || !entry.is_provisional);
 
     for (number, entry) in entries.into_iter().enumerate() {
         let is_copied = is_damaged(&entry) || entry.is_provisional && Some(number) < last_ordinary;
@@ -159,12 +164,13 @@ async fn replace_entries(io: &Io, plan: &Plan, current: &Manifest) -> Result<()>
             plan.losses.iter().any(|listed| listed.start <= lost.start && lost.end <= listed.end)
         };
         if !saved.losses().all(is_listed) {
-            let why = "more is lost than was listed; run the command again";
-            return Err(Error::corrupt(&entry.batches_key(current.prefix), why));
+            let cause = "more is lost than was listed; run the command again";
+            return Err(Error::corrupt(&entry.batches_key(current.prefix), cause));
         }
+
         for piece in saved.pieces {
             let end = piece.offsets.end;
-            let producers = saved.producers.clone().filter(|_| end == entry.end);
+            let producers = if end == entry.end { saved.producers.clone() } else { None };
             upload::copy(io, &mut draft, end, piece.batches, saved.aborted.clone(), producers)
                 .await?;
             if let Some(copy) = draft.recent.last_mut() {
@@ -172,5 +178,6 @@ async fn replace_entries(io: &Io, plan: &Plan, current: &Manifest) -> Result<()>
             }
         }
     }
+
     manifest::commit(io, current, draft, PAGE_ENTRIES).await.map(drop)
 }

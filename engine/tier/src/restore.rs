@@ -100,9 +100,12 @@ impl Restored {
     /// Only stable records are uploaded, so an open transaction that is not aborted was committed.
     fn end_transactions(&mut self, producers: &ProducerState, aborted: &[AbortedTxn], now: WallMs) {
         let end = self.manifest.end;
-        let uploaded_ms = self.manifest.entries().next_back().map_or(now.0, |it| it.uploaded_ms);
+        let uploaded_ms =
+            self.manifest.entries().next_back().map_or(now.0, |entry| entry.uploaded_ms);
 
-        for (id, producer) in producers.iter().filter(|(_, it)| it.txn_first_offset.is_some()) {
+        for (id, producer) in
+            producers.iter().filter(|(_, producer)| producer.txn_first_offset.is_some())
+        {
             let is_aborted =
                 aborted.iter().any(|txn| txn.producer_id == id && txn.last_offset >= end);
             let outcome = if is_aborted { TxnOutcome::Aborted } else { TxnOutcome::Committed };
@@ -168,7 +171,8 @@ async fn take_over(io: &Io, mut plan: Plan) -> Result<Plan> {
     plan.catalog.identity = identity;
 
     let surveys = std::mem::take(&mut plan.partitions);
-    plan.partitions = concurrently(PARTITIONS_MAX, surveys, |it| fence(io, &plan, it)).await?;
+    plan.partitions =
+        concurrently(PARTITIONS_MAX, surveys, |survey| fence(io, &plan, survey)).await?;
     plan.add_findings();
     Ok(plan)
 }
@@ -177,7 +181,8 @@ async fn take_over(io: &Io, mut plan: Plan) -> Result<Plan> {
 async fn fence(io: &Io, plan: &Plan, mut survey: Survey) -> Result<Survey> {
     let generation = plan.catalog.identity.generation;
     let prefix = survey.manifest.prefix;
-    let is_without_backup = |it: &Survey| prefix.tier.is_none() && it.manifest.sequence == 0;
+    let is_without_backup =
+        |survey: &Survey| prefix.tier.is_none() && survey.manifest.sequence == 0;
     if is_without_backup(&survey) {
         survey = Survey::read(io, &plan.catalog, survey.topic, prefix).await?;
     }
@@ -206,6 +211,7 @@ async fn partition(io: &Io, plan: &Plan, survey: Survey) -> Result<Restored> {
     let directory = plan.options.root.join(survey.name());
     let Survey { topic, manifest, unnamed_from, .. } = survey;
     let (topic_id, index) = manifest.prefix.partition;
+
     io.file(&directory, Request::MakeDir(directory.clone())).await?;
     io.write_file(directory.join(PARTITION_METADATA_FILE), write_partition_metadata(topic_id))
         .await?;
@@ -227,13 +233,16 @@ async fn partition(io: &Io, plan: &Plan, survey: Survey) -> Result<Restored> {
 
     let last = read::last_index(io, &manifest).await?;
     let producers = producer_snapshot::decode(&last.producers)
-        .map_err(|why| Error::corrupt(&manifest.prefix.to_string(), why))?;
+        .map_err(|error| Error::corrupt(&manifest.prefix.to_string(), error))?;
     io.write_file(directory.join(file_name(manifest.end, SNAPSHOT_SUFFIX)), last.producers).await?;
 
-    let known = plan.catalog.image.partition(&topic, index).map_or(0, |it| it.leader_epoch);
+    let backup_epoch =
+        plan.catalog.image.partition(&topic, index).map_or(0, |partition| partition.leader_epoch);
     let mut restored = Restored {
         log_end: manifest.end,
-        leader_epoch: LeaderEpoch(known.max(manifest.leader_epoch.0).saturating_add(EPOCH_MARGIN)),
+        leader_epoch: LeaderEpoch(
+            backup_epoch.max(manifest.leader_epoch.0).saturating_add(EPOCH_MARGIN),
+        ),
         producer_id_max: producers.iter().last().map_or(-1, |(id, _)| id.0),
         tail: Vec::new(),
         topic,
@@ -245,9 +254,11 @@ async fn partition(io: &Io, plan: &Plan, survey: Survey) -> Result<Restored> {
     if mirror_of(&plan.catalog.image, &restored.topic).is_none() {
         restored.end_transactions(&producers, &last.aborted, io.now().wall);
     }
-    restored.write_tail(io).await.map(|()| restored)
+    restored.write_tail(io).await?;
+    Ok(restored)
 }
 
+/// Appends the records that move groups back to the restored data, and returns the moves.
 async fn move_groups_back(
     io: &Io,
     plan: &Plan,
@@ -256,7 +267,9 @@ async fn move_groups_back(
 ) -> Result<Vec<MovedOffset>> {
     let logs = partitions
         .iter()
-        .map(|it| (it.manifest.prefix.partition, it.manifest.start.0..it.manifest.end.0))
+        .map(|Restored { manifest, .. }| {
+            (manifest.prefix.partition, manifest.start.0..manifest.end.0)
+        })
         .collect();
 
     let mut moved = Vec::new();
@@ -305,6 +318,7 @@ pub async fn download(
     if local_start <= manifest.start {
         return Ok(());
     }
+
     let epochs = io.read_file(&directory.join(LEADER_EPOCH_FILE)).await?;
     let epochs = millrace_engine::checkpoint_file::read_epochs(&epochs).unwrap_or_default();
     if manifest.common_end(&epochs, local_start) < local_start {
@@ -313,8 +327,9 @@ pub async fn download(
             directory.display()
         )));
     }
+
     let entries: Vec<Entry> =
-        manifest.entries().rev().filter(|it| it.id.base < local_start).copied().collect();
+        manifest.entries().rev().filter(|entry| entry.id.base < local_start).copied().collect();
     for entry in entries {
         write_segment(io, manifest, entry, entry.end.min(local_start), directory).await?;
     }
@@ -331,25 +346,32 @@ async fn write_segment(
     directory: &Path,
 ) -> Result<(Vec<AbortedTxn>, bytes::Bytes)> {
     let (index, mut batches) = read::entry(io, manifest.prefix, entry).await?;
-    let (mut base, mut reached, mut length) = (entry.id.base, entry.id.base, 0);
-    for batch in BatchIter::new(&batches).take_while(|it| it.header.next_offset() <= end) {
-        (base, reached) = (base.min(batch.header.base_offset), batch.header.next_offset());
+
+    let mut base = entry.id.base;
+    let mut reached = entry.id.base;
+    let mut length = 0;
+    for batch in BatchIter::new(&batches).take_while(|batch| batch.header.next_offset() <= end) {
+        base = base.min(batch.header.base_offset);
+        reached = batch.header.next_offset();
         length += batch.bytes.len();
     }
     batches.truncate(length);
+
     if reached < end {
         // Recovery would take a gap at the end of a segment for a lost tail.
         batches.extend(empty_batch(manifest, end.plus(-1)));
     }
-    let ended: Vec<u8> = index
+
+    let txn_index: Vec<u8> = index
         .aborted
         .iter()
         .filter(|txn| txn.last_offset < end)
         .flat_map(AbortedTxn::encode)
         .collect();
-    if !ended.is_empty() {
-        io.write_file(directory.join(file_name(base, TXN_INDEX_SUFFIX)), ended).await?;
+    if !txn_index.is_empty() {
+        io.write_file(directory.join(file_name(base, TXN_INDEX_SUFFIX)), txn_index).await?;
     }
+
     let batches = bytes::Bytes::from(batches);
     io.write_file(directory.join(log_name(base)), batches.clone()).await?;
     Ok((index.aborted, batches))

@@ -22,10 +22,10 @@ use crate::{
 
 /// The result of any task.
 pub(crate) enum Output {
-    Control(Box<Result<control::Done>>),
+    Control(Box<Result<control::Outcome>>),
     Reported(Result<progress::Written>),
     Cleaned(cleanup::Job, Result<()>),
-    Partition { key: PartitionKey, result: Box<Result<partition::Done>>, has_retried: bool },
+    Partition { key: PartitionKey, result: Box<Result<partition::Outcome>>, has_retried: bool },
     Searched(PartitionKey, Result<Found>),
     Cached(cache::Key, Result<Content>),
 }
@@ -63,11 +63,11 @@ impl Env {
         })
     }
 
-    /// Has a partition advanced at `at`, unless that happens earlier.
+    /// Schedules [`Tier::advance`] for a partition at `at`, unless it is scheduled earlier.
     pub(crate) fn visit_at(&mut self, at: Mono, key: PartitionKey) {
-        let mut set = self.visit_times.get(&key).copied();
-        if set.is_none_or(|set| at < set) {
-            self.visits.reset(&mut set, Some(at), key);
+        let mut scheduled = self.visit_times.get(&key).copied();
+        if scheduled.is_none_or(|scheduled| at < scheduled) {
+            self.visits.reset(&mut scheduled, Some(at), key);
             self.visit_times.insert(key, at);
         }
     }
@@ -86,6 +86,11 @@ impl Env {
         self.now.mono.plus_ms(pause_ms)
     }
 
+    /// Reports the failure of work that has no backoff of its own.
+    pub(crate) fn report_failure(&mut self, key: PartitionKey, error: Error) {
+        self.on_failure(Some(key), &mut 0, error);
+    }
+
     /// Returns whether a partition may upload. Otherwise it is advanced when it may.
     pub(crate) fn begin_upload(&mut self, key: PartitionKey) -> bool {
         if self.uploading.len() < self.settings.uploads_max || self.uploading.contains(&key) {
@@ -96,14 +101,16 @@ impl Env {
         false
     }
 
-    /// Passes a partition's right to upload on, if it has it.
+    /// Releases a partition's upload slot, if it has one, to the next partition in the queue.
     pub(crate) fn end_upload(&mut self, key: PartitionKey) {
         self.queued.remove(&key);
         if !self.uploading.remove(&key) {
             return;
         }
-        let after =
-            self.dequeued.and_then(|last| self.queued.range(last..).find(|it| **it != last));
+
+        let after = self
+            .dequeued
+            .and_then(|last| self.queued.range(last..).find(|queued| **queued != last));
         if let Some(&next) = after.or(self.queued.first()) {
             self.queued.remove(&next);
             self.uploading.insert(next);
@@ -182,7 +189,10 @@ impl Tier {
     pub fn assign(&mut self, now: Now, assignment: Assignment, log: &Log) {
         self.env.now = now;
         let key = assignment.prefix.partition;
-        let term = |it: &Assignment| (it.prefix, it.epoch, it.role == Role::Follower);
+
+        let term = |assignment: &Assignment| {
+            (assignment.prefix, assignment.epoch, assignment.role == Role::Follower)
+        };
         if let Some(partition) = self.partitions.get_mut(&key)
             && term(&partition.assignment) == term(&assignment)
         {
@@ -194,6 +204,7 @@ impl Tier {
             self.progress.add(&self.env, assignment, log);
             self.partitions.insert(key, Partition::new(&self.env, assignment, log));
         }
+
         self.wake(now, key);
     }
 
@@ -206,7 +217,7 @@ impl Tier {
         }
     }
 
-    /// Has a replica advanced now, if it is assigned.
+    /// Schedules [`Self::advance`] for a replica now, if it is assigned.
     fn wake(&mut self, now: Now, key: PartitionKey) {
         if self.partitions.contains_key(&key) {
             self.env.visit_at(now.mono, key);
@@ -225,7 +236,7 @@ impl Tier {
 
     /// Reports the progress of the uploads, if that is due. It must follow [`Self::advance`].
     pub fn report_progress(&mut self, view: ClusterView<'_>) {
-        match self.control.identity.as_ref().filter(|_| self.control.is_writable()) {
+        match self.control.writable_identity() {
             Some(identity) => self.progress.advance(&mut self.env, view, identity.generation),
             None => self.progress.suspend(),
         }
@@ -233,7 +244,7 @@ impl Tier {
 
     /// Returns whether a replica must take no records, because [`Event::Change`] may follow.
     pub fn is_skipping(&self, now: Now, key: PartitionKey) -> bool {
-        self.partitions.get(&key).is_some_and(|it| it.is_skipping(now.mono))
+        self.partitions.get(&key).is_some_and(|partition| partition.is_skipping(now.mono))
     }
 
     /// Makes a follower try to continue at the tier's end. Unless the leader requires that, it
@@ -257,20 +268,19 @@ impl Tier {
     ) -> ReadOutcome {
         // Unlike an offset out of range, this makes no consumer skip records.
         const RETRY: ReadOutcome = ReadOutcome::Failed(ReadError::NotReady);
+
         self.env.now = now;
         let Some(partition) = self.partitions.get_mut(&key) else { return RETRY };
-        let (end, local_start) =
-            (partition.common_end(log).unwrap_or(Offset(0)), log.local_start_offset());
-        let manifest =
-            partition.manifest.as_ref().filter(|it| (it.start..end).contains(&request.offset));
+        let end = partition.common_end(log).unwrap_or(Offset(0));
+        let local_start = log.local_start_offset();
+        let manifest = partition
+            .manifest
+            .as_ref()
+            .filter(|manifest| (manifest.start..end).contains(&request.offset));
         if let Some((manifest, directory)) = manifest.zip(log.spec().dir.parent()) {
             let limit = request.limit.min(end).min(local_start);
-            match self.cache.read(
-                &mut self.env,
-                manifest,
-                directory,
-                ReadRequest { limit, ..request },
-            ) {
+            let remote_request = ReadRequest { limit, ..request };
+            match self.cache.read(&mut self.env, manifest, directory, remote_request) {
                 Ok(plan) => return ReadOutcome::Ready(plan),
                 Err(Miss::Failed) => return RETRY,
                 Err(Miss::NoBatch) if limit == local_start => {
@@ -280,6 +290,8 @@ impl Tier {
                 Err(Miss::Waiting | Miss::NoBatch) => return ReadOutcome::Empty,
             }
         }
+
+        // The manifest does not have the offset, so a newer one is needed.
         partition.is_outdated = true;
         self.env.visit_at(now.mono, key);
         if partition.is_unavailable(&self.control) { RETRY } else { ReadOutcome::Empty }
@@ -304,17 +316,43 @@ impl Tier {
     pub fn check(&mut self, now: Now, view: ClusterView<'_>, is_disk_full: bool) {
         self.env.now = now;
         self.control.advance(&mut self.env, view);
+
         let feature = tier::provisional_feature();
         let is_supported = view.image.brokers().all(|broker| broker.features.contains(&feature));
         self.env.provisional_max = if is_supported { self.env.settings.provisional_max } else { 0 };
+
         self.cache.expire(&mut self.env, is_disk_full);
         self.wake_all();
+
+        if cfg!(debug_assertions) {
+            self.check_invariants();
+        }
+    }
+
+    fn check_invariants(&self) {
+        let env = &self.env;
+        debug_assert_eq!(env.visits.len(), env.visit_times.len());
+        debug_assert!(env.uploading.len() <= env.settings.uploads_max);
+        debug_assert!(
+            env.queued.is_empty() || env.uploading.len() == env.settings.uploads_max,
+            "a partition waits although an upload slot is free"
+        );
+        debug_assert!(env.uploading.is_disjoint(&env.queued));
+        debug_assert!(
+            env.uploading.union(&env.queued).all(|key| self.partitions.contains_key(key)),
+            "a removed partition holds or awaits an upload slot"
+        );
+
+        self.control.check_invariants();
+        self.progress.check_invariants();
+        self.cache.check_invariants();
+        self.partitions.values().for_each(Partition::check_invariants);
     }
 
     /// Advances all partitions, a few per millisecond so that no turn becomes long.
     fn wake_all(&mut self) {
-        for (key, place) in self.partitions.keys().zip(0..) {
-            self.env.visit_at(self.env.now.mono.plus_ms(place / 128), *key);
+        for (key, index) in self.partitions.keys().zip(0..) {
+            self.env.visit_at(self.env.now.mono.plus_ms(index / 128), *key);
         }
     }
 
@@ -327,9 +365,9 @@ impl Tier {
             Some(Output::Control(result)) => {
                 let unblocks = matches!(
                     *result,
-                    Ok(control::Done::Verified(..)
-                        | control::Done::Probed
-                        | control::Done::BackedUp(_))
+                    Ok(control::Outcome::Verified(..)
+                        | control::Outcome::Probed
+                        | control::Outcome::BackedUp(_))
                 );
                 control.on_done(env, view, *result);
                 control.advance(env, view);
@@ -403,23 +441,27 @@ impl Tier {
 
     /// Returns the current metrics.
     pub fn gauges(&self) -> Gauges {
+        let is_store_failing = self.control.failures > 0
+            || self.control.identity.is_none()
+            || self.control.cleanup.is_failing()
+            || self.progress.failures > 0;
         let mut gauges = Gauges {
             traffic: self.env.tasks.traffic(),
             corruptions: self.env.corruptions,
-            failing: u64::from(self.control.failures > 0 || self.control.identity.is_none()),
+            failing: u64::from(is_store_failing),
             is_replaced: self.control.access() == Access::Replaced,
             cache_bytes: self.cache.bytes(),
             ..Gauges::default()
         };
-        gauges.failing |=
-            u64::from(self.control.cleanup.is_failing() || self.progress.failures > 0);
+
         for partition in self.partitions.values() {
             let manifest = partition.manifest.as_ref();
             gauges.failing += u64::from(partition.failures > 0 || partition.is_unreadable());
             gauges.unreadable += u64::from(partition.is_unreadable());
-            gauges.memory_bytes += manifest.map_or(0, |it| it.memory_bytes() as u64);
+            gauges.memory_bytes += manifest.map_or(0, |manifest| manifest.memory_bytes() as u64);
+
             let Some(leader) = &partition.leader else { continue };
-            let (segments, bytes) = manifest.map_or((0, 0), |it| it.size());
+            let (segments, bytes) = manifest.map_or((0, 0), |manifest| manifest.size());
             gauges.segments += segments as u64;
             gauges.bytes += bytes;
             gauges.lag_bytes += leader.lag_bytes;

@@ -110,15 +110,17 @@ impl Quota {
 
     /// Waits until `bytes` may be transferred.
     pub(crate) async fn take(&self, io: &Io, bytes: u32) {
-        let current = || self.0.bytes_per_second.load(Ordering::Relaxed);
-        let rate = current();
-        let Some(ns) = (u64::from(bytes) * 1_000_000_000).checked_div(rate).filter(|ns| *ns > 0)
-        else {
+        let current_rate = || self.0.bytes_per_second.load(Ordering::Relaxed);
+        let rate = current_rate();
+        // A rate of zero means that there is no limit.
+        let transfer_ns = (u64::from(bytes) * 1_000_000_000).checked_div(rate).unwrap_or(0);
+        if transfer_ns == 0 {
             return;
-        };
+        }
+
         self.0.used_until.fetch_max(io.now().mono.0, Ordering::Relaxed);
-        let start = self.0.used_until.fetch_add(ns, Ordering::Relaxed);
-        while io.now().mono.0 < start && current() == rate {
+        let start = self.0.used_until.fetch_add(transfer_ns, Ordering::Relaxed);
+        while io.now().mono.0 < start && current_rate() == rate {
             io.sleep((start - io.now().mono.0).div_ceil(1_000_000).min(1_000)).await;
         }
     }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use millrace_io::StoreErrorKind::{ConditionFailed, NotFound, Rejected, Unavailable};
+use millrace_io::StoreErrorKind::{ConditionFailed, NotFound, Unavailable};
 use millrace_io::{Condition, StoreAction, StoreRequest, StoreResponse};
 
 use crate::task::{InFlight, Io, Request, Value};
@@ -37,31 +37,23 @@ impl Call {
             let Ok(Value::Stored(result)) = (&mut self.attempt).await else {
                 unreachable!("a store operation completes with a store result")
             };
-            self.io.count(|traffic| {
-                traffic.requests += 1;
-                match (&result, &self.request.action) {
-                    (Ok(StoreResponse::Object(body, _)), _) => {
-                        traffic.bytes_read += body.len() as u64;
-                    }
-                    (Ok(_), StoreAction::Put(body, _) | StoreAction::PutPart { body, .. }) => {
-                        traffic.bytes_written += body.iter().map(|it| it.len() as u64).sum::<u64>();
-                    }
-                    (Err(error), _) if matches!(error.kind, Unavailable | Rejected) => {
-                        traffic.errors += 1;
-                    }
-                    _ => {}
-                }
-            });
-            let is_transient = result.as_ref().is_err_and(|error| error.kind == Unavailable);
-            let Some(ms) = pauses.next().filter(|_| is_transient) else {
-                let StoreRequest { key, action } = &self.request;
-                return result.map_err(|error| Error {
-                    kind: ErrorKind::Store(error.kind),
-                    message: format!("cannot {} {key}: {}", action.name(), error.message),
-                });
+            self.io.count_request(&self.request.action, &result);
+
+            let error = match result {
+                Ok(response) => return Ok(response),
+                Err(error) => error,
             };
-            self.io.note_retry();
-            self.io.sleep(ms - self.io.random() % (ms / 2)).await;
+            let pause_ms = match pauses.next() {
+                Some(pause_ms) if error.kind == Unavailable => pause_ms,
+                _ => {
+                    let StoreRequest { key, action } = &self.request;
+                    let message = format!("cannot {} {key}: {}", action.name(), error.message);
+                    return Err(Error { kind: ErrorKind::Store(error.kind), message });
+                }
+            };
+
+            self.io.record_retry();
+            self.io.sleep(pause_ms - self.io.random() % (pause_ms / 2)).await;
             self.attempt = self.io.submit(Request::Store(self.request.clone()));
         }
     }
@@ -115,17 +107,18 @@ impl Io {
         let condition = expected.map_or(Condition::Absent, Condition::Version);
         match self.put(key, body.clone(), condition).await {
             // A retry fails its condition if the attempt before it worked.
-            Err(error) if error.is(ConditionFailed) => {
-                let own = self.find(key).await?.filter(|(found, _)| *found == body);
-                own.map(|(_, version)| version).ok_or(error)
-            }
+            Err(error) if error.is(ConditionFailed) => match self.find(key).await? {
+                Some((stored, version)) if stored == body => Ok(version),
+                _ => Err(error),
+            },
             result => result,
         }
     }
 
     /// Returns all keys below a prefix.
     pub(crate) async fn list(&self, prefix: &str) -> Result<Vec<String>> {
-        let (mut all, mut token) = (Vec::new(), None);
+        let mut all = Vec::new();
+        let mut token = None;
         let mut seen_tokens = BTreeSet::new();
         loop {
             let StoreResponse::Keys(keys, next) =
@@ -136,6 +129,7 @@ impl Io {
             if next.as_ref().is_some_and(|next| !seen_tokens.insert(next.clone())) {
                 return Err(Error::conflict(format!("the store's listing of {prefix} never ends")));
             }
+
             all.extend(keys);
             token = next;
             if token.is_none() {
@@ -233,11 +227,14 @@ impl ObjectWriter {
             None => io.call(&self.key, StoreAction::BeginUpload).tag().await?,
         };
         self.upload = Some(upload.clone());
+
         let position = u64::from(self.parts) * self.part_bytes as u64;
-        (self.parts, self.buffered) = (self.parts + 1, 0);
+        self.parts += 1;
+        self.buffered = 0;
         let body = std::mem::take(&mut self.buffers);
         let part = StoreAction::PutPart { upload, number: self.parts, position, body };
         self.in_flight.push_back(io.call(&self.key, part));
+
         while self.in_flight.len() > in_flight_max
             && let Some(oldest) = self.in_flight.pop_front()
         {

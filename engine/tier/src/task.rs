@@ -15,7 +15,7 @@ use bytes::Bytes;
 use millrace_io::deadlines::Deadlines;
 use millrace_io::{
     Completion, Computed, Details, FileRef, IoError, IoErrorKind, Mono, Now, Op, OpenMode,
-    StoreRequest, StoreResult, Token, Work,
+    StoreAction, StoreErrorKind, StoreRequest, StoreResponse, StoreResult, Token, Work,
 };
 use millrace_replication::random::Random;
 
@@ -55,9 +55,15 @@ struct Shared {
     traffic: Traffic,
     seq: u32,
     submitted: Vec<(u32, Request)>,
-    /// The task that waits for each operation or timer, and the result once it has arrived.
-    slots: BTreeMap<u32, (TaskId, Option<Reply>)>,
+    /// The operations and timers in flight, by sequence number.
+    slots: BTreeMap<u32, Slot>,
     timers: Deadlines<u32>,
+}
+
+struct Slot {
+    /// The task that waits for the reply.
+    task: TaskId,
+    reply: Option<Reply>,
 }
 
 /// An [`Op`] without its token and message type.
@@ -70,7 +76,11 @@ pub(crate) enum Request {
     CheckDir(PathBuf),
     ReadWhole(PathBuf),
     WriteWhole(PathBuf, Bytes),
-    Read(FileRef, u64, u32),
+    Read {
+        file: FileRef,
+        position: u64,
+        length: u32,
+    },
     Write(FileRef, Bytes),
     Prefetch(FileRef, u64),
     Compute(Work),
@@ -131,7 +141,9 @@ impl<T> Tasks<T> {
     pub fn on_completion<M>(&mut self, completion: Completion<M>) {
         let (token, reply) = match completion {
             Completion::Stored { token, result } => (token, Ok(Value::Stored(*result))),
-            Completion::Opened { token, result } => (token, result.map(|it| Value::File(it.0))),
+            Completion::Opened { token, result } => {
+                (token, result.map(|(file, _)| Value::File(file)))
+            }
             Completion::Listed { token, result } => (token, result.map(|_| Value::None)),
             Completion::Read { token, result } => (token, result.map(Value::Bytes)),
             Completion::Computed { token, result } => (token, result.map(Value::Computed)),
@@ -140,6 +152,7 @@ impl<T> Tasks<T> {
             }
             _ => return,
         };
+
         if token.owner == self.owner {
             self.runnable.extend(lock(&self.shared).fill(token.seq, reply));
         }
@@ -154,7 +167,9 @@ impl<T> Tasks<T> {
             self.runnable.extend(shared.fill(seq, Ok(Value::None)));
         }
         drop(shared);
+
         while let Some(id) = self.runnable.pop_first() {
+            // The task may have been cancelled since it became runnable.
             let Some(future) = self.futures.get_mut(&id) else { continue };
             let polled = future.as_mut().poll(&mut Context::from_waker(Waker::noop()));
             lock(&self.shared).flush(self.owner, ops);
@@ -182,13 +197,14 @@ impl<T> Tasks<T> {
 }
 
 impl Shared {
-    /// Stores a reply, and returns the task that waits for it.
+    /// Stores a reply, and returns the task that waits for it, if any still does.
     fn fill(&mut self, seq: u32, reply: Reply) -> Option<TaskId> {
-        let (task, slot) = self.slots.get_mut(&seq)?;
-        *slot = Some(reply);
-        Some(*task)
+        let slot = self.slots.get_mut(&seq)?;
+        slot.reply = Some(reply);
+        Some(slot.task)
     }
 
+    /// Turns the submitted requests into operations and timers.
     fn flush<M>(&mut self, owner: u32, ops: &mut Vec<Op<M>>) {
         for (seq, request) in self.submitted.drain(..) {
             let token = Token { owner, seq };
@@ -200,7 +216,7 @@ impl Shared {
                 Request::CheckDir(path) => Op::List { token, path, details: Details::None },
                 Request::ReadWhole(path) => Op::ReadWhole { token, path, length_max: 1 << 30 },
                 Request::WriteWhole(path, content) => Op::WriteWhole { token, path, content },
-                Request::Read(file, position, length) => {
+                Request::Read { file, position, length } => {
                     Op::ReadBulk { token, file, position, length }
                 }
                 Request::Write(file, bytes) => {
@@ -247,7 +263,8 @@ pub(crate) async fn concurrently<I, T, F: Future<Output = Result<T>>>(
             Poll::Pending
         });
         let (position, result) = first_done.await;
-        results.insert(running.swap_remove(position).0, result?);
+        let (number, _) = running.swap_remove(position);
+        results.insert(number, result?);
     }
 }
 
@@ -269,7 +286,7 @@ impl Future for InFlight {
     type Output = Reply;
 
     fn poll(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Reply> {
-        let reply = lock(&self.shared).slots.get_mut(&self.seq).and_then(|slot| slot.1.take());
+        let reply = lock(&self.shared).slots.get_mut(&self.seq).and_then(|slot| slot.reply.take());
         reply.map_or(Poll::Pending, Poll::Ready)
     }
 }
@@ -286,7 +303,7 @@ impl Io {
         let seq = shared.seq.wrapping_add(1);
         shared.seq = seq;
         shared.submitted.push((seq, request));
-        shared.slots.insert(seq, (self.task, None));
+        shared.slots.insert(seq, Slot { task: self.task, reply: None });
         InFlight { seq, shared: Arc::clone(&self.shared) }
     }
 
@@ -302,11 +319,25 @@ impl Io {
         lock(&self.shared).random.uuid()
     }
 
-    pub(crate) fn count(&self, update: impl FnOnce(&mut Traffic)) {
-        update(&mut lock(&self.shared).traffic);
+    /// Adds one attempt at a request to the [`Traffic`].
+    pub(crate) fn count_request(&self, action: &StoreAction, result: &StoreResult) {
+        let traffic = &mut lock(&self.shared).traffic;
+        traffic.requests += 1;
+        match (result, action) {
+            (Ok(StoreResponse::Object(body, _)), _) => traffic.bytes_read += body.len() as u64,
+            (Ok(_), StoreAction::Put(body, _) | StoreAction::PutPart { body, .. }) => {
+                traffic.bytes_written += body.iter().map(Bytes::len).sum::<usize>() as u64;
+            }
+            (Err(error), _)
+                if matches!(error.kind, StoreErrorKind::Unavailable | StoreErrorKind::Rejected) =>
+            {
+                traffic.errors += 1;
+            }
+            _ => {}
+        }
     }
 
-    pub(crate) fn note_retry(&self) {
+    pub(crate) fn record_retry(&self) {
         self.has_retried.store(true, Ordering::Relaxed);
     }
 
@@ -337,6 +368,21 @@ impl Io {
     /// Performs a file operation. An error names `path`.
     pub(crate) async fn file(&self, path: &Path, request: Request) -> Result<Value> {
         self.submit(request).await.map_err(|error| Error::local(path.display(), error))
+    }
+
+    /// Reads a range of an open file. An error names `path`.
+    pub(crate) async fn read_at(
+        &self,
+        path: &Path,
+        file: &FileRef,
+        position: u64,
+        length: u32,
+    ) -> Result<Bytes> {
+        let request = Request::Read { file: file.clone(), position, length };
+        let Value::Bytes(bytes) = self.file(path, request).await? else {
+            unreachable!("a read returns bytes")
+        };
+        Ok(bytes)
     }
 
     /// Reads a whole file. A missing file counts as empty.

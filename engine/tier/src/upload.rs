@@ -19,7 +19,7 @@ use millrace_io::budget::Reservation;
 use crate::format::{Chunk, Entry, Gap, INDEX, Index, LOG, Manifest, ObjectId, PROVISIONAL};
 use crate::settings::reserve;
 use crate::store::{ObjectWriter, PARTS_MAX};
-use crate::task::{Io, Request, Value};
+use crate::task::{Io, Request};
 use crate::{Error, PART_BYTES, Result, Settings, manifest, read};
 
 /// Uploads the start of `source`. Producers that are idle for `expiration_ms` are left out.
@@ -34,37 +34,40 @@ pub(crate) async fn append(
     let directory = source.snapshot.parent().unwrap_or(&source.snapshot);
     let mut writer = EntryWriter::new(io, settings.part_bytes, draft, source.end, is_provisional);
     let bytes_max = if is_provisional { settings.provisional_bytes } else { settings.object_bytes };
+
     let mut position = source.position;
+    // Without the previous entry's producers, they are replayed from the start of the segment.
     if !writer.continue_producers(io, draft).await? {
         writer.scan.load_producers(&read_snapshot(io, &source.snapshot).await?);
         position = 0;
     }
+
     let _memory = reserve_buffers(io, settings, source.length - position).await;
-    let mut wanted = settings.chunk_bytes;
+    let mut read_bytes = settings.chunk_bytes;
     while !writer.scan.is_done && u64::from(writer.scan.bytes) < bytes_max {
-        let length = u32::try_from(source.length - position).unwrap_or(u32::MAX).min(wanted);
+        let length = u32::try_from(source.length - position).unwrap_or(u32::MAX).min(read_bytes);
         if length == 0 {
             // Compaction has removed the last offsets of the segment.
             writer.scan.end = source.end;
             break;
         }
+
         settings.upload_quota.take(io, length).await;
-        let request = Request::Read(source.file.clone(), position, length);
-        let Value::Bytes(bytes) = io.file(directory, request).await? else {
-            unreachable!("a read returns bytes")
-        };
+        let bytes = io.read_at(directory, &source.file, position, length).await?;
         match writer.feed(io, bytes).await? {
-            Fed::Batches(count) => {
-                (position, wanted) = (position + count as u64, settings.chunk_bytes);
+            FeedOutcome::Batches(count) => {
+                position += count as u64;
+                read_bytes = settings.chunk_bytes;
             }
-            Fed::TooShort(needed)
-                if needed > wanted && position + u64::from(needed) <= source.length =>
+            FeedOutcome::TooShort(needed)
+                if needed > read_bytes && position + u64::from(needed) <= source.length =>
             {
-                wanted = needed;
+                read_bytes = needed;
             }
-            Fed::TooShort(_) => return Err(writer.scan.corrupt("is incomplete")),
+            FeedOutcome::TooShort(_) => return Err(writer.scan.corrupt("is incomplete")),
         }
     }
+
     writer.scan.producers.expire(io.now().wall, i64::try_from(expiration_ms).unwrap_or(i64::MAX));
     writer.finish(io, draft, source.aborted).await
 }
@@ -87,7 +90,8 @@ pub(crate) async fn seal_at(
     let mut writer = EntryWriter::new(io, settings.part_bytes, draft, end, false);
     writer.continue_producers(io, draft).await?;
     let _memory =
-        reserve_buffers(io, settings, old.iter().map(|it| u64::from(it.bytes)).sum()).await;
+        reserve_buffers(io, settings, old.iter().map(|entry| u64::from(entry.bytes)).sum()).await;
+
     let mut aborted = Vec::new();
     let mut batches = Vec::new();
     let mut producers = None;
@@ -96,6 +100,7 @@ pub(crate) async fn seal_at(
         if entry.is_lost() {
             writer.gap = Gap::Lost;
         }
+
         let index = read::index(io, draft.prefix, entry).await?;
         for chunk in index.chunks {
             batches.extend_from_slice(&read::chunk(io, draft.prefix, entry, chunk).await?);
@@ -171,7 +176,7 @@ struct EntryWriter {
 }
 
 /// The result of feeding bytes to a [`Scan`].
-enum Fed {
+enum FeedOutcome {
     /// This many bytes were whole batches.
     Batches(usize),
     /// The first batch is incomplete, and has this length.
@@ -216,14 +221,15 @@ impl EntryWriter {
     }
 
     /// Uploads the wanted batches in `bytes` as one chunk.
-    async fn feed(&mut self, io: &Io, bytes: Bytes) -> Result<Fed> {
+    async fn feed(&mut self, io: &Io, bytes: Bytes) -> Result<FeedOutcome> {
         let input = (std::mem::take(&mut self.scan), bytes.clone());
         let (result, scan) =
             io.compute(input, |(mut scan, bytes)| (scan.feed(&bytes), scan)).await?;
         self.scan = scan;
-        let (wanted, fed) = result?;
+
+        let (wanted, outcome) = result?;
         self.object.write(io, bytes.slice(wanted)).await?;
-        Ok(fed)
+        Ok(outcome)
     }
 
     /// Uploads batches that were read from the store, and are therefore whole.
@@ -258,11 +264,13 @@ impl EntryWriter {
         if self.scan.end <= draft.end {
             return Err(self.scan.corrupt("is out of order"));
         }
+
         let Scan { end, bytes, chunks, producers, .. } = self.scan;
         aborted.retain(|txn| txn.first_offset < end);
         let max_timestamp =
-            chunks.iter().map(|it| it.max_timestamp).max().unwrap_or(self.gap as i64);
-        let producers = io.compute(producers, |it| producer_snapshot::encode(&it)).await?.into();
+            chunks.iter().map(|chunk| chunk.max_timestamp).max().unwrap_or(self.gap as i64);
+        let producers =
+            io.compute(producers, |state| producer_snapshot::encode(&state)).await?.into();
         let index = Index { chunks, aborted, producers };
 
         if self.is_provisional {
@@ -311,8 +319,10 @@ impl Scan {
     }
 
     /// Returns the range of `bytes` that belongs to the entry, and how to continue.
-    fn feed(&mut self, bytes: &[u8]) -> Result<(Range<usize>, Fed)> {
-        let (mut batches, mut wanted, mut max_timestamp) = (BatchIter::new(bytes), 0..0, -1);
+    fn feed(&mut self, bytes: &[u8]) -> Result<(Range<usize>, FeedOutcome)> {
+        let mut batches = BatchIter::new(bytes);
+        let mut wanted = 0..0;
+        let mut max_timestamp = -1;
         while !self.is_done
             && let Some(batch) = batches.next()
         {
@@ -321,6 +331,7 @@ impl Scan {
             if header.next_offset() > self.limit {
                 break;
             }
+
             let has_begun = self.bytes > 0 || !wanted.is_empty();
             wanted.end = batches.position();
             // Recovery replaces removed segments by an empty batch, which may overlap the tier.
@@ -336,10 +347,12 @@ impl Scan {
             } else if header.record_count > 0 {
                 max_timestamp = header.max_timestamp.max(max_timestamp);
             }
+
             self.end = self.end.max(header.next_offset());
             self.record(&batch);
         }
         self.producers.on_high_watermark(self.end);
+
         if let Ok(length @ 1..) = u32::try_from(wanted.len()) {
             let crc = crc32c(&bytes[wanted.clone()]);
             self.chunks.push(Chunk {
@@ -351,15 +364,17 @@ impl Scan {
             });
             self.bytes += length;
         }
+
         match (batches.position(), batches.end()) {
             (0, Some(BatchEnd::Torn { batch_bytes: Some(needed), .. })) => {
-                Ok((wanted, Fed::TooShort(u32::try_from(needed).unwrap_or(u32::MAX))))
+                Ok((wanted, FeedOutcome::TooShort(u32::try_from(needed).unwrap_or(u32::MAX))))
             }
             (0, _) => Err(self.corrupt("has an invalid header")),
-            (count, _) => Ok((wanted, Fed::Batches(count))),
+            (count, _) => Ok((wanted, FeedOutcome::Batches(count))),
         }
     }
 
+    /// Applies a batch to the producers, unless they already reflect it.
     fn record(&mut self, batch: &BatchView<'_>) {
         if batch.header.base_offset < self.producers_offset {
             return;
@@ -371,10 +386,10 @@ impl Scan {
         }
     }
 
-    fn corrupt(&self, what: &str) -> Error {
+    fn corrupt(&self, problem: &str) -> Error {
         Error::corrupt(
             "the local log",
-            format!("the batch at offset {} {what}; run `millrace log verify`", self.end),
+            format!("the batch at offset {} {problem}; run `millrace log verify`", self.end),
         )
     }
 }

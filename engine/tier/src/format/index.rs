@@ -53,17 +53,27 @@ impl Index {
     /// Verifies and decodes the object with this key.
     pub fn decode(key: &str, bytes: &[u8]) -> Result<Self> {
         decode(key, bytes, |reader| {
-            let chunks = read_array(reader, |it| {
-                let (position, length, crc) = (it.u32()?, it.u32()?, it.u32()?);
+            let chunks = read_array(reader, |reader| {
+                let position = reader.u32()?;
+                let length = reader.u32()?;
+                let crc = reader.u32()?;
                 if length == 0 {
                     return Err(WireError::Invalid("a chunk is empty"));
                 }
-                Ok(Chunk { position, length, crc, end: read_offset(it)?, max_timestamp: it.i64()? })
+                Ok(Chunk {
+                    position,
+                    length,
+                    crc,
+                    end: read_offset(reader)?,
+                    max_timestamp: reader.i64()?,
+                })
             })?;
-            let aborted = read_array(reader, |it| {
-                let txn = it.raw(ENTRY_BYTES)?.first_chunk().and_then(AbortedTxn::decode);
+
+            let aborted = read_array(reader, |reader| {
+                let txn = reader.raw(ENTRY_BYTES)?.first_chunk().and_then(AbortedTxn::decode);
                 txn.ok_or(WireError::Invalid("an aborted transaction is invalid"))
             })?;
+
             Ok(Self { chunks, aborted, producers: Bytes::copy_from_slice(reader.rest()) })
         })
     }

@@ -65,8 +65,9 @@ impl Entry {
         {
             return Ok(());
         }
-        let why = format!("it skips the offsets {} to {}", self.id.base, self.end.plus(-1));
-        Err(Error::corrupt(&prefix.manifest(), why))
+
+        let cause = format!("it skips the offsets {} to {}", self.id.base, self.end.plus(-1));
+        Err(Error::corrupt(&prefix.manifest(), cause))
     }
 
     fn write(&self, writer: &mut Writer) {
@@ -77,14 +78,13 @@ impl Entry {
         writer.i64(self.uploaded_ms);
     }
 
-    fn read(it: &mut Reader<'_>) -> Parsed<Self> {
-        let (id, end, bytes) = (ObjectId::read(it)?, read_offset(it)?, it.u32()?);
+    fn read(reader: &mut Reader<'_>) -> Parsed<Self> {
         Ok(Self {
-            id,
-            end,
-            bytes,
-            max_timestamp: it.i64()?,
-            uploaded_ms: it.i64()?,
+            id: ObjectId::read(reader)?,
+            end: read_offset(reader)?,
+            bytes: reader.u32()?,
+            max_timestamp: reader.i64()?,
+            uploaded_ms: reader.i64()?,
             is_provisional: false,
         })
     }
@@ -240,6 +240,7 @@ impl Manifest {
         let mut entries = self.entries();
         let mut dropped: Vec<&Entry> = entries.by_ref().take_while(is_dropped).collect();
         dropped.extend(entries.rev().take_while(is_dropped));
+
         let pages = self.pages.iter().filter(|page| !next.names(page.id));
         let pages = pages.map(|page| self.prefix.object(page.id, PAGE));
         dropped.iter().flat_map(|entry| entry.keys(self.prefix)).chain(pages).collect()
@@ -249,15 +250,17 @@ impl Manifest {
     /// The rule is that by which a follower finds where it diverges. Source: KIP-101, KIP-279.
     pub fn common_end(&self, local: &LeaderEpochs, log_end: Offset) -> Offset {
         let mut end = self.end;
-        for entry in self.epochs.entries().iter().rev().filter(|_| local.latest().is_some()) {
+        let epochs = if local.latest().is_some() { self.epochs.entries() } else { &[] };
+        for entry in epochs.iter().rev() {
             match local.end_offset_for(entry.epoch, log_end) {
-                Some(found) if found.epoch == entry.epoch => {
-                    end = end.min(found.end_offset);
+                Some(local_end) if local_end.epoch == entry.epoch => {
+                    end = end.min(local_end.end_offset);
                     break;
                 }
                 _ => end = entry.start_offset,
             }
         }
+
         // The records of a later leader cannot be in this manifest.
         let later = local.entries().iter().find(|entry| entry.epoch > self.leader_epoch);
         end.min(later.map_or(log_end, |entry| entry.start_offset.min(log_end)))
@@ -292,7 +295,10 @@ impl Manifest {
 
     /// Removes all entries, and starts again at `start`.
     pub(crate) fn reset(&mut self, start: Offset) {
-        (self.start, self.end, self.pages, self.recent) = (start, start, Vec::new(), Vec::new());
+        self.start = start;
+        self.end = start;
+        self.pages = Vec::new();
+        self.recent = Vec::new();
     }
 
     /// Removes the entries that end after `offset`, and returns the first of them.
@@ -347,25 +353,27 @@ impl Manifest {
 
     /// Decodes a manifest. Its pages are empty until the caller has read them.
     pub(crate) fn decode(prefix: Prefix, bytes: &[u8], version: String) -> Result<Self> {
-        decode(&prefix.manifest(), bytes, |it| {
+        decode(&prefix.manifest(), bytes, |reader| {
             let mut manifest = Self {
                 prefix,
                 version: Some(version),
-                sequence: read_counter(it)?,
-                generation: it.i32()?,
-                leader_epoch: LeaderEpoch(it.i32()?),
-                writer: it.i64()?.cast_unsigned(),
-                start: read_offset(it)?,
-                end: read_offset(it)?,
-                epochs: read_epochs(it)?,
-                pages: read_array(it, |it| Ok(Page::new(ObjectId::read(it)?, Vec::new())))?,
-                recent: read_array(it, Entry::read)?,
+                sequence: read_counter(reader)?,
+                generation: reader.i32()?,
+                leader_epoch: LeaderEpoch(reader.i32()?),
+                writer: reader.i64()?.cast_unsigned(),
+                start: read_offset(reader)?,
+                end: read_offset(reader)?,
+                epochs: read_epochs(reader)?,
+                pages: read_array(reader, |reader| {
+                    Ok(Page::new(ObjectId::read(reader)?, Vec::new()))
+                })?,
+                recent: read_array(reader, Entry::read)?,
             };
 
-            if it.remaining() > 0 {
-                manifest.end = read_offset(it)?;
-                manifest.epochs = read_epochs(it)?;
-                let entries = read_array(it, Entry::read)?.into_iter();
+            if reader.remaining() > 0 {
+                manifest.end = read_offset(reader)?;
+                manifest.epochs = read_epochs(reader)?;
+                let entries = read_array(reader, Entry::read)?.into_iter();
                 manifest
                     .recent
                     .extend(entries.map(|entry| Entry { is_provisional: true, ..entry }));
@@ -384,7 +392,7 @@ fn write_epochs(writer: &mut Writer, epochs: &LeaderEpochs) {
 
 fn read_epochs(reader: &mut Reader<'_>) -> Parsed<LeaderEpochs> {
     let mut epochs = LeaderEpochs::new();
-    for (epoch, start) in read_array(reader, |it| Ok((it.i32()?, it.i64()?)))? {
+    for (epoch, start) in read_array(reader, |reader| Ok((reader.i32()?, reader.i64()?)))? {
         if epoch < 0 || start < 0 {
             return Err(WireError::Invalid("a leader epoch is negative"));
         }

@@ -32,7 +32,14 @@ pub(crate) struct Audit {
 pub(crate) struct Report {
     /// Whether the store has another manifest than the replica.
     pub is_outdated: bool,
-    unreadable: Vec<(Offset, ObjectId, Error)>,
+    unreadable: Vec<Unreadable>,
+}
+
+/// A suspect whose read has failed.
+struct Unreadable {
+    offset: Offset,
+    entry: ObjectId,
+    error: Error,
 }
 
 impl Audit {
@@ -79,39 +86,41 @@ impl Audit {
     pub(super) fn next(
         &mut self,
         env: &Env,
-        known: &Arc<Manifest>,
+        cached_manifest: &Arc<Manifest>,
         log: &Log,
         is_leader: bool,
     ) -> Option<Check> {
         let now = env.now.mono;
-        let lists = is_leader && self.list_at <= now && known.version.is_some();
-        if now < self.not_before || !lists && self.suspects.is_empty() && !self.is_failing() {
+        let needs_listing = is_leader && self.list_at <= now && cached_manifest.version.is_some();
+        let has_work = needs_listing || !self.suspects.is_empty() || self.is_failing();
+        if now < self.not_before || !has_work {
             return None;
         }
 
         self.not_before = now.plus_ms(env.settings.pause_ms(self.failures, env.tasks.random()));
-        if lists {
+        if needs_listing {
             self.list_at = now.plus_ms(env.settings.audit_interval_ms);
         }
         Some(Check {
             settings: Arc::clone(&env.settings),
-            known: Arc::clone(known),
+            cached_manifest: Arc::clone(cached_manifest),
             suspects: self.suspects.clone(),
             local_start: log.local_start_offset(),
-            lists,
+            needs_listing,
         })
     }
 
     pub(super) fn on_report(&mut self, env: &mut Env, key: PartitionKey, report: Report) {
-        self.suspects = report.unreadable.iter().map(|(offset, ..)| *offset).collect();
-        let damaged = report.unreadable.iter().filter(|(.., error)| error.is_damage());
-        self.damaged = damaged.map(|(_, id, _)| *id).collect();
+        self.suspects = report.unreadable.iter().map(|suspect| suspect.offset).collect();
+        let damaged = report.unreadable.iter().filter(|suspect| suspect.error.is_damage());
+        self.damaged = damaged.map(|suspect| suspect.entry).collect();
 
-        if let Some((offset, _, mut error)) = report.unreadable.into_iter().next() {
+        if let Some(Unreadable { offset, mut error, .. }) = report.unreadable.into_iter().next() {
             let remedy = if error.is_damage() { "; see `millrace tier repair`" } else { "" };
             error.message = format!("offset {offset} is unreadable in the store: {error}{remedy}");
             self.not_before = env.on_failure(Some(key), &mut self.failures, error);
-        } else if std::mem::take(&mut self.failures) > 0 {
+        } else if self.failures > 0 {
+            self.failures = 0;
             // Only some of the damaged entries were suspects.
             self.list_soon();
         }
@@ -121,17 +130,17 @@ impl Audit {
 /// The input of one check.
 pub(super) struct Check {
     settings: Arc<Settings>,
-    known: Arc<Manifest>,
+    cached_manifest: Arc<Manifest>,
     suspects: BTreeSet<Offset>,
     local_start: Offset,
-    lists: bool,
+    needs_listing: bool,
 }
 
 impl Check {
     pub(super) async fn run(mut self, io: &Io) -> Result<Report> {
-        let prefix = self.known.prefix;
-        let manifest = manifest::load(io, prefix, &self.known.pages).await?;
-        if self.lists {
+        let prefix = self.cached_manifest.prefix;
+        let manifest = manifest::load(io, prefix, &self.cached_manifest.pages).await?;
+        if self.needs_listing {
             let keys = io.list(&prefix.to_string()).await?;
             let missing = find_missing(&manifest, &keys, self.local_start);
             self.suspects.extend(missing.iter().map(|entry| entry.end.plus(-1)));
@@ -145,10 +154,10 @@ impl Check {
             match read::chunk_at(io, &self.settings, prefix, entry, offset).await {
                 Ok(_) => {}
                 Err(error) if error.is(StoreErrorKind::Unavailable) => return Err(error),
-                Err(error) => unreadable.push((offset, entry.id, error)),
+                Err(error) => unreadable.push(Unreadable { offset, entry: entry.id, error }),
             }
         }
-        Ok(Report { is_outdated: manifest.sequence != self.known.sequence, unreadable })
+        Ok(Report { is_outdated: manifest.sequence != self.cached_manifest.sequence, unreadable })
     }
 }
 
@@ -166,7 +175,8 @@ pub(super) fn find_missing(
     };
 
     let first = manifest.entries().find(is_missing);
-    let mut local = manifest.entries().filter(|it| it.id.base.max(manifest.start) >= local_start);
+    let mut local =
+        manifest.entries().filter(|entry| entry.id.base.max(manifest.start) >= local_start);
     let replaceable = local.find(|entry| entry.is_lost() || is_missing(entry));
     first.into_iter().chain(replaceable).copied().collect()
 }

@@ -6,7 +6,7 @@
 use millrace_engine::{BatchIter, Offset, UploadSource};
 
 use crate::format::Manifest;
-use crate::task::{Io, Request, Value};
+use crate::task::Io;
 use crate::{Result, Settings, read};
 
 /// The bytes that are read from the log at a time, unless a batch is larger.
@@ -32,10 +32,7 @@ pub(super) async fn differs(
     let available = u32::try_from(source.length - source.position).unwrap_or(u32::MAX);
     let mut length = READ_BYTES.min(available);
     loop {
-        let request = Request::Read(source.file.clone(), source.position, length);
-        let Value::Bytes(bytes) = io.file("the log".as_ref(), request).await? else {
-            unreachable!("a read returns bytes")
-        };
+        let bytes = io.read_at("the log".as_ref(), &source.file, source.position, length).await?;
         let local = checksum_at(&bytes, offset);
         let has_passed = BatchIter::new(&bytes).any(|batch| batch.header.next_offset() > offset);
         if has_passed || length == available || u64::from(length) > settings.object_bytes {

@@ -14,14 +14,14 @@ use std::sync::Arc;
 use millrace_engine::{Backlog, LeaderEpoch, Log, Offset};
 use millrace_io::{Mono, Op};
 
-use super::{Done, Partition, Role, audit, damaged_end, history};
+use super::{Outcome, Partition, Role, audit, damaged_end, history};
 use crate::control::Control;
 use crate::format::{Entry, Manifest};
 use crate::service::Env;
 use crate::task::Io;
 use crate::{Error, Event, Result, manifest, upload};
 
-/// How soon a log that is preparing an upload is asked again, in milliseconds.
+/// How soon a log that is preparing an upload is polled again, in milliseconds.
 pub(super) const LOG_WAIT_MS: u64 = 20;
 /// A partition is swept after this many commits, for what a paused old leader has left.
 const SWEEP_COMMITS: i64 = 1024;
@@ -50,10 +50,10 @@ pub(crate) struct Leader {
     goal: Option<Offset>,
     /// The entries so far that will replace current ones.
     staged: Option<Manifest>,
-    /// Whether a sweep was scheduled although the log is empty and nothing is claimed.
-    has_swept_empty: bool,
     /// The offset that those entries must reach first.
     staged_goal: Offset,
+    /// Whether a sweep was scheduled although the log is empty and nothing is claimed.
+    has_swept_empty: bool,
     /// Whether the log's batches were compared with those of an earlier process in this epoch.
     is_compared: bool,
     /// Whether a task since the last upload has failed because an object is missing or corrupt.
@@ -108,25 +108,60 @@ impl Leader {
         if may_be_own { end } else { end.min(self.first_offset) }
     }
 
-    pub(super) fn on_done(&mut self, env: &Env, control: &mut Control, result: &Result<Done>) {
+    /// Returns the manifest that an upload from `from` extends, and sets the offset that it must
+    /// reach before it replaces `current`.
+    fn draft_for(
+        &mut self,
+        upload: Upload,
+        current: &Manifest,
+        log: &Log,
+        from: Offset,
+    ) -> Manifest {
+        let mut draft = self.staged.take().unwrap_or_else(|| current.clone());
+        match upload {
+            Upload::Staged(_) => {}
+            Upload::Whole => {
+                draft.reset(log.log_start_offset());
+                // A rewritten backup must have the records that superseded those it lacks.
+                self.staged_goal = current.end.max(log.last_stable_offset());
+            }
+            Upload::Provisional | Upload::From(_) => {
+                draft.trim(log.log_start_offset());
+                draft.truncate(from);
+                self.staged_goal = current.end;
+            }
+        }
+
+        draft.epochs = log.epochs().clone();
+        draft
+    }
+
+    pub(super) fn on_done(&mut self, env: &Env, control: &mut Control, result: &Result<Outcome>) {
         self.staged = None;
         match result {
-            Ok(Done::Loaded(_)) => self.stage = Stage::Read,
-            Ok(Done::Committed(manifest, _) | Done::Claimed(manifest, ..)) => {
-                self.has_met_damage &= self.stage != Stage::Claimed;
+            Ok(Outcome::Loaded(_)) => self.stage = Stage::Read,
+            Ok(Outcome::Committed(manifest, _) | Outcome::Claimed(manifest, ..)) => {
+                if self.stage == Stage::Claimed {
+                    self.has_met_damage = false;
+                }
                 let was_claim = self.stage != Stage::Claimed && manifest.sequence > 1;
                 if was_claim || manifest.sequence % SWEEP_COMMITS == 0 {
                     control.sweep_later(env, manifest.prefix);
                 }
                 self.stage = Stage::Claimed;
             }
-            Ok(Done::Staged(draft)) => self.staged = Some(draft.clone()),
-            Ok(Done::Compared(differs_from)) => {
+            Ok(Outcome::Staged(draft)) => self.staged = Some(draft.clone()),
+            Ok(Outcome::Compared(differs_from)) => {
                 self.is_compared = true;
                 self.first_offset = differs_from.unwrap_or(self.first_offset);
             }
-            Ok(Done::Audited(report)) if report.is_outdated => self.stage = Stage::Unread,
-            Ok(Done::TierEnd(_) | Done::Audited(_) | Done::Refillable(_) | Done::Change(_)) => {}
+            Ok(Outcome::Audited(report)) if report.is_outdated => self.stage = Stage::Unread,
+            Ok(
+                Outcome::TierEnd(_)
+                | Outcome::Audited(_)
+                | Outcome::Refillable(_)
+                | Outcome::Change(_),
+            ) => {}
             Err(error) => {
                 self.has_met_damage |= error.is_damage();
                 self.stage = Stage::Unread;
@@ -146,17 +181,12 @@ impl Partition {
         ops: &mut Vec<Op<M>>,
     ) -> Result<()> {
         let is_backup = self.assignment.prefix.tier.is_none();
-        match (self.leader.as_ref().map(|it| it.stage), self.manifest.clone()) {
-            _ if is_backup && log.log_end_offset() == Offset(0) && !self.may_refill(log) => {
-                self.failures = 0;
-                // The cluster before a restore may have had the first upload in flight.
-                if let Some(leader) = &mut self.leader
-                    && control.identity.as_ref().is_some_and(|it| it.generation > 0)
-                    && !std::mem::replace(&mut leader.has_swept_empty, true)
-                {
-                    control.sweep_later(env, self.assignment.prefix);
-                }
-            }
+        if is_backup && log.log_end_offset() == Offset(0) && !self.may_refill(log) {
+            self.lead_empty_backup(env, control);
+            return Ok(());
+        }
+
+        match (self.leader.as_ref().map(|leader| leader.stage), self.manifest.clone()) {
             (Some(Stage::Read), Some(current)) => {
                 if !self.compare_batches(env, log, &current, ops) {
                     return self.claim(env, control, log, current);
@@ -173,6 +203,7 @@ impl Partition {
                 if start > log.log_start_offset() {
                     let _ = log.advance_log_start(env.now, start, ops);
                 }
+
                 if !self.maintain(env, log, &current, start) {
                     self.upload(env, log, current, expired, ops);
                 }
@@ -180,6 +211,22 @@ impl Partition {
             _ => self.load(env, control),
         }
         Ok(())
+    }
+
+    /// An empty log has nothing to back up, but the cluster before a restore may have had the first
+    /// upload in flight. Its objects are swept once.
+    fn lead_empty_backup(&mut self, env: &Env, control: &mut Control) {
+        self.failures = 0;
+
+        let was_restored =
+            control.identity.as_ref().is_some_and(|identity| identity.generation > 0);
+        if was_restored
+            && let Some(leader) = &mut self.leader
+            && !leader.has_swept_empty
+        {
+            leader.has_swept_empty = true;
+            control.sweep_later(env, self.assignment.prefix);
+        }
     }
 
     fn may_refill(&self, log: &Log) -> bool {
@@ -198,9 +245,12 @@ impl Partition {
         let first = log.local_start_offset().max(current.start);
         let end = self.common_end(log).unwrap_or_default();
         let last = end.plus(-1);
-        let is_known =
-            self.leader.as_ref().is_none_or(|it| it.is_compared || it.has_written(current));
-        if is_known
+
+        let is_verified = self
+            .leader
+            .as_ref()
+            .is_none_or(|leader| leader.is_compared || leader.has_written(current));
+        if is_verified
             || self.refill.is_some()
             || damaged_end(env, log) > Some(last)
             || current.leader_epoch != self.assignment.epoch
@@ -213,11 +263,12 @@ impl Partition {
             env.visit_at(env.now.mono.plus_ms(LOG_WAIT_MS), current.prefix.partition);
             return true;
         };
+
         let settings = Arc::clone(&env.settings);
         let current = Arc::clone(current);
         self.spawn(env, |io| async move {
             let differs = history::differs(&io, &settings, &current, source, last).await?;
-            Ok(Done::Compared(differs.then_some(first)))
+            Ok(Outcome::Compared(differs.then_some(first)))
         });
         true
     }
@@ -233,54 +284,67 @@ impl Partition {
         let (Some(leader), Some(identity), Some(common)) =
             (&self.leader, control.identity.clone(), self.common_end(log))
         else {
+            debug_assert!(false, "only a leader that has read a writable store claims");
             return Ok(());
         };
-        let (assignment, log_end) = (self.assignment, log.log_end_offset());
+        let assignment = self.assignment;
+        let log_end = log.log_end_offset();
+        let writer = leader.writer;
         check_not_superseded(&current, identity.generation, assignment.epoch)?;
+
         if current.version.is_none() && log_end == Offset(0) {
-            (self.skips_until, self.failures) = (None, 0);
+            self.skips_until = None;
+            self.failures = 0;
             return Ok(());
         }
+
         // A restore finds partitions through the metadata, so that must be in the store first.
         if current.version.is_none() && control.backed_up < assignment.metadata_offset {
             control.backup_needed = control.backup_needed.max(assignment.metadata_offset);
             return Ok(());
         }
-        let is_tiered = assignment.prefix.tier.is_some();
+
         if self.needs_refill(log) {
             return self.advance_refill(env, log, current);
         }
+
+        let is_tiered = assignment.prefix.tier.is_some();
         // Compacted replicas differ in their epochs. `upload` replaces such a backup as a whole.
         let is_shorter = leader.limit_common_end(&current, log_end) < current.end;
         // A repair does not know the epochs of the offsets that it skips.
         let is_skipped = current.end <= log_end && current.entries_from(common).all(Entry::is_lost);
         let diverges = common < current.end && !is_skipped && (is_tiered || is_shorter);
-        let mut draft = Manifest {
-            generation: identity.generation,
-            leader_epoch: assignment.epoch,
-            writer: leader.writer,
-            ..(*current).clone()
-        };
+
         let kept =
             if diverges { self.permit_truncation(env, &current, common)? } else { current.end };
+
         let local_start = log.local_start_offset();
         let covered = kept.max(log.log_start_offset());
         let has_gap = covered < local_start;
         if has_gap {
             // A later leader that lacked the records has removed them from the tier.
             let was_truncated = assignment.role == Role::IncompleteLeader
-                && log.epochs().entries().iter().all(|it| it.epoch != current.leader_epoch)
+                && log.epochs().entries().iter().all(|entry| entry.epoch != current.leader_epoch)
                 && log.epoch_of(covered).is_some_and(|epoch| epoch < current.leader_epoch);
             self.permit_gap(env, covered..local_start, diverges || was_truncated)?;
         }
+
+        let mut draft = Manifest {
+            generation: identity.generation,
+            leader_epoch: assignment.epoch,
+            writer,
+            ..(*current).clone()
+        };
         if current.version.is_none() || diverges && kept <= current.start {
             draft.reset(local_start);
         }
         if is_tiered || diverges {
             draft.epochs = log.epochs().clone();
         }
-        let (settings, snapshot, start) =
-            (Arc::clone(&env.settings), log.first_snapshot(), log.log_start_offset());
+
+        let settings = Arc::clone(&env.settings);
+        let snapshot = log.first_snapshot();
+        let start = log.log_start_offset();
         let may_trim = !is_pruned(log);
         self.spawn(env, |io| async move {
             if current.version.is_none() {
@@ -288,6 +352,7 @@ impl Partition {
             }
             let keys = manifest::list_current(&io, &current).await?;
             let missing = audit::find_missing(&current, &keys, local_start);
+
             if diverges || has_gap {
                 upload::seal_at(&io, &settings, &mut draft, kept).await?;
             }
@@ -297,13 +362,15 @@ impl Partition {
             if may_trim && draft.end < local_start {
                 upload::skip_to(&io, &mut draft, local_start, &snapshot).await?;
             }
+
             let claimed = manifest::commit(&io, &current, draft, settings.page_entries).await?;
             // A restore fences only the manifests that it finds, and this one may have come too late.
             if claimed.entries().next().is_none() {
                 identity.confirm(&io).await?;
             }
+
             let swept = manifest::sweep(&io, &claimed, keys).await;
-            Ok(Done::Claimed(claimed, swept, missing))
+            Ok(Outcome::Claimed(claimed, swept, missing))
         });
         Ok(())
     }
@@ -322,15 +389,15 @@ impl Partition {
             env.events.push_back(Event::Diverged { key, from, uploaded_ms });
         }
 
-        let lack =
+        let problem =
             format!("the leader lacks the uploaded offsets {from} to {}", current.end.plus(-1));
         if !self.assignment.allows_loss {
             return Err(Error::conflict(format!(
-                "{lack}. The tier keeps them, and uploads stop. To discard them, set \
+                "{problem}. The tier keeps them, and uploads stop. To discard them, set \
                  unclean.leader.election.enable=true on the topic"
             )));
         }
-        self.report(env, format!("{lack} after an unclean election; the tier discards them"));
+        self.report(env, format!("{problem} after an unclean election; the tier discards them"));
         Ok(from)
     }
 
@@ -342,20 +409,20 @@ impl Partition {
         gap: std::ops::Range<Offset>,
         is_from_election: bool,
     ) -> Result<()> {
-        let lack = format!(
+        let problem = format!(
             "neither the tier nor the leader has the offsets from {} to {}",
             gap.start,
             gap.end.plus(-1)
         );
         if !(is_from_election && self.assignment.allows_loss) {
             return Err(Error::conflict(format!(
-                "{lack}, so their reads fail and uploads stop. The manifest is missing or older than \
+                "{problem}, so their reads fail and uploads stop. The manifest is missing or older than \
                  the log: check that millrace.tier.url is not an outdated copy, and see `millrace \
                  tier repair`. If the records are gone, add --partition {} --skip-to {}",
                 self.assignment.prefix.partition.1, gap.end
             )));
         }
-        self.report(env, format!("{lack} after an unclean election; consumers skip them"));
+        self.report(env, format!("{problem} after an unclean election; consumers skip them"));
         Ok(())
     }
 
@@ -369,6 +436,7 @@ impl Partition {
         let Some(leader) = &mut self.leader else { return };
         let backlog = log.backlog(env.now, uploaded);
         let is_waiting = uploaded < log.high_watermark() && may_copy(env, log, backlog);
+
         leader.waiting.take_if(|(_, end)| *end <= uploaded || !is_waiting);
         leader.lag_bytes = 0;
         if is_waiting {
@@ -379,7 +447,7 @@ impl Partition {
 
     /// Does what must precede an upload: it commits a new log start, or merges provisional entries
     /// that the log cannot replace. Returns true if no upload may start. `retained` is the start
-    /// that retention asks for.
+    /// that retention requires.
     fn maintain(
         &mut self,
         env: &mut Env,
@@ -388,13 +456,18 @@ impl Partition {
         retained: Offset,
     ) -> bool {
         let is_stale = self.is_stale(env, log, current);
-        let Some(leader) = &mut self.leader else { return true };
+        let Some(leader) = &mut self.leader else {
+            debug_assert!(false, "a follower maintains the tier");
+            return true;
+        };
+
         let start = log.log_start_offset();
         if leader.staged.take_if(|staged| staged.end <= start).is_some() {
             // The next claim sweeps the staged objects.
             leader.stage = Stage::Read;
             return true;
         }
+
         if start < current.start {
             env.end_upload(current.prefix.partition);
             return true;
@@ -421,6 +494,7 @@ impl Partition {
         if start > current.end {
             draft.epochs = log.epochs().clone();
         }
+
         self.spawn(env, |io| async move {
             if merges {
                 upload::seal_at(&io, &settings, &mut draft, current.end).await?;
@@ -451,6 +525,7 @@ impl Partition {
         let leader = self.leader.as_ref()?;
         let settings = &env.settings;
         let sealed = current.sealed_end().max(log.log_start_offset());
+
         if let Some(staged) = &leader.staged {
             return Some(Upload::Staged(staged.end));
         }
@@ -462,8 +537,9 @@ impl Partition {
         }
 
         let unsealed = log.backlog(env.now, sealed);
-        let is_complete = unsealed.later_segments > 0
-            && unsealed.segment_end <= log.last_stable_offset()
+        let is_segment_stable =
+            unsealed.later_segments > 0 && unsealed.segment_end <= log.last_stable_offset();
+        let is_complete = is_segment_stable
             || unsealed.segment_bytes >= settings.object_bytes
             || expired > Some(sealed);
         if sealed < current.end && (is_complete || env.provisional_max == 0) {
@@ -492,37 +568,49 @@ impl Partition {
         expired: Option<Offset>,
         ops: &mut Vec<Op<M>>,
     ) {
-        let (key, settings) = (current.prefix.partition, Arc::clone(&env.settings));
+        let key = current.prefix.partition;
+        let settings = Arc::clone(&env.settings);
         let due = self.due_upload(env, log, &current, expired);
-        let Some(leader) = &mut self.leader else { return };
+        let Some(leader) = &mut self.leader else {
+            debug_assert!(false, "a follower uploads");
+            return;
+        };
+
         let start = log.log_start_offset();
         let from = match due {
             Some(Upload::From(offset) | Upload::Staged(offset)) => offset,
             Some(Upload::Whole) => start,
             Some(Upload::Provisional) | None => current.end,
         };
+
         let backlog = log.backlog(env.now, from);
         let end = backlog.segment_end.min(log.last_stable_offset()).min(self.upload_limit);
         // Replacing entries must not upload the records that the topic's settings hold back.
         let is_held_back = current.prefix.tier.is_some() && leader.waiting.is_none();
         let end = if is_held_back { end.min(current.end) } else { end };
         leader.goal.take_if(|goal| *goal <= from || *goal > end);
+
         // Provisional entries are not replaced while a part of their own records is held back.
         let is_early = matches!(due, Some(Upload::From(_))) && self.upload_limit < current.end;
-        if end <= from || due.is_none() || is_early {
-            self.failures = 0;
-            return env.end_upload(key);
-        }
+        let due = match due {
+            Some(due) if from < end && !is_early => due,
+            _ => {
+                self.failures = 0;
+                return env.end_upload(key);
+            }
+        };
+
         // The upload slot must not wait for the repair of a segment.
-        if log
+        let is_quarantined = log
             .quarantined_segments()
-            .any(|base| log.backlog(env.now, base).segment_end == backlog.segment_end)
-        {
+            .any(|base| log.backlog(env.now, base).segment_end == backlog.segment_end);
+        if is_quarantined {
             return env.end_upload(key);
         }
         if !env.begin_upload(key) {
             return;
         }
+
         // The goal is fixed, because a sync would never catch up with a busy log.
         let goal = *leader.goal.get_or_insert(end);
         let Some(source) = log.upload_source(env.now, from, goal, ops) else {
@@ -530,36 +618,24 @@ impl Partition {
         };
         leader.goal = None;
 
-        let mut draft = leader.staged.take().unwrap_or_else(|| (*current).clone());
-        match due {
-            Some(Upload::Staged(_)) => {}
-            Some(Upload::Whole) => {
-                draft.reset(start);
-                // A rewritten backup must have the records that superseded those it lacks.
-                leader.staged_goal = current.end.max(log.last_stable_offset());
-            }
-            _ => {
-                draft.trim(start);
-                draft.truncate(from);
-                leader.staged_goal = current.end;
-            }
-        }
-        draft.epochs = log.epochs().clone();
+        let mut draft = leader.draft_for(due, &current, log, from);
+
         let superseding_end =
             if current.prefix.tier.is_none() { log.superseding_end() } else { from };
         let commit_from = leader.staged_goal.max(superseding_end);
 
-        let is_provisional = due == Some(Upload::Provisional);
+        let is_provisional = due == Upload::Provisional;
         if is_provisional {
             let delay_ms = settings.upload_interval_ms.saturating_mul(2).max(TRIM_DELAY_MS_MIN);
             leader.trims_at = env.now.mono.plus_ms(delay_ms);
         }
+
         let expiration_ms = log.spec().config.producer_id_expiration_ms;
         self.spawn(env, |io| async move {
             upload::append(&io, &settings, &mut draft, source, expiration_ms, is_provisional)
                 .await?;
             if draft.end < commit_from {
-                return Ok(Done::Staged(draft));
+                return Ok(Outcome::Staged(draft));
             }
             commit(&io, &current, draft, settings.page_entries).await
         });
@@ -575,10 +651,15 @@ fn check_not_superseded(current: &Manifest, generation: i32, epoch: LeaderEpoch)
     Err(Error::conflict(format!("the leader of epoch {later} has taken over the tier")))
 }
 
-async fn commit(io: &Io, current: &Manifest, draft: Manifest, page_entries: usize) -> Result<Done> {
+async fn commit(
+    io: &Io,
+    current: &Manifest,
+    draft: Manifest,
+    page_entries: usize,
+) -> Result<Outcome> {
     let next = manifest::commit(io, current, draft, page_entries).await?;
     let deleted = io.delete(&current.dropped_by(&next)).await;
-    Ok(Done::Committed(next, deleted))
+    Ok(Outcome::Committed(next, deleted))
 }
 
 /// Returns whether the log has the records of all provisional entries, untouched by compaction.
@@ -615,23 +696,27 @@ fn is_pruned(log: &Log) -> bool {
 /// superseded records, or compaction may have removed tombstones that the backup lacks.
 fn is_stale_backup(env: &Env, log: &Log, backup: &Manifest) -> bool {
     let is_overtaken = backup.end < log.superseding_end();
+    let (_, backup_bytes) = backup.size();
     is_overtaken
         || is_pruned(log) && backup.start < log.log_start_offset()
-        || backup.size().1 > 2 * log.size_bytes() + u64::from(env.settings.chunk_bytes)
+        || backup_bytes > 2 * log.size_bytes() + u64::from(env.settings.chunk_bytes)
 }
 
-/// Returns the log start offset that `retention.ms` and `retention.bytes` ask for.
+/// Returns the log start offset that `retention.ms` and `retention.bytes` require.
 fn retention_start(env: &Env, log: &Log, manifest: &Manifest) -> Offset {
     let config = &log.spec().config;
-    // Local bytes count only if the tier certainly lacks them, so no byte counts twice.
-    let total = manifest.size().1 + log.backlog(env.now, manifest.end).later_bytes;
-    let excess = config.retention_bytes.map_or(0, |limit| total.saturating_sub(limit));
     if !config.cleanup_delete {
         return manifest.start;
     }
+
+    // Local bytes count only if the tier certainly lacks them, so no byte counts twice.
+    let (_, remote_bytes) = manifest.size();
+    let total = remote_bytes + log.backlog(env.now, manifest.end).later_bytes;
+    let excess = config.retention_bytes.map_or(0, |limit| total.saturating_sub(limit));
     manifest.expired_end(env.now.wall, config.retention_ms, excess)
 }
 
+/// Returns the age of a timestamp, which is zero if it lies in the future.
 fn age_ms(env: &Env, since_ms: i64) -> u64 {
     u64::try_from(env.now.wall.0.saturating_sub(since_ms)).unwrap_or(0)
 }

@@ -28,32 +28,40 @@ pub enum Lookup {
     FirstPending,
 }
 
+#[derive(Clone, Copy)]
+struct Queued {
+    lookup: Lookup,
+    ticket: u64,
+    deadline: Mono,
+}
+
 #[derive(Default)]
 pub(crate) struct Lookups {
-    /// Each lookup with its ticket and its deadline.
-    queue: VecDeque<(Lookup, u64, Mono)>,
-    /// The search for the first of them.
+    queue: VecDeque<Queued>,
+    /// The search for the first lookup in the queue.
     task: Option<TaskId>,
 }
 
 impl Lookups {
+    pub(super) fn check_invariants(&self) {
+        debug_assert!(self.task.is_none() || !self.queue.is_empty(), "a search has no lookup");
+    }
+
     pub(crate) fn push(&mut self, env: &mut Env, key: PartitionKey, lookup: Lookup, ticket: u64) {
         if self.queue.len() >= QUEUED_MAX {
             return env.events.push_back(Event::Found(key, ticket, Found::Unavailable));
         }
-        self.queue.push_back((
-            lookup,
-            ticket,
-            env.now.mono.plus_ms(env.settings.lookup_timeout_ms),
-        ));
+
+        let deadline = env.now.mono.plus_ms(env.settings.lookup_timeout_ms);
+        self.queue.push_back(Queued { lookup, ticket, deadline });
     }
 
     pub(crate) fn on_searched(&mut self, env: &mut Env, key: PartitionKey, result: Result<Found>) {
-        let found = result.unwrap_or_else(|error| {
-            env.on_failure(Some(key), &mut 0, error);
+        let outcome = result.unwrap_or_else(|error| {
+            env.report_failure(key, error);
             Found::Unavailable
         });
-        self.finish_first(env, key, found);
+        self.finish_first(env, key, outcome);
     }
 
     pub(super) fn fail_all(&mut self, env: &mut Env, key: PartitionKey) {
@@ -62,10 +70,13 @@ impl Lookups {
         }
     }
 
-    fn finish_first(&mut self, env: &mut Env, key: PartitionKey, found: Found) {
-        self.task.take().inspect(|task| env.tasks.cancel(*task));
-        env.events
-            .extend(self.queue.pop_front().map(|(_, ticket, _)| Event::Found(key, ticket, found)));
+    fn finish_first(&mut self, env: &mut Env, key: PartitionKey, outcome: Found) {
+        if let Some(task) = self.task.take() {
+            env.tasks.cancel(task);
+        }
+        if let Some(Queued { ticket, .. }) = self.queue.pop_front() {
+            env.events.push_back(Event::Found(key, ticket, outcome));
+        }
     }
 }
 
@@ -80,21 +91,21 @@ impl Partition {
         ops: &mut Vec<Op<M>>,
     ) -> bool {
         let has_lookups = !self.lookups.queue.is_empty();
-        while let Some(&(lookup, _, deadline)) = self.lookups.queue.front() {
-            let found = if deadline <= env.now.mono {
+        while let Some(&Queued { lookup, deadline, .. }) = self.lookups.queue.front() {
+            let outcome = if deadline <= env.now.mono {
                 Some(Found::Unavailable)
             } else if self.lookups.task.is_some() {
                 None
-            } else if let Some(end) = self
-                .common_end(log)
-                .filter(|end| log.local_start_offset() <= log.log_start_offset().max(*end))
+            } else if let Some(end) = self.common_end(log)
+                && log.local_start_offset() <= log.log_start_offset().max(end)
             {
                 self.look_up(env, log, lookup, end, ops)
             } else {
                 self.is_unavailable(control).then_some(Found::Unavailable)
             };
-            let Some(found) = found else { break };
-            self.lookups.finish_first(env, self.assignment.prefix.partition, found);
+
+            let Some(outcome) = outcome else { break };
+            self.lookups.finish_first(env, self.assignment.prefix.partition, outcome);
         }
         has_lookups
     }
@@ -111,6 +122,7 @@ impl Partition {
         let manifest = self.manifest.clone()?;
         let key = manifest.prefix.partition;
         let remote = log.log_start_offset()..log.local_start_offset();
+
         let target = match lookup {
             Lookup::LastTiered if end <= remote.start => return Some(Found::Nothing),
             Lookup::LastTiered => return Some(Found::Boundary(end.plus(-1))),
@@ -121,14 +133,16 @@ impl Partition {
                     env.visit_at(env.now.mono.plus_ms(LOG_WAIT_MS), key);
                     return None;
                 };
-                let entries =
-                    manifest.entries_from(remote.start).take_while(|it| it.id.base < remote.end);
-                entries.map(|it| it.max_timestamp).fold(local, i64::max)
+                let entries = manifest
+                    .entries_from(remote.start)
+                    .take_while(|entry| entry.id.base < remote.end);
+                entries.map(|entry| entry.max_timestamp).fold(local, i64::max)
             }
         };
+
         let task = |io: Io| async move {
-            let found = read::search(&io, &manifest, remote, target).await?;
-            Ok(found.map_or(Found::Local(lookup), Found::Record))
+            let record = read::search(&io, &manifest, remote, target).await?;
+            Ok(record.map_or(Found::Local(lookup), Found::Record))
         };
         self.lookups.task = Some(env.spawn(task, move |result| Output::Searched(key, result)));
         None

@@ -14,7 +14,7 @@ use millrace_engine::{
 use millrace_io::Mono;
 
 use super::leader::LOG_WAIT_MS;
-use super::{Done, Partition};
+use super::{Outcome, Partition};
 use crate::format::{Entry, Manifest};
 use crate::progress::Period;
 use crate::service::Env;
@@ -73,9 +73,11 @@ impl Partition {
         let settings = Arc::clone(&env.settings);
 
         if log.committed_offset() < log_end {
+            // The previous step's batches are still being written.
             env.visit_at(env.now.mono.plus_ms(LOG_WAIT_MS), key);
         } else if let Some(refill) = &mut self.refill {
             if refill.sequence != current.sequence || current.end <= log_end {
+                // The download is complete or outdated. This removes nothing, but reopens the log.
                 env.events.push_back(Event::Change(key, LogChange::TruncateTo(log_end)));
                 return Ok(());
             }
@@ -88,9 +90,9 @@ impl Partition {
         } else if self.is_replaceable_by_backup(log) {
             let change = LogChange::TruncateTo(log.local_start_offset());
             self.spawn(env, |io| async move {
-                count_records(&io, &settings, &current, current.start)
-                    .await
-                    .map(|_| Done::Change(change))
+                // Local records are removed only for a backup that is known to be readable.
+                count_records(&io, &settings, &current, current.start).await?;
+                Ok(Outcome::Change(change))
             });
         } else if log_end == current.end {
             let producers = log.producers().clone();
@@ -131,8 +133,8 @@ fn doubt_latest_commits(env: &mut Env, backup: &Manifest) {
     env.doubtful_commits = env.doubtful_commits.followed_by(period);
 }
 
-const fn append(batches: Bytes) -> Done {
-    Done::Change(LogChange::Append(batches))
+const fn append(batches: Bytes) -> Outcome {
+    Outcome::Change(LogChange::Append(batches))
 }
 
 /// Decides whether the backup can be appended to the `local` offsets. If it was compacted after
@@ -142,7 +144,7 @@ async fn prepare(
     settings: &Settings,
     backup: &Manifest,
     local: std::ops::Range<Offset>,
-) -> Result<Done> {
+) -> Result<Outcome> {
     let has_losses = backup.entries().any(Entry::is_lost);
     let change = if local.end < backup.start {
         LogChange::RestartAt(backup.start)
@@ -150,7 +152,7 @@ async fn prepare(
         || has_losses
         || count_records(io, settings, backup, local.end).await? >= backup.end.0 - local.end.0
     {
-        return Ok(Done::Refillable(backup.sequence));
+        return Ok(Outcome::Refillable(backup.sequence));
     } else {
         LogChange::TruncateTo(local.start)
     };
@@ -159,9 +161,10 @@ async fn prepare(
     if !local.is_empty() {
         count_records(io, settings, backup, backup.start).await?;
     }
-    Ok(Done::Change(change))
+    Ok(Outcome::Change(change))
 }
 
+/// Downloads and verifies a backup from an offset on, and returns the number of its records.
 async fn count_records(
     io: &Io,
     settings: &Settings,
@@ -187,6 +190,7 @@ async fn next_batches(
 ) -> Result<Bytes> {
     let entry = backup.entries_from(from).next().copied();
     let entry = entry.ok_or_else(|| Error::corrupt(&backup.prefix.manifest(), "it ends early"))?;
+
     let chunk = read::chunk_at(io, settings, backup.prefix, entry, from).await?.unwrap_or_default();
     if let Some(first) = BatchIter::new(&chunk).find(|batch| batch.header.next_offset() > from) {
         return Ok(chunk.slice(first.position..));
@@ -217,11 +221,12 @@ async fn markers(
 
     let mut batches = Vec::new();
     for ((id, producer), offset) in open.zip(manifest.end.0..) {
-        let is_committed = stored.entry(id).is_some_and(|it| it.txn_first_offset.is_some())
-            && !index
-                .aborted
-                .iter()
-                .any(|it| it.producer_id == id && it.last_offset >= manifest.end);
+        let is_open = stored.entry(id).is_some_and(|entry| entry.txn_first_offset.is_some());
+        let is_aborted = index
+            .aborted
+            .iter()
+            .any(|txn| txn.producer_id == id && txn.last_offset >= manifest.end);
+        let is_committed = is_open && !is_aborted;
         let marker = EndTxn {
             outcome: if is_committed { TxnOutcome::Committed } else { TxnOutcome::Aborted },
             coordinator_epoch: producer.coordinator_epoch.max(0),

@@ -50,6 +50,7 @@ pub(super) async fn manifest(io: &Io, prefix: Prefix, keys: &[String]) -> Result
                 manifest.epochs.assign(EpochEntry { epoch: header.leader_epoch, start_offset });
             }
         }
+
         if entry.bytes > 0 {
             manifest.recent.push(entry);
             manifest.end = entry.end;

@@ -47,6 +47,7 @@ impl Salvage {
     }
 }
 
+/// Downloads what is intact in an entry: by its index, or else by scanning its batches.
 pub(super) async fn read(io: &Io, manifest: &Manifest, entry: Entry) -> Result<Salvage> {
     let prefix = manifest.prefix;
     let mut saved = Salvage { end: entry.id.base.max(manifest.start), ..Salvage::default() };
@@ -65,7 +66,7 @@ pub(super) async fn read(io: &Io, manifest: &Manifest, entry: Entry) -> Result<S
             Some(next) => unless_damaged(read::index(io, prefix, next).await)?,
             None => None,
         };
-        index_again(&mut saved, entry, &object, next_index);
+        reindex(&mut saved, entry, &object, next_index);
 
         // A transaction may have begun in an earlier entry, whose index has its first offset.
         let previous = manifest.entries_from(entry.id.base.plus(-1)).next().copied();
@@ -73,11 +74,11 @@ pub(super) async fn read(io: &Io, manifest: &Manifest, entry: Entry) -> Result<S
             unless_damaged(read::index(io, prefix, previous.unwrap_or(entry)).await)?
         {
             for txn in &mut saved.aborted {
-                *txn = *index
-                    .aborted
-                    .iter()
-                    .find(|it| it.last_offset == txn.last_offset)
-                    .unwrap_or(txn);
+                if let Some(earlier) =
+                    index.aborted.iter().find(|earlier| earlier.last_offset == txn.last_offset)
+                {
+                    *txn = *earlier;
+                }
             }
         }
     }
@@ -88,9 +89,10 @@ pub(super) async fn read(io: &Io, manifest: &Manifest, entry: Entry) -> Result<S
 
 /// Saves the batches of an entry without an index, as far as the outcomes of their transactions are
 /// known from their markers or from the next entry's index.
-fn index_again(saved: &mut Salvage, entry: Entry, object: &Bytes, next_index: Option<Index>) {
+fn reindex(saved: &mut Salvage, entry: Entry, object: &Bytes, next_index: Option<Index>) {
     let batches_below = |end: Offset| {
-        intact_batches(object, entry.id.base).take_while(move |it| it.header.next_offset() <= end)
+        intact_batches(object, entry.id.base)
+            .take_while(move |batch| batch.header.next_offset() <= end)
     };
 
     let mut open = BTreeMap::new();
@@ -100,7 +102,9 @@ fn index_again(saved: &mut Salvage, entry: Entry, object: &Bytes, next_index: Op
         reached = header.next_offset();
         if header.is_control() {
             let first_offset = open.remove(&header.producer_id).unwrap_or(header.base_offset);
-            if matches!(end_txn_of(&batch), Ok(Some(it)) if it.outcome == TxnOutcome::Aborted) {
+            if let Ok(Some(marker)) = end_txn_of(&batch)
+                && marker.outcome == TxnOutcome::Aborted
+            {
                 saved.aborted.push(AbortedTxn {
                     producer_id: header.producer_id,
                     first_offset,
@@ -112,6 +116,7 @@ fn index_again(saved: &mut Salvage, entry: Entry, object: &Bytes, next_index: Op
             open.entry(header.producer_id).or_insert(header.base_offset);
         }
     }
+
     match next_index {
         Some(index) if reached == entry.end => saved.aborted.extend(index.aborted),
         _ => reached = open.into_values().min().unwrap_or(reached),

@@ -36,9 +36,10 @@ impl Discarded {
         Self(periods.collect())
     }
 
+    /// Returns the most recent periods, followed by `period`.
     pub(super) fn with(&self, period: Range<i64>) -> Self {
         let kept = &self.0[self.0.len().saturating_sub(PERIODS_MAX - 1)..];
-        Self(kept.iter().cloned().chain([period]).filter(|it| !it.is_empty()).collect())
+        Self(kept.iter().cloned().chain([period]).filter(|period| !period.is_empty()).collect())
     }
 
     pub(super) fn contains(&self, time_ms: i64) -> bool {
@@ -78,10 +79,11 @@ impl<'a> Reports<'a> {
             }
         }
 
+        // A later report overwrites the ends of an earlier one.
         listed.sort_by_key(|(shard, _)| shards[*shard].1.map(|report| report.written_at));
         let mut ends = BTreeMap::new();
-        for (shard, own) in listed {
-            ends.extend(own.into_iter().map(|(prefix, end)| (prefix, (end, shard))));
+        for (shard, shard_ends) in listed {
+            ends.extend(shard_ends.into_iter().map(|(prefix, end)| (prefix, (end, shard))));
         }
         Ok(Self { image: &newest.image, shards, ends })
     }
@@ -91,8 +93,10 @@ impl<'a> Reports<'a> {
     pub(super) fn check_ends(&mut self, catalog: &Catalog, partitions: &mut [Survey]) {
         for survey in partitions {
             let prefix = survey.manifest.prefix;
-            let reported = self.ends.get(&prefix).filter(|_| catalog.has_records(prefix));
-            let Some(&(end, shard)) = reported else { continue };
+            let Some(&(end, shard)) = self.ends.get(&prefix) else { continue };
+            if !catalog.has_records(prefix) {
+                continue;
+            }
 
             survey.check_end(end);
             if let (_, Some(report)) = &mut self.shards[shard]
@@ -108,7 +112,8 @@ impl<'a> Reports<'a> {
     /// Adds the periods that the shards report as doubtful.
     pub(super) fn add_doubtful(&self, mut discarded: Discarded) -> Discarded {
         let reports = self.shards.iter().filter_map(|(_, report)| *report);
-        let mut periods: Vec<_> = reports.map(|it| it.doubtful.start..it.doubtful.end).collect();
+        let mut periods: Vec<_> =
+            reports.map(|report| report.doubtful.start..report.doubtful.end).collect();
         periods.retain(|period| !period.is_empty());
         periods.sort_by_key(|period| period.start);
 
@@ -134,7 +139,9 @@ impl<'a> Reports<'a> {
         let last_upload = WallMs(last_entries.map(|entry| entry.uploaded_ms).max()?);
 
         let shortened = data.iter().filter(|survey| survey.is_shortened);
-        let mut cutoff = shortened.map(|it| last_record_time(&it.manifest)).min().unwrap_or(NEVER);
+        let mut cutoff =
+            shortened.map(|survey| last_record_time(&survey.manifest)).min().unwrap_or(NEVER);
+
         let responsible = self.responsible_brokers(&data);
         let mut findings = BTreeSet::new();
         for (id, report) in &self.shards {
@@ -153,10 +160,12 @@ impl<'a> Reports<'a> {
                         "broker {id} was down or without the store before the others"
                     ));
                 }
-                None => drop(findings.insert(format!(
-                    "broker {id} has not reported its uploads, so group offsets may be newer than \
-                     the records that the applications wrote to it"
-                ))),
+                None => {
+                    findings.insert(format!(
+                        "broker {id} has not reported its uploads, so group offsets may be newer \
+                         than the records that the applications wrote to it"
+                    ));
+                }
             }
         }
 

@@ -76,14 +76,16 @@ impl Groups {
 
             // The coordinator reports what cannot be decoded.
             let Ok(open) = OpenBatch::open(&batch, BATCH_BYTES_MAX) else { continue };
-            for record in open.records().map_while(Result::ok).map(|it| it.record) {
+            for record in open.records().map_while(Result::ok).map(|view| view.record) {
                 let key = record.key.unwrap_or_default();
                 if topic == SHARE_STATE_TOPIC {
                     self.shares.replay(key, record.value, is_kept);
                 } else if let Ok(Some(GroupRecord::Offset(key, value))) =
                     GroupRecord::decode(key, record.value)
                 {
-                    if let Some(value) = value.as_ref().filter(|_| header.is_transactional()) {
+                    if header.is_transactional()
+                        && let Some(value) = &value
+                    {
                         let pending = self.pending.entry(header.producer_id).or_default();
                         pending.push((key.clone(), value.clone()));
                     }
@@ -93,6 +95,7 @@ impl Groups {
         }
     }
 
+    /// Applies a commit, or a tombstone if there is no value.
     fn commit(&mut self, key: OffsetKey, value: Option<OffsetValue>, is_kept: bool) {
         let key = (key.group, key.topic, key.partition);
         let previous = self.commits.remove(&key).and_then(|commit| commit.kept);
@@ -131,7 +134,7 @@ impl Groups {
         let commits = self.commits.into_iter().filter_map(|((group, topic, partition), commit)| {
             let mut id = commit.latest.topic_id;
             if id.is_zero() {
-                id = image.topic(&topic).map_or(id, |known| known.id);
+                id = image.topic(&topic).map_or(id, |topic| topic.id);
             } else if !logs.contains_key(&(id, 0)) {
                 // Coordinators never apply this commit to another topic of the same name.
                 return None;
@@ -147,7 +150,8 @@ impl Groups {
             Some((moved, batch(&record.encode_key(), record.encode_value().as_deref(), now)))
         });
 
-        let shares = self.shares.finish(|it| logs.get(&(it.topic, it.partition)).cloned(), now);
+        let shares =
+            self.shares.finish(|share| logs.get(&(share.topic, share.partition)).cloned(), now);
         let shares = shares.into_iter().map(|rewound| {
             let topic = image.topic_by_id(rewound.share.topic).expect("its log is restored");
             let moved = MovedOffset {
@@ -172,16 +176,15 @@ impl Commit {
         });
         // An offset below the start would make a consumer apply `auto.offset.reset`.
         let offset = offset.clamp(log.start, log.end);
+        if offset >= latest.offset {
+            return None;
+        }
+
         // A mirror updates only the offsets that it has copied.
         let leader_epoch = if latest.leader_epoch == COPIED_EPOCH { COPIED_EPOCH } else { -1 };
         let commit_timestamp = latest.commit_timestamp;
 
-        (offset < latest.offset).then(|| OffsetValue {
-            offset,
-            leader_epoch,
-            commit_timestamp,
-            ..kept.unwrap_or(latest)
-        })
+        Some(OffsetValue { offset, leader_epoch, commit_timestamp, ..kept.unwrap_or(latest) })
     }
 }
 

@@ -136,7 +136,7 @@ impl Layout {
         let mut number = 0;
         for record in &mut records {
             if let Record::Partition(partition) = record {
-                place(partition, number, brokers);
+                assign_replicas(partition, number, brokers);
                 number += 1;
             }
         }
@@ -170,12 +170,12 @@ impl Layout {
             let image = snapshot::read(1, &Bytes::copy_from_slice(reader.rest()));
             Ok(image.map(|image| Self { contents, nodes, ids, are_ids_fixed, image }))
         })?
-        .map_err(|why| Error::corrupt(LAYOUT_FILE, why))
+        .map_err(|error| Error::corrupt(LAYOUT_FILE, error))
     }
 }
 
 /// Assigns the replicas of the `number`th partition, and spreads the preferred leaders evenly.
-fn place(record: &mut PartitionRecord, number: usize, brokers: &[BrokerId]) {
+fn assign_replicas(record: &mut PartitionRecord, number: usize, brokers: &[BrokerId]) {
     let (&first, others) = brokers.split_first().expect("a cluster has a broker");
     let factor = record.replicas.len().saturating_sub(record.removing_replicas.len());
     let factor = factor.clamp(1, brokers.len());

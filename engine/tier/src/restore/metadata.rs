@@ -20,10 +20,12 @@ const DROPPED: [&str; 3] = ["millrace.drained.nodes", SUPERSEDED, DISCARDED_COMM
 #[expect(clippy::wildcard_enum_match_arm, reason = "all other records are kept unchanged")]
 pub(super) fn image(plan: &Plan, partitions: &[Restored], now: WallMs) -> Arc<Image> {
     let image = &plan.catalog.image;
-    let epochs: BTreeMap<_, _> =
-        partitions.iter().map(|it| (it.manifest.prefix.partition, it.leader_epoch)).collect();
+    let epochs: BTreeMap<_, _> = partitions
+        .iter()
+        .map(|restored| (restored.manifest.prefix.partition, restored.leader_epoch))
+        .collect();
     let has_topic =
-        |name: &str| image.topic(name).is_some_and(|it| epochs.contains_key(&(it.id, 0)));
+        |name: &str| image.topic(name).is_some_and(|topic| epochs.contains_key(&(topic.id, 0)));
 
     let mut records = image.snapshot().expect("a backup has no open transaction");
     records.retain_mut(|record| match record {
@@ -36,20 +38,25 @@ pub(super) fn image(plan: &Plan, partitions: &[Restored], now: WallMs) -> Arc<Im
             setting.resource_name.is_empty() && !DROPPED.contains(&setting.name.as_str())
         }
         Record::Partition(partition) => {
-            let epoch = epochs.get(&(partition.topic_id, partition.partition_id));
-            epoch.inspect(|epoch| partition.leader_epoch = epoch.0).is_some()
+            let Some(epoch) = epochs.get(&(partition.topic_id, partition.partition_id)) else {
+                return false;
+            };
+            partition.leader_epoch = epoch.0;
+            true
         }
         _ => true,
     });
     records.extend(added_settings(plan, now));
 
     // A share coordinator must know that its states may differ from those that the groups list.
-    for restored in partitions.iter().filter(|it| *it.topic == *SHARE_STATE_TOPIC) {
+    for restored in partitions.iter().filter(|restored| *restored.topic == *SHARE_STATE_TOPIC) {
         records.push(loss::suspect(image, SHARE_STATE_TOPIC, restored.manifest.prefix.partition.1));
     }
 
-    let used =
-        partitions.iter().map(|it| it.producer_id_max).fold(image.next_producer_id(), i64::max);
+    let used = partitions
+        .iter()
+        .map(|restored| restored.producer_id_max)
+        .fold(image.next_producer_id(), i64::max);
     // Clients can invent producer ids, and must not be able to exhaust them.
     let next_producer_id = used.min(i64::MAX / 2) + PRODUCER_ID_MARGIN;
     records.push(Record::ProducerIds(ProducerIdsRecord {
@@ -75,7 +82,11 @@ fn added_settings(plan: &Plan, now: WallMs) -> Vec<Record> {
         cluster.insert(DISCARDED_COMMITS.to_owned(), discarded);
     }
 
-    let topics = plan.settings.topics.iter().map(|(name, own)| (ResourceType::Topic, &**name, own));
+    let topics = plan
+        .settings
+        .topics
+        .iter()
+        .map(|(name, overrides)| (ResourceType::Topic, &**name, overrides));
     let mut records = Vec::new();
     for (kind, resource, settings) in topics.chain([(ResourceType::Broker, "", &cluster)]) {
         records.extend(settings.iter().map(|(name, value)| {

@@ -104,7 +104,7 @@ impl Plan {
         let later = earlier.split_off(earlier.partition_point(|id| *id <= chosen.id));
         let newest = Backup::newest(io, &later).await?.unwrap_or_else(|| chosen.clone());
         let mut warnings = compare(&chosen, &newest);
-        warnings.extend(left_behind(io, &chosen, &earlier).await?);
+        warnings.extend(topics_of_earlier_generations(io, &chosen, &earlier).await?);
 
         // A running cluster uploads meanwhile, so the reports must be older than the manifests.
         let mut reports = Reports::read(io, &newest).await?;
@@ -173,7 +173,8 @@ fn compare(chosen: &Backup, newest: &Backup) -> Vec<String> {
         .topics_changed_in(&chosen.image)
         .into_iter()
         .map(|name| format!("{name}: it has other settings in the newest backup, {}", newest.id));
-    let removed = chosen.image.topics().filter(|it| newest.image.topic_by_id(it.id).is_none());
+    let removed =
+        chosen.image.topics().filter(|topic| newest.image.topic_by_id(topic.id).is_none());
     let removed = removed.map(|topic| {
         format!("{}: the newest backup lacks it, so its records may have been deleted", topic.name)
     });
@@ -181,7 +182,11 @@ fn compare(chosen: &Backup, newest: &Backup) -> Vec<String> {
 }
 
 /// Describes the topics that are still in the store, but that only earlier generations have.
-async fn left_behind(io: &Io, chosen: &Backup, earlier: &[BackupId]) -> Result<Vec<String>> {
+async fn topics_of_earlier_generations(
+    io: &Io,
+    chosen: &Backup,
+    earlier: &[BackupId],
+) -> Result<Vec<String>> {
     let generations: Vec<_> =
         earlier.chunk_by(|one, other| one.generation == other.generation).collect();
     let mut warnings = BTreeMap::new();
@@ -205,6 +210,7 @@ async fn left_behind(io: &Io, chosen: &Backup, earlier: &[BackupId]) -> Result<V
     Ok(warnings.into_values().collect())
 }
 
+/// Describes the topics that come back without records.
 fn empty_topics(partitions: &[Survey]) -> impl Iterator<Item = String> {
     let topics = partitions.chunk_by(|one, other| one.topic == other.topic);
     let empty = topics.filter(|surveys| {

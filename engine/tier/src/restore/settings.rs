@@ -66,13 +66,16 @@ impl<'a> BrokerDefaults<'a> {
             let topic = self.image.topic(name).expect("only the backup's topics are surveyed");
             let mut settings = self.effective(topic, surveys, warnings);
             if options.keeps_expired {
-                settings.extend([RETENTION_MS, RETENTION_BYTES].map(|it| (it.into(), "-1".into())));
+                settings
+                    .extend([RETENTION_MS, RETENTION_BYTES].map(|name| (name.into(), "-1".into())));
             }
             warnings.extend(surveys.iter().filter_map(|survey| expiry(survey, &settings, now)));
 
-            let own = self.image.topic_config(name);
+            let overrides = self.image.topic_config(name);
             settings.retain(|name, value| {
-                own.and_then(|own| own.get(name)).or_else(|| self.cluster_value(name))
+                overrides
+                    .and_then(|overrides| overrides.get(name))
+                    .or_else(|| self.cluster_value(name))
                     != Some(value)
             });
             added.topics.insert(Arc::clone(name), settings);
@@ -80,8 +83,9 @@ impl<'a> BrokerDefaults<'a> {
         added
     }
 
+    /// Returns the cluster-wide default of a topic setting that decides what is deleted.
     fn cluster_value(&self, name: &str) -> Option<&String> {
-        let (_, synonym) = DELETING.iter().find(|(own, _)| *own == name)?;
+        let (_, synonym) = DELETING.iter().find(|(topic_setting, _)| *topic_setting == name)?;
         self.image.cluster_config()?.get(*synonym)
     }
 
@@ -99,7 +103,8 @@ impl<'a> BrokerDefaults<'a> {
         for (id, defaults) in self.by_broker.iter().filter(|(id, _)| replicas.contains(id)) {
             merge(&mut settings, &defaults.topic);
             // The broker may since have restarted with another file and an earlier version.
-            is_known |= self.image.broker(*id).is_some_and(|it| it.epoch <= defaults.broker_epoch);
+            is_known |=
+                self.image.broker(*id).is_some_and(|broker| broker.epoch <= defaults.broker_epoch);
         }
         if !is_known {
             settings.remove(RETENTION_MS);
@@ -110,6 +115,7 @@ impl<'a> BrokerDefaults<'a> {
             .iter()
             .filter_map(|(name, _)| Some(((*name).to_owned(), self.cluster_value(name)?.clone())));
         merge(&mut settings, &cluster_wide.collect());
+
         let is_tiered = surveys[0].manifest.prefix.tier.is_some();
         if is_tiered && let Some(policy) = settings.get_mut(POLICY) {
             // A tiered topic is not compacted, whatever the default has become.
@@ -122,7 +128,8 @@ impl<'a> BrokerDefaults<'a> {
                 settings.entry(POLICY.to_owned()).or_insert_with(|| "compact".to_owned());
             }
             for name in [RETENTION_MS, RETENTION_BYTES] {
-                if !settings.contains_key(name) && settings.get(POLICY).is_none_or(|it| deletes(it))
+                if !settings.contains_key(name)
+                    && settings.get(POLICY).is_none_or(|policy| deletes(policy))
                 {
                     settings.insert(name.to_owned(), "-1".to_owned());
                     warnings.push(format!("{}: its {name} is unknown, and becomes -1", topic.name));
@@ -138,14 +145,15 @@ fn deletes(policy: &str) -> bool {
 }
 
 /// Adds settings. Of two values, it keeps the one that deletes less.
-fn merge(settings: &mut Overrides, more: &Overrides) {
+fn merge(settings: &mut Overrides, added: &Overrides) {
     // A negative limit means that there is none.
     let leniency = |value: &str| match value.trim().parse::<i64>() {
         Ok(limit) => limit.cast_unsigned(),
         Err(_) => u64::from(!deletes(value) && value != "true"),
     };
-    for (name, value) in more {
-        if settings.get(name).is_none_or(|known| leniency(known) < leniency(value)) {
+
+    for (name, value) in added {
+        if settings.get(name).is_none_or(|current| leniency(current) < leniency(value)) {
             settings.insert(name.clone(), value.clone());
         }
     }
@@ -159,8 +167,10 @@ fn expiry(survey: &Survey, settings: &Overrides, now: WallMs) -> Option<String> 
 
     let limit = |name: &str| settings.get(name)?.trim().parse::<u64>().ok();
     let manifest = &survey.manifest;
-    let excess = limit(RETENTION_BYTES).map_or(0, |bytes| manifest.size().1.saturating_sub(bytes));
+    let (_, bytes) = manifest.size();
+    let excess = limit(RETENTION_BYTES).map_or(0, |bytes_max| bytes.saturating_sub(bytes_max));
     let end = manifest.expired_end(now, limit(RETENTION_MS), excess);
+
     (end > manifest.start).then(|| {
         format!(
             "{}: the offsets {} to {} exceed the topic's retention, so the restored cluster deletes \

@@ -71,6 +71,7 @@ impl Survey {
         format!("{}-{}", self.topic, self.manifest.prefix.partition.1)
     }
 
+    /// Replaces the manifest's entries by the longest run that the listed `keys` allow.
     async fn rebuild(&mut self, io: &Io, keys: &BTreeSet<String>) -> Result<()> {
         let stored = self.manifest.clone();
         let prefix = stored.prefix;
@@ -82,7 +83,7 @@ impl Survey {
         let named: BTreeMap<Offset, Entry> =
             stored.entries().map(|entry| (entry.id.base.max(stored.start), *entry)).collect();
 
-        let first_object = ids.first().filter(|_| stored.version.is_none());
+        let first_object = if stored.version.is_none() { ids.first() } else { None };
         self.manifest.reset(first_object.map_or(stored.start, |id| id.base));
         self.manifest.sequence = ids.iter().map(|id| id.sequence).fold(stored.sequence, i64::max);
         if let Some(id) = first_object.filter(|id| id.base > Offset(0)) {
@@ -97,6 +98,7 @@ impl Survey {
                 self.push(entry);
                 continue;
             }
+
             // An ordinary entry replaces the provisional ones, and never follows them.
             let is_tail = named.range(end.next()..).all(|(_, entry)| entry.is_provisional);
             if self.push_unnamed(io, &ordinary, false).await?
@@ -106,12 +108,13 @@ impl Survey {
             }
 
             let Some(resumed) = self.next_complete(&ids, keys) else { break };
-            let missing = named.get(&end).filter(|_| complete.is_some());
+            let missing = if complete.is_some() { named.get(&end) } else { None };
             if !self.bridge_gap(missing, resumed) {
                 self.discards_entries = true;
                 break;
             }
         }
+
         // A log continues from the index of its last entry.
         while let Some(last) = self.manifest.recent.pop_if(|last| !exists(prefix, last, keys)) {
             self.manifest.end = last.id.base;
@@ -197,6 +200,7 @@ impl Survey {
                 let bytes: usize = BatchIter::new(&object).map(|batch| batch.bytes.len()).sum();
                 entry.bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
             }
+
             let (index, batches) = match read::entry(io, self.manifest.prefix, entry).await {
                 Err(error) if error.is_damage() => continue,
                 result => result?,
@@ -205,7 +209,8 @@ impl Survey {
 
             entry.end = last.end;
             entry.bytes = last.position.saturating_add(last.length);
-            entry.max_timestamp = index.chunks.iter().map(|it| it.max_timestamp).fold(-1, i64::max);
+            entry.max_timestamp =
+                index.chunks.iter().map(|chunk| chunk.max_timestamp).fold(-1, i64::max);
             self.record_epochs(&batches);
             self.unnamed_from = Some(self.unnamed_from.map_or(base, |from| from.min(base)));
             self.manifest.truncate(base);
@@ -280,8 +285,8 @@ async fn load_what_exists(io: &Io, prefix: Prefix) -> Result<Manifest> {
     let mut manifest = Manifest::decode(prefix, &bytes, version)?;
     for Page { id, .. } in std::mem::take(&mut manifest.pages) {
         let key = prefix.object(id, PAGE);
-        let found = io.find(&key).await?;
-        manifest.pages.extend(found.and_then(|(bytes, _)| Page::decode(id, &key, &bytes).ok()));
+        let object = io.find(&key).await?;
+        manifest.pages.extend(object.and_then(|(bytes, _)| Page::decode(id, &key, &bytes).ok()));
     }
 
     if !manifest.is_ordered() {

@@ -12,10 +12,12 @@ use rusty_s3::Credentials;
 use url::{Host, Url, form_urlencoded};
 
 use crate::Lookup;
+use crate::error::{ConfigError, CredentialsError, FileError};
 use crate::http::{Http, Response};
 
 /// Credentials are renewed after half their lifetime, within these limits.
-const RENEWAL: (Duration, Duration) = (Duration::from_secs(1), Duration::from_mins(15));
+const RENEWAL_MIN: Duration = Duration::from_secs(1);
+const RENEWAL_MAX: Duration = Duration::from_mins(15);
 
 /// The entries of a profile that select an identity which this client cannot assume.
 const UNSUPPORTED: [&str; 5] =
@@ -23,30 +25,48 @@ const UNSUPPORTED: [&str; 5] =
 
 enum Source {
     Static(Credentials),
-    WebIdentity {
-        endpoint: String,
-        role: String,
-        session: String,
-        token_file: String,
-    },
-    /// The paths of the shared files, each with the name of the profile's section in it.
-    Profile([(String, String); 2]),
-    Container {
-        url: String,
-        token: Option<String>,
-        token_file: Option<String>,
-    },
-    Instance {
-        endpoint: String,
-    },
+    WebIdentity { endpoint: String, role: String, session: String, token_file: String },
+    Profile([ProfileFile; 2]),
+    Container { url: String, token: Option<String>, token_file: Option<String> },
+    Instance { endpoint: String },
 }
 
-type Fetched = Result<(Credentials, Option<Timestamp>), String>;
+/// One of the shared AWS files, `config` or `credentials`.
+struct ProfileFile {
+    path: String,
+    /// The name of the selected profile's section in this file.
+    section: String,
+}
+
+/// The names under which a source returns the parts of the credentials.
+struct FieldNames {
+    key: &'static str,
+    secret: &'static str,
+    token: &'static str,
+}
+
+const STS_FIELDS: FieldNames =
+    FieldNames { key: "AccessKeyId", secret: "SecretAccessKey", token: "SessionToken" };
+const JSON_FIELDS: FieldNames =
+    FieldNames { key: "AccessKeyId", secret: "SecretAccessKey", token: "Token" };
+const PROFILE_FIELDS: FieldNames = FieldNames {
+    key: "aws_access_key_id",
+    secret: "aws_secret_access_key",
+    token: "aws_session_token",
+};
+
+/// Credentials with their expiry time, if they have one.
+type Fetched = Result<(Credentials, Option<Timestamp>), CredentialsError>;
+
+struct Cached {
+    /// The latest credentials, or the reason that there are none.
+    fetched: Fetched,
+    renew_at: Instant,
+}
 
 pub(crate) struct Provider {
     source: Source,
-    /// The latest credentials or the reason that there are none, and when to fetch them again.
-    current: Mutex<(Fetched, Instant)>,
+    cached: Mutex<Cached>,
 }
 
 impl Provider {
@@ -54,9 +74,10 @@ impl Provider {
         setting: Lookup<'_>,
         variable: Lookup<'_>,
         region: &str,
-    ) -> Result<Self, String> {
-        let current = Mutex::new((Err(String::new()), Instant::now()));
-        Ok(Self { source: Source::find(setting, variable, region)?, current })
+    ) -> Result<Self, ConfigError> {
+        let cached =
+            Cached { fetched: Err(CredentialsError::NotFetched), renew_at: Instant::now() };
+        Ok(Self { source: Source::find(setting, variable, region)?, cached: Mutex::new(cached) })
     }
 
     /// Returns whether the source identifies this machine by its connection, which therefore must
@@ -66,28 +87,28 @@ impl Provider {
     }
 
     /// Returns the credentials. If a renewal fails, the old ones serve until they expire.
-    pub(crate) fn get(&self, http: &Http) -> Result<Credentials, String> {
-        let mut guard = self.current.lock().unwrap_or_else(PoisonError::into_inner);
-        let (current, renew_at) = &mut *guard;
-        if Instant::now() >= *renew_at {
+    pub(crate) fn get(&self, http: &Http) -> Result<Credentials, CredentialsError> {
+        let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        if Instant::now() >= cached.renew_at {
             let fetched = self.source.fetch(http);
-            let pause = lifetime(&fetched).max(lifetime(current).min(RENEWAL.1) / 30) / 2;
-            *renew_at = Instant::now() + pause.clamp(RENEWAL.0, RENEWAL.1);
-            if fetched.is_ok() || lifetime(current).is_zero() {
-                *current = fetched;
+
+            // A failed renewal is retried more often as the old credentials approach their expiry.
+            let retry_pause = lifetime(&cached.fetched).min(RENEWAL_MAX) / 60;
+            let pause = (lifetime(&fetched) / 2).max(retry_pause);
+            cached.renew_at = Instant::now() + pause.clamp(RENEWAL_MIN, RENEWAL_MAX);
+
+            if fetched.is_ok() || lifetime(&cached.fetched).is_zero() {
+                cached.fetched = fetched;
             }
         }
-        let name = self.name();
-        current
-            .clone()
-            .map(|it| it.0)
-            .map_err(|why| format!("cannot get credentials from {name}: {why}"))
+
+        cached.fetched.clone().map(|(credentials, _)| credentials)
     }
 
     /// Renews the credentials soon, because the store has rejected them.
     pub(crate) fn on_rejected(&self) {
-        let renew_at = &mut self.current.lock().unwrap_or_else(PoisonError::into_inner).1;
-        *renew_at = (Instant::now() + RENEWAL.0).min(*renew_at);
+        let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        cached.renew_at = cached.renew_at.min(Instant::now() + RENEWAL_MIN);
     }
 
     pub(crate) const fn name(&self) -> &'static str {
@@ -103,13 +124,20 @@ impl Provider {
     }
 }
 
+/// Returns how long credentials remain valid, which is zero if they are missing or have expired.
 fn lifetime(fetched: &Fetched) -> Duration {
-    let left = |at: Timestamp| Timestamp::now().duration_until(at).try_into().unwrap_or_default();
-    fetched.as_ref().map_or(Duration::ZERO, |(_, expiry)| expiry.map_or(Duration::MAX, left))
+    match fetched {
+        Ok((_, Some(expiry))) => {
+            Timestamp::now().duration_until(*expiry).try_into().unwrap_or_default()
+        }
+        Ok((_, None)) => Duration::MAX,
+        Err(_) => Duration::ZERO,
+    }
 }
 
 impl Source {
-    fn find(setting: Lookup<'_>, variable: Lookup<'_>, region: &str) -> Result<Self, String> {
+    /// Returns the first source that is configured.
+    fn find(setting: Lookup<'_>, variable: Lookup<'_>, region: &str) -> Result<Self, ConfigError> {
         for (lookup, key, secret, token) in [
             (setting, "millrace.tier.s3.access.key.id", "millrace.tier.s3.secret.access.key", None),
             (variable, "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", variable("AWS_SESSION_TOKEN")),
@@ -119,9 +147,10 @@ impl Source {
                     return Ok(Self::Static(credentials(&key, &secret, token.as_deref())));
                 }
                 (None, None) => {}
-                _ => return Err(format!("{key} and {secret} must be set together")),
+                _ => return Err(ConfigError::IncompleteKeyPair { key, secret }),
             }
         }
+
         if let Some((role, token_file)) =
             variable("AWS_ROLE_ARN").zip(variable("AWS_WEB_IDENTITY_TOKEN_FILE"))
         {
@@ -132,23 +161,21 @@ impl Source {
                 variable("AWS_ROLE_SESSION_NAME").unwrap_or_else(|| "millrace".to_owned());
             return Ok(Self::WebIdentity { endpoint, role, session, token_file });
         }
+
         let files = profile_files(variable);
         let profile = read_profile(&files)?;
         if let Some(name) = UNSUPPORTED.iter().find(|name| profile.contains_key(**name)) {
-            return Err(format!(
-                "the AWS profile uses {name}, which is not supported; use keys, a web identity or the machine's role"
-            ));
+            return Err(ConfigError::UnsupportedProfile(name));
         }
         if variable("AWS_PROFILE").is_some() || profile.contains_key("aws_access_key_id") {
             return Ok(Self::Profile(files));
         }
+
         let relative = variable("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI")
-            .map(|it| format!("http://169.254.170.2{it}"));
+            .map(|path| format!("http://169.254.170.2{path}"));
         if let Some(url) = relative.or_else(|| variable("AWS_CONTAINER_CREDENTIALS_FULL_URI")) {
             if !Url::parse(&url).is_ok_and(|url| url.scheme() == "https" || is_local(&url)) {
-                return Err(
-                    "the container credentials URI must use https or a local address".to_owned()
-                );
+                return Err(ConfigError::InsecureContainerUri);
             }
             let token_file = variable("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE");
             return Ok(Self::Container {
@@ -157,11 +184,11 @@ impl Source {
                 token_file,
             });
         }
-        if variable("AWS_EC2_METADATA_DISABLED").is_some_and(|it| it.eq_ignore_ascii_case("true")) {
-            return Err(
-                "there are no credentials for S3; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
-                    .to_owned(),
-            );
+
+        if variable("AWS_EC2_METADATA_DISABLED")
+            .is_some_and(|value| value.eq_ignore_ascii_case("true"))
+        {
+            return Err(ConfigError::NoCredentials);
         }
         let endpoint = variable("AWS_EC2_METADATA_SERVICE_ENDPOINT");
         Ok(Self::Instance {
@@ -173,8 +200,13 @@ impl Source {
     fn fetch(&self, http: &Http) -> Fetched {
         let send = |method, url: &str, headers: &[(&str, String)], body: String| {
             let response = http.send(method, url, headers, &[body.into()])?;
-            if response.status == 200 { Ok(response) } else { Err(response.failure()) }
+            if response.status == 200 {
+                Ok(response)
+            } else {
+                Err(CredentialsError::Refused(response.failure()))
+            }
         };
+
         match self {
             Self::Static(credentials) => Ok((credentials.clone(), None)),
             Self::WebIdentity { endpoint, role, session, token_file } => {
@@ -185,41 +217,29 @@ impl Source {
                     .append_pair("RoleSessionName", session)
                     .append_pair("WebIdentityToken", &read_text(token_file)?)
                     .finish();
-                let kind = ("content-type", "application/x-www-form-urlencoded".to_owned());
-                let response = send("POST", endpoint, &[kind], form)?;
-                parse(["AccessKeyId", "SecretAccessKey", "SessionToken"], |name| {
-                    response.elements(name).next()
-                })
+                let content_type = ("content-type", "application/x-www-form-urlencoded".to_owned());
+                let response = send("POST", endpoint, &[content_type], form)?;
+                parse(&STS_FIELDS, |name| response.elements(name).next())
             }
             Self::Profile(files) => {
                 let profile = read_profile(files)?;
-                parse(["aws_access_key_id", "aws_secret_access_key", "aws_session_token"], |name| {
-                    profile.get(name).map(String::as_str)
-                })
+                parse(&PROFILE_FIELDS, |name| profile.get(name).map(String::as_str))
             }
             Self::Container { url, token, token_file } => {
                 let token = token_file.as_deref().map(read_text).transpose()?.or(token.clone());
-                parse_json(&send(
-                    "GET",
-                    url,
-                    token.map(|it| ("authorization", it)).as_slice(),
-                    String::new(),
-                )?)
+                let header = token.map(|token| ("authorization", token));
+                parse_json(&send("GET", url, header.as_slice(), String::new())?)
             }
             Self::Instance { endpoint } => {
                 let root = format!("{}/latest", endpoint.trim_end_matches('/'));
                 let lifetime = ("x-aws-ec2-metadata-token-ttl-seconds", "60".to_owned());
                 let token = send("PUT", &format!("{root}/api/token"), &[lifetime], String::new())?;
                 let token = [("x-aws-ec2-metadata-token", token.text().trim().to_owned())];
-                let get = |role: &str| {
-                    send(
-                        "GET",
-                        &format!("{root}/meta-data/iam/security-credentials/{role}"),
-                        &token,
-                        String::new(),
-                    )
-                };
-                parse_json(&get(get("")?.text().lines().next().unwrap_or_default())?)
+
+                let roles_url = format!("{root}/meta-data/iam/security-credentials/");
+                let roles = send("GET", &roles_url, &token, String::new())?;
+                let role = roles.text().lines().next().unwrap_or_default();
+                parse_json(&send("GET", &format!("{roles_url}{role}"), &token, String::new())?)
             }
         }
     }
@@ -240,24 +260,23 @@ fn is_local(url: &Url) -> bool {
 
 fn parse_json(response: &Response) -> Fetched {
     let json: serde_json::Value = serde_json::from_slice(&response.body).unwrap_or_default();
-    parse(["AccessKeyId", "SecretAccessKey", "Token"], |name| json[name].as_str())
+    parse(&JSON_FIELDS, |name| json[name].as_str())
 }
 
-fn parse<'a>(
-    [key, secret, token]: [&'static str; 3],
-    field: impl Fn(&'static str) -> Option<&'a str>,
-) -> Fetched {
-    let required = |name| field(name).ok_or_else(|| format!("{name} is missing"));
-    let credentials = credentials(required(key)?, required(secret)?, field(token));
-    Ok((credentials, field("Expiration").and_then(|it| it.parse().ok())))
+fn parse<'a>(names: &FieldNames, field: impl Fn(&'static str) -> Option<&'a str>) -> Fetched {
+    let required = |name| field(name).ok_or(CredentialsError::MissingField(name));
+    let credentials =
+        credentials(required(names.key)?, required(names.secret)?, field(names.token));
+    let expiry = field("Expiration").and_then(|text| text.parse().ok());
+    Ok((credentials, expiry))
 }
 
 /// An empty token is left out, because the library would sign and send it.
 fn credentials(key: &str, secret: &str, token: Option<&str>) -> Credentials {
-    token.filter(|it| !it.is_empty()).map_or_else(
-        || Credentials::new(key, secret),
-        |token| Credentials::new_with_token(key, secret, token),
-    )
+    match token {
+        None | Some("") => Credentials::new(key, secret),
+        Some(token) => Credentials::new_with_token(key, secret, token),
+    }
 }
 
 /// Returns the region of the selected profile.
@@ -265,27 +284,32 @@ pub(crate) fn profile_region(variable: Lookup<'_>) -> Option<String> {
     read_profile(&profile_files(variable)).ok()?.remove("region")
 }
 
-fn profile_files(variable: Lookup<'_>) -> [(String, String); 2] {
+fn profile_files(variable: Lookup<'_>) -> [ProfileFile; 2] {
     let name = variable("AWS_PROFILE").unwrap_or_else(|| "default".to_owned());
     let section = if name == "default" { name.clone() } else { format!("profile {name}") };
-    let path = |own, file| {
-        variable(own)
+    let path = |path_variable, file| {
+        variable(path_variable)
             .or_else(|| Some(format!("{}/.aws/{file}", variable("HOME")?)))
             .unwrap_or_default()
     };
+
     [
-        (path("AWS_CONFIG_FILE", "config"), section),
-        (path("AWS_SHARED_CREDENTIALS_FILE", "credentials"), name),
+        ProfileFile { path: path("AWS_CONFIG_FILE", "config"), section },
+        ProfileFile { path: path("AWS_SHARED_CREDENTIALS_FILE", "credentials"), section: name },
     ]
 }
 
 /// Merges a profile's sections. The later file wins.
-fn read_profile(files: &[(String, String)]) -> Result<BTreeMap<String, String>, String> {
+fn read_profile(files: &[ProfileFile]) -> Result<BTreeMap<String, String>, FileError> {
     let mut profile = BTreeMap::new();
-    for (path, section) in files.iter().filter(|(path, _)| std::path::Path::new(path).exists()) {
+    for ProfileFile { path, section } in files {
+        if !std::path::Path::new(path).exists() {
+            continue;
+        }
+
         let mut is_inside = false;
         for line in read_text(path)?.lines().map(str::trim) {
-            if let Some((name, _)) = line.strip_prefix('[').and_then(|it| it.split_once(']')) {
+            if let Some((name, _)) = line.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
                 is_inside = name.trim() == section;
             } else if is_inside && let Some((name, value)) = line.split_once('=') {
                 // None of the values has spaces, so what follows one is a comment.
@@ -297,9 +321,9 @@ fn read_profile(files: &[(String, String)]) -> Result<BTreeMap<String, String>, 
     Ok(profile)
 }
 
-fn read_text(path: &str) -> Result<String, String> {
-    let bytes = std::fs::read(path).map_err(|error| format!("{path}: {error}"))?;
+fn read_text(path: &str) -> Result<String, FileError> {
+    let bytes = std::fs::read(path).map_err(|error| FileError::new(path, error))?;
     let text =
-        millrace_properties::decode::decode(&bytes).map_err(|why| format!("{path}: {why}"))?;
+        millrace_properties::decode::decode(&bytes).map_err(|error| FileError::new(path, error))?;
     Ok(text.trim().to_owned())
 }

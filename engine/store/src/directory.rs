@@ -22,7 +22,7 @@ impl Directory {
         Self { root }
     }
 
-    #[expect(clippy::wildcard_enum_match_arm, reason = "any other error may pass")]
+    #[expect(clippy::wildcard_enum_match_arm, reason = "any other error may be transient")]
     pub(crate) fn execute(&self, StoreRequest { key, action }: StoreRequest) -> StoreResult {
         let is_put = matches!(action, StoreAction::Put(..) | StoreAction::BeginUpload);
         self.perform(&key, action).map_err(|error| {
@@ -39,40 +39,45 @@ impl Directory {
 
     fn perform(&self, key: &str, action: StoreAction) -> io::Result<StoreResponse> {
         let path = self.root.join(key);
-        let aside = |upload: &str| self.root.join(format!("{key}~{upload}"));
+        let upload_path = |upload: &str| self.root.join(format!("{key}~{upload}"));
         let new_upload = format!("{:016x}", RandomState::new().hash_one(key));
+
         match action {
             StoreAction::Get(Some(range)) => return read_range(&path, range),
             StoreAction::Get(None) => return self.read(&path),
             StoreAction::Put(body, condition) => {
-                let aside = aside(&new_upload);
-                let written = create(&aside).and_then(|()| write(&aside, 0, &body));
-                let published = written.and_then(|()| self.publish(&aside, &path, &condition));
-                published.inspect_err(|_| drop(self.remove(&aside)))?;
-                return Ok(StoreResponse::Tag(version(&body)));
+                let temporary = upload_path(&new_upload);
+                let result = create(&temporary)
+                    .and_then(|()| write(&temporary, 0, &body))
+                    .and_then(|()| self.publish(&temporary, &path, &condition));
+                if result.is_err() {
+                    // A file that stays is listed as an unfinished upload, and aborted later.
+                    let _ = self.remove(&temporary);
+                }
+                return result.map(|()| StoreResponse::Tag(version(&body)));
             }
             StoreAction::Delete => self.remove(&path)?,
             StoreAction::DeleteMany(keys) => {
                 keys.iter().try_for_each(|key| self.remove(&self.root.join(key)))?;
             }
             StoreAction::List(_) => {
-                let keys = self.files(key)?.into_iter().filter(|it| !it.contains('~'));
+                let keys = self.files(key)?.into_iter().filter(|file| !file.contains('~'));
                 return Ok(StoreResponse::Keys(keys.collect(), None));
             }
             StoreAction::BeginUpload => {
-                return create(&aside(&new_upload)).map(|()| StoreResponse::Tag(new_upload));
+                return create(&upload_path(&new_upload)).map(|()| StoreResponse::Tag(new_upload));
             }
             StoreAction::PutPart { upload, position, body, .. } => {
-                return write(&aside(&upload), position, &body)
+                return write(&upload_path(&upload), position, &body)
                     .map(|()| StoreResponse::Tag(upload));
             }
             StoreAction::CompleteUpload(upload, _) => {
-                self.publish(&aside(&upload), &path, &Condition::None)?;
+                self.publish(&upload_path(&upload), &path, &Condition::None)?;
             }
-            StoreAction::AbortUpload(upload) => self.remove(&aside(&upload))?,
+            StoreAction::AbortUpload(upload) => self.remove(&upload_path(&upload))?,
             StoreAction::ListUploads => {
                 let files = self.files(key)?;
-                let uploads = files.iter().filter_map(|it| it.split_once('~'));
+                let uploads = files.iter().filter_map(|file| file.split_once('~'));
                 return Ok(StoreResponse::Uploads(
                     uploads.map(|(key, id)| (key.to_owned(), id.to_owned())).collect(),
                 ));
@@ -82,11 +87,11 @@ impl Directory {
     }
 
     /// Gives a synced file its final name, durably.
-    fn publish(&self, aside: &Path, path: &Path, condition: &Condition) -> io::Result<()> {
+    fn publish(&self, temporary: &Path, path: &Path, condition: &Condition) -> io::Result<()> {
         let lock = File::create(self.root.join(".lock"))?;
         if *condition != Condition::None {
             lock.lock()?;
-            let current = unless_missing(fs::read(path))?.map(|it| version(&[it.into()]));
+            let current = unless_missing(fs::read(path))?.map(|bytes| version(&[bytes.into()]));
             if *condition != current.map_or(Condition::Absent, Condition::Version) {
                 return Err(io::Error::new(
                     io::ErrorKind::AlreadyExists,
@@ -94,7 +99,8 @@ impl Directory {
                 ));
             }
         }
-        fs::rename(aside, path)?;
+
+        fs::rename(temporary, path)?;
         drop(lock);
         self.sync_name(path)
     }
@@ -113,26 +119,32 @@ impl Directory {
 
     /// Syncs the directories from a file's own up to the root.
     fn sync_name(&self, path: &Path) -> io::Result<()> {
-        let mut directories = path.ancestors().skip(1).take_while(|it| it.starts_with(&self.root));
+        let mut directories =
+            path.ancestors().skip(1).take_while(|parent| parent.starts_with(&self.root));
         directories.try_for_each(|directory| File::open(directory)?.sync_all())
     }
 
     /// Removes a file, and the directories that this leaves empty.
     fn remove(&self, path: &Path) -> io::Result<()> {
         unless_missing(fs::remove_file(path))?;
-        drop(
-            path.ancestors().skip(1).take_while(|it| *it != self.root).try_for_each(fs::remove_dir),
-        );
+
+        for directory in path.ancestors().skip(1).take_while(|parent| *parent != self.root) {
+            if fs::remove_dir(directory).is_err() {
+                break;
+            }
+        }
         Ok(())
     }
 
     /// Returns the sorted paths of all files below a prefix, relative to the root.
     fn files(&self, prefix: &str) -> io::Result<Vec<String>> {
-        let (mut files, mut directories) = (Vec::new(), vec![prefix.to_owned()]);
+        let mut files = Vec::new();
+        let mut directories = vec![prefix.to_owned()];
         while let Some(directory) = directories.pop() {
-            for entry in
-                unless_missing(fs::read_dir(self.root.join(&directory)))?.into_iter().flatten()
-            {
+            let Some(entries) = unless_missing(fs::read_dir(self.root.join(&directory)))? else {
+                continue;
+            };
+            for entry in entries {
                 let entry = entry?;
                 let name = format!("{directory}{}", entry.file_name().display());
                 if entry.file_type()?.is_dir() {
@@ -142,6 +154,7 @@ impl Directory {
                 }
             }
         }
+
         files.sort();
         Ok(files)
     }
@@ -156,7 +169,9 @@ fn read_range(path: &Path, Range { start, end }: Range<u64>) -> io::Result<Store
 }
 
 fn create(path: &Path) -> io::Result<()> {
-    path.parent().map(fs::create_dir_all).transpose()?;
+    if let Some(directory) = path.parent() {
+        fs::create_dir_all(directory)?;
+    }
     File::create(path).map(drop)
 }
 

@@ -14,7 +14,9 @@ use ureq::{Agent, Proxy, SendBody};
 use xmlparser::{ElementEnd, Token, Tokenizer};
 
 use crate::Lookup;
+use crate::error::{ConfigError, FileError, HttpError};
 
+pub(crate) const PROXY: &str = "millrace.tier.s3.proxy";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The longest silence. A slow transfer may take longer, up to [`REQUEST_TIMEOUT`].
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -75,15 +77,17 @@ impl Response {
 
 impl Http {
     /// Creates a client that trusts the system's authorities and those in the file `authority`.
-    pub(crate) fn new(authority: Option<&str>, proxy: Option<Proxy>) -> Result<Self, String> {
+    pub(crate) fn new(authority: Option<&str>, proxy: Option<Proxy>) -> Result<Self, FileError> {
         let read = |path: &str| {
-            let bytes = std::fs::read(path).map_err(|error| format!("{path}: {error}"))?;
-            read_trusted(&bytes, Passwords::default()).map_err(|error| format!("{path}: {error}"))
+            let bytes = std::fs::read(path).map_err(|error| FileError::new(path, error))?;
+            read_trusted(&bytes, Passwords::default()).map_err(|error| FileError::new(path, error))
         };
-        let system = SYSTEM_STORES.into_iter().find(|path| Path::new(path).exists());
-        let trusted =
-            authority.map(read).transpose()?.into_iter().chain(system.and_then(|it| read(it).ok()));
-        let trusted = trusted.flatten().map(|der| Certificate::from_der(&der).to_owned()).collect();
+        let mut trusted = authority.map(read).transpose()?.unwrap_or_default();
+        if let Some(path) = SYSTEM_STORES.into_iter().find(|path| Path::new(path).exists()) {
+            trusted.extend(read(path).unwrap_or_default());
+        }
+        let trusted = trusted.iter().map(|der| Certificate::from_der(der).to_owned()).collect();
+
         let tls = TlsConfig::builder()
             .root_certs(RootCerts::Specific(Arc::new(trusted)))
             .unversioned_rustls_crypto_provider(millrace_tls::crypto_provider());
@@ -109,18 +113,14 @@ impl Http {
         url: &str,
         headers: &[(&str, String)],
         body: &[Bytes],
-    ) -> Result<Response, String> {
-        let exchange = || self.exchange(method, url, headers, body);
-        let early =
-            (0..RECONNECTS_MAX).map(|_| exchange()).find(|it| !it.as_ref().is_err_and(is_closed));
-        early.unwrap_or_else(exchange).map_err(|error| {
-            let text = error.to_string();
-            if text.contains("://") || text.contains("X-Amz-") {
-                "the URL is invalid".to_owned()
-            } else {
-                text
+    ) -> Result<Response, HttpError> {
+        let mut reconnects = 0;
+        loop {
+            match self.exchange(method, url, headers, body) {
+                Err(error) if is_closed(&error) && reconnects < RECONNECTS_MAX => reconnects += 1,
+                result => return result.map_err(HttpError::from),
             }
-        })
+        }
     }
 
     fn exchange(
@@ -130,9 +130,11 @@ impl Http {
         headers: &[(&str, String)],
         body: &[Bytes],
     ) -> Result<Response, ureq::Error> {
-        let request = Request::builder().method(method).uri(url);
-        let request =
-            headers.iter().fold(request, |request, (name, value)| request.header(*name, value));
+        let mut request = Request::builder().method(method).uri(url);
+        for (name, value) in headers {
+            request = request.header(*name, value);
+        }
+
         let response = if matches!(method, "PUT" | "POST") {
             let request =
                 request.header("content-length", body.iter().map(Bytes::len).sum::<usize>());
@@ -140,8 +142,10 @@ impl Http {
         } else {
             self.0.run(request.body(())?)?
         };
+
         let (head, body) = response.into_parts();
-        let length = body.content_length().and_then(|it| usize::try_from(it).ok()).unwrap_or(0);
+        let length =
+            body.content_length().and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(0);
         let mut bytes = Vec::with_capacity(length.min(RESERVED_BYTES_MAX));
         body.into_with_config().limit(BODY_BYTES_MAX).reader().read_to_end(&mut bytes)?;
         Ok(Response { status: head.status.as_u16(), headers: head.headers, body: bytes.into() })
@@ -149,26 +153,29 @@ impl Http {
 }
 
 /// Returns the configured proxy. The error does not quote its URL, which may contain a password.
-pub(crate) fn proxy(setting: Lookup<'_>) -> Result<Option<Proxy>, String> {
-    const PROXY: &str = "millrace.tier.s3.proxy";
-
+pub(crate) fn proxy(setting: Lookup<'_>) -> Result<Option<Proxy>, ConfigError> {
     let Some(url) = setting(PROXY) else { return Ok(None) };
     let is_http = url::Url::parse(&url).is_ok_and(|url| ["http", "https"].contains(&url.scheme()));
     match Proxy::new(&url) {
         Ok(proxy) if is_http => Ok(Some(proxy)),
-        _ => Err(format!("{PROXY} must be http[s]://[USER:PASSWORD@]HOST[:PORT]")),
+        _ => Err(ConfigError::InvalidProxy),
     }
 }
 
 fn is_closed(error: &ureq::Error) -> bool {
     use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
-    matches!(error, ureq::Error::Io(it) if [BrokenPipe, ConnectionReset, UnexpectedEof].contains(&it.kind()))
+    let ureq::Error::Io(error) = error else { return false };
+    matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof)
 }
 
+/// Reads several buffers as one stream.
 struct Buffers(Vec<Bytes>);
 
 impl Read for Buffers {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        self.0.iter_mut().find(|it| !it.is_empty()).map_or(Ok(0), |it| it.reader().read(into))
+        self.0
+            .iter_mut()
+            .find(|buffer| !buffer.is_empty())
+            .map_or(Ok(0), |buffer| buffer.reader().read(into))
     }
 }

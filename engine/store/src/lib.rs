@@ -6,12 +6,15 @@
 
 mod credentials;
 mod directory;
+mod error;
 mod http;
 mod s3;
 
 use std::sync::Arc;
 
 use millrace_io::{StoreRequest, StoreResult};
+
+use crate::error::ConfigError;
 
 /// The setting that names the store.
 pub const URL: &str = "millrace.tier.url";
@@ -24,16 +27,20 @@ pub type Lookup<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// Creates the client for the `millrace.tier.*` settings. It sends no request yet.
 pub fn open(setting: Lookup<'_>, variable: Lookup<'_>) -> Result<Client, String> {
-    let trimmed =
-        |value: Option<String>| value.map(|it| it.trim().to_owned()).filter(|it| !it.is_empty());
+    let trimmed = |value: Option<String>| {
+        value.map(|text| text.trim().to_owned()).filter(|text| !text.is_empty())
+    };
     let setting = |name: &str| trimmed(setting(name));
+
     match Location::parse(&setting(URL).unwrap_or_default())? {
         Location::Directory(path) => {
             let store = directory::Directory::new(path.into());
             Ok(Arc::new(move |request| store.execute(request)))
         }
         Location::Bucket { name, prefix } => {
-            let store = s3::S3::new(name, prefix, &setting, &|name| trimmed(variable(name)))?;
+            let variable = |name: &str| trimmed(variable(name));
+            let store = s3::S3::new(name, prefix, &setting, &variable)
+                .map_err(|error| error.to_string())?;
             Ok(Arc::new(move |request| store.execute(request)))
         }
     }
@@ -64,18 +71,19 @@ impl<'a> Location<'a> {
         if let Some(path) = url.strip_prefix("file://").filter(|path| path.starts_with('/')) {
             return Ok(Self::Directory(path));
         }
+
         let rest = url.strip_prefix("s3://").unwrap_or_default().trim_end_matches('/');
-        let is_plain = |it: char| it.is_ascii_alphanumeric() || "-_.=".contains(it);
-        if !rest
-            .split('/')
-            .all(|part| part.chars().all(is_plain) && !["", ".", ".."].contains(&part))
-        {
-            return Err(format!(
-                "{URL} must be file:///ABSOLUTE/PATH, or s3://BUCKET/PREFIX with letters, digits \
-                 and - _ . = only; the endpoint and the credentials have settings of their own"
-            ));
+        if !rest.split('/').all(is_plain_component) {
+            return Err(ConfigError::InvalidUrl.to_string());
         }
+
         let (name, prefix) = rest.split_once('/').unwrap_or((rest, ""));
         Ok(Self::Bucket { name, prefix })
     }
+}
+
+/// Returns whether a path component is unaffected by URL encoding and normalization.
+fn is_plain_component(component: &str) -> bool {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.=".contains(&byte);
+    component.bytes().all(is_plain) && !["", ".", ".."].contains(&component)
 }

@@ -21,13 +21,14 @@ use url::Url;
 
 use crate::Lookup;
 use crate::credentials::{Provider, aws_endpoint, profile_region};
+use crate::error::ConfigError;
 use crate::http::{self, Http, Response};
 
 const SIGNATURE_LIFETIME: Duration = Duration::from_mins(15);
 /// A larger difference from the store's clock is corrected, in seconds.
 const SKEW_MAX: i64 = 120;
-const ENCRYPTION: &str = "millrace.tier.s3.encryption";
-const KMS_KEY: &str = "millrace.tier.s3.encryption.kms.key.id";
+pub(crate) const ENCRYPTION: &str = "millrace.tier.s3.encryption";
+pub(crate) const KMS_KEY: &str = "millrace.tier.s3.encryption.kms.key.id";
 
 type Headers = Vec<(&'static str, String)>;
 
@@ -54,33 +55,34 @@ impl S3 {
         prefix: &str,
         setting: Lookup<'_>,
         variable: Lookup<'_>,
-    ) -> Result<Self, String> {
-        let first = |name: &str, variables: &[&str]| {
-            setting(name).or_else(|| variables.iter().find_map(|it| variable(it)))
+    ) -> Result<Self, ConfigError> {
+        let configured = |name: &str, variables: &[&str]| {
+            setting(name).or_else(|| variables.iter().find_map(|name| variable(name)))
         };
-        let region = first("millrace.tier.s3.region", &["AWS_REGION", "AWS_DEFAULT_REGION"])
+
+        let region = configured("millrace.tier.s3.region", &["AWS_REGION", "AWS_DEFAULT_REGION"])
             .or_else(|| profile_region(variable));
         let region = region.unwrap_or_else(|| "us-east-1".to_owned());
+
         let endpoint =
-            first("millrace.tier.s3.endpoint", &["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]);
-        let style = match first("millrace.tier.s3.addressing", &[]).as_deref() {
+            configured("millrace.tier.s3.endpoint", &["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]);
+        let style = match configured("millrace.tier.s3.addressing", &[]).as_deref() {
             Some("virtual") => UrlStyle::VirtualHost,
             // A name with dots does not match Amazon's wildcard certificate.
             None | Some("auto") if endpoint.is_none() && !name.contains('.') => {
                 UrlStyle::VirtualHost
             }
             None | Some("auto" | "path") => UrlStyle::Path,
-            Some(_) => {
-                return Err("millrace.tier.s3.addressing must be auto, path or virtual".to_owned());
-            }
+            Some(_) => return Err(ConfigError::InvalidAddressing),
         };
+
         let url = Url::parse(&endpoint.unwrap_or_else(|| aws_endpoint("s3", &region))).ok();
         let url = url.filter(|url| url.username().is_empty() && url.password().is_none());
         let bucket =
             url.and_then(|url| Bucket::new(url, style, name.to_owned(), region.clone()).ok());
 
         let credentials = Provider::new(setting, variable, &region)?;
-        let authority = first("millrace.tier.s3.ca.location", &["AWS_CA_BUNDLE"]);
+        let authority = configured("millrace.tier.s3.ca.location", &["AWS_CA_BUNDLE"]);
         let proxy = http::proxy(setting)?;
         let bypasses_proxy = proxy.is_some() && credentials.is_local();
         let http = Http::new(authority.as_deref(), proxy)?;
@@ -88,13 +90,10 @@ impl S3 {
             if bypasses_proxy { Http::new(authority.as_deref(), None)? } else { http.clone() };
 
         Ok(Self {
-            bucket: bucket.ok_or(
-                "millrace.tier.s3.endpoint must be http://HOST[:PORT] or https://HOST[:PORT], and \
-                 virtual-host addressing needs a host name",
-            )?,
+            bucket: bucket.ok_or(ConfigError::InvalidEndpoint)?,
             prefix: if prefix.is_empty() { String::new() } else { format!("{prefix}/") },
-            has_checksums: first("millrace.tier.s3.checksums", &[])
-                .is_none_or(|it| !it.eq_ignore_ascii_case("false")),
+            has_checksums: configured("millrace.tier.s3.checksums", &[])
+                .is_none_or(|value| !value.eq_ignore_ascii_case("false")),
             encryption: encryption(setting)?,
             unquotes_etags: OnceLock::new(),
             http,
@@ -105,14 +104,12 @@ impl S3 {
     }
 
     pub(crate) fn execute(&self, StoreRequest { key, action }: StoreRequest) -> StoreResult {
-        let credentials =
-            self.credentials.get(&self.credentials_http).map_err(|why| Rejected.because(why))?;
-        let (bucket, user, key) =
-            (&self.bucket, Some(&credentials), &format!("{}{key}", self.prefix));
-        let deleted = |result: Result<Response, StoreError>| match result {
-            Err(error) if error.kind != NotFound => Err(error),
-            _ => Ok(StoreResponse::Done),
-        };
+        let credentials = self.credentials.get(&self.credentials_http).map_err(|error| {
+            let source = self.credentials.name();
+            Rejected.because(format!("cannot get credentials from {source}: {error}"))
+        })?;
+        let key = &format!("{}{key}", self.prefix);
+
         match action {
             StoreAction::Get(range) => self.get(&credentials, key, range),
             StoreAction::Put(body, Condition::Version(version)) => {
@@ -120,54 +117,18 @@ impl S3 {
             }
             StoreAction::Put(body, condition) => self.put(&credentials, key, &body, condition),
             StoreAction::DeleteMany(keys) => self.delete_many(&credentials, &keys),
-            StoreAction::Delete => {
-                deleted(self.send(bucket.delete_object(user, key), Vec::new(), &[]))
-            }
+            StoreAction::Delete => self.delete(self.bucket.delete_object(Some(&credentials), key)),
             StoreAction::List(token) => self.list(&credentials, key, token),
-            StoreAction::BeginUpload => {
-                let algorithm =
-                    self.has_checksums.then(|| ("x-amz-checksum-algorithm", "CRC32C".to_owned()));
-                let response = self.send(
-                    bucket.create_multipart_upload(user, key),
-                    algorithm.into_iter().chain(self.encryption.clone()).collect(),
-                    &[],
-                )?;
-                let id =
-                    response.elements("UploadId").next().ok_or_else(|| unexpected(&response))?;
-                Ok(StoreResponse::Tag(id.to_owned()))
-            }
+            StoreAction::BeginUpload => self.begin_upload(&credentials, key),
             StoreAction::PutPart { upload, number, body, .. } => {
-                let headers = self.checksum(&body);
-                let mut receipt = format!("<PartNumber>{number}</PartNumber>");
-                for (_, checksum) in &headers {
-                    let _ = write!(receipt, "<ChecksumCRC32C>{checksum}</ChecksumCRC32C>");
-                }
-                let tag = etag(&self.send(
-                    bucket.upload_part(user, key, number, &upload),
-                    headers,
-                    &body,
-                )?)?;
-                Ok(StoreResponse::Tag(format!("<Part>{receipt}<ETag>{tag}</ETag></Part>")))
+                self.put_part(&credentials, key, &upload, number, &body)
             }
             StoreAction::CompleteUpload(upload, receipts) => {
-                // The library's body has no checksums.
-                let body = format!(
-                    "<CompleteMultipartUpload>{}</CompleteMultipartUpload>",
-                    receipts.concat()
-                );
-                let action =
-                    bucket.complete_multipart_upload(user, key, &upload, std::iter::empty());
-                let response = self.send(action, Vec::new(), &[body.into()])?;
-                // The status is sent before the work is done, so an error can follow a 200.
-                let is_complete =
-                    response.code().is_none() && response.elements("ETag").next().is_some();
-                if is_complete { Ok(StoreResponse::Done) } else { Err(unexpected(&response)) }
+                self.complete_upload(&credentials, key, &upload, &receipts)
             }
-            StoreAction::AbortUpload(upload) => deleted(self.send(
-                bucket.abort_multipart_upload(user, key, &upload),
-                Vec::new(),
-                &[],
-            )),
+            StoreAction::AbortUpload(upload) => {
+                self.delete(self.bucket.abort_multipart_upload(Some(&credentials), key, &upload))
+            }
             StoreAction::ListUploads => self.list_uploads(&credentials, key),
         }
     }
@@ -207,15 +168,76 @@ impl S3 {
         }
 
         let result = attempt(false);
-        if !version.starts_with('"') || !result.as_ref().is_err_and(|it| it.kind == ConditionFailed)
-        {
+        let has_failed = result.as_ref().is_err_and(|error| error.kind == ConditionFailed);
+        if !has_failed || !version.starts_with('"') {
             return result;
         }
+
         // Another store may ignore an unquoted condition, so the failure must be a wrong one.
         match self.get(user, key, None) {
             Ok(StoreResponse::Object(_, current)) if current == version => attempt(true),
             Err(error) if error.kind != NotFound => Err(error),
             _ => result,
+        }
+    }
+
+    fn begin_upload(&self, user: &Credentials, key: &str) -> StoreResult {
+        let mut headers = Headers::new();
+        if self.has_checksums {
+            headers.push(("x-amz-checksum-algorithm", "CRC32C".to_owned()));
+        }
+        headers.extend_from_slice(&self.encryption);
+
+        let response =
+            self.send(self.bucket.create_multipart_upload(Some(user), key), headers, &[])?;
+        let id = response.elements("UploadId").next().ok_or_else(|| unexpected(&response))?;
+        Ok(StoreResponse::Tag(id.to_owned()))
+    }
+
+    /// Uploads a part. Its receipt is the XML element that names it when the upload is completed.
+    fn put_part(
+        &self,
+        user: &Credentials,
+        key: &str,
+        upload: &str,
+        number: u16,
+        body: &[Bytes],
+    ) -> StoreResult {
+        let headers = self.checksum(body);
+        let mut receipt = format!("<PartNumber>{number}</PartNumber>");
+        for (_, checksum) in &headers {
+            let _ = write!(receipt, "<ChecksumCRC32C>{checksum}</ChecksumCRC32C>");
+        }
+
+        let action = self.bucket.upload_part(Some(user), key, number, upload);
+        let tag = etag(&self.send(action, headers, body)?)?;
+        Ok(StoreResponse::Tag(format!("<Part>{receipt}<ETag>{tag}</ETag></Part>")))
+    }
+
+    fn complete_upload(
+        &self,
+        user: &Credentials,
+        key: &str,
+        upload: &str,
+        receipts: &[String],
+    ) -> StoreResult {
+        // The library's body has no checksums.
+        let body =
+            format!("<CompleteMultipartUpload>{}</CompleteMultipartUpload>", receipts.concat());
+        let action =
+            self.bucket.complete_multipart_upload(Some(user), key, upload, std::iter::empty());
+        let response = self.send(action, Vec::new(), &[body.into()])?;
+
+        // The status is sent before the work is done, so an error can follow a 200.
+        let is_complete = response.code().is_none() && response.elements("ETag").next().is_some();
+        if is_complete { Ok(StoreResponse::Done) } else { Err(unexpected(&response)) }
+    }
+
+    /// Sends a deletion, which also succeeds if the object or the upload does not exist.
+    fn delete<'a>(&self, action: impl S3Action<'a>) -> StoreResult {
+        match self.send(action, Vec::new(), &[]) {
+            Err(error) if error.kind != NotFound => Err(error),
+            _ => Ok(StoreResponse::Done),
         }
     }
 
@@ -234,14 +256,16 @@ impl S3 {
     }
 
     fn get(&self, user: &Credentials, key: &str, range: Option<Range<u64>>) -> StoreResult {
-        let header =
-            range.as_ref().map(|it| ("range", format!("bytes={}-{}", it.start, it.end - 1)));
+        let header = range
+            .as_ref()
+            .map(|range| ("range", format!("bytes={}-{}", range.start, range.end - 1)));
         let response =
             self.send(self.bucket.get_object(Some(user), key), Vec::from_iter(header), &[])?;
+
         let starts_at = |start| {
             response
                 .header("content-range")
-                .is_some_and(|it| it.starts_with(&format!("bytes {start}-")))
+                .is_some_and(|header| header.starts_with(&format!("bytes {start}-")))
         };
         let version = match (range, response.status) {
             (None, 200) => etag(&response)?,
@@ -263,10 +287,11 @@ impl S3 {
         if let Some(token) = token {
             action.with_continuation_token(token);
         }
+
         let response = self.send(action, Vec::new(), &[])?;
         let page =
             ListObjectsV2::parse_response(response.text()).map_err(|_| unexpected(&response))?;
-        let keys = page.contents.iter().filter_map(|it| self.relative(prefix, &it.key));
+        let keys = page.contents.iter().filter_map(|object| self.relative(prefix, &object.key));
         Ok(StoreResponse::Keys(keys.collect(), page.next_continuation_token))
     }
 
@@ -278,11 +303,13 @@ impl S3 {
             action.query_mut().insert("prefix", prefix);
             self.send(action, Vec::new(), &[])
         };
+
         let mut response = list(prefix)?;
         if response.header("server") == Some("MinIO") {
             // MinIO takes a prefix for a whole key.
             response = list("").unwrap_or(response);
         }
+
         let uploads = response.elements("Key").zip(response.elements("UploadId"));
         let uploads =
             uploads.filter_map(|(key, id)| Some((self.relative(prefix, key)?, id.to_owned())));
@@ -292,17 +319,23 @@ impl S3 {
     /// Returns a listed key without the store's prefix. Listed keys may be deleted, so one outside
     /// the `listed` prefix is dropped.
     fn relative(&self, listed: &str, key: &str) -> Option<String> {
-        key.strip_prefix(&self.prefix).filter(|_| key.starts_with(listed)).map(str::to_owned)
+        if !key.starts_with(listed) {
+            return None;
+        }
+        key.strip_prefix(&self.prefix).map(str::to_owned)
     }
 
     fn checksum(&self, body: &[Bytes]) -> Headers {
-        Vec::from_iter(self.has_checksums.then(|| {
-            let mut digest = Digest::new(CrcAlgorithm::Crc32Iscsi);
-            for bytes in body {
-                digest.update(bytes);
-            }
-            ("x-amz-checksum-crc32c", STANDARD.encode(&digest.finalize().to_be_bytes()[4..]))
-        }))
+        if !self.has_checksums {
+            return Headers::new();
+        }
+
+        let mut digest = Digest::new(CrcAlgorithm::Crc32Iscsi);
+        for bytes in body {
+            digest.update(bytes);
+        }
+        // The digest has 64 bits, of which a CRC-32 uses the lower half.
+        vec![("x-amz-checksum-crc32c", STANDARD.encode(&digest.finalize().to_be_bytes()[4..]))]
     }
 
     fn send<'a, A: S3Action<'a>>(
@@ -314,13 +347,15 @@ impl S3 {
         for (name, value) in &headers {
             action.headers_mut().insert(*name, value.clone());
         }
+
         let skew = self.skew.load(Ordering::Relaxed);
         let time =
             Timestamp::now().checked_add(SignedDuration::from_secs(skew)).unwrap_or_default();
         let url = action.sign_with_time(SIGNATURE_LIFETIME, &time);
+
         let response = self.http.send(A::METHOD.to_str(), url.as_str(), &headers, body);
         let response = response
-            .map_err(|why| Unavailable.because(format!("{}: {why}", self.bucket.base_url())))?;
+            .map_err(|error| Unavailable.because(format!("{}: {error}", self.bucket.base_url())))?;
         if matches!(response.status, 200..300 | 416) {
             Ok(response)
         } else {
@@ -332,9 +367,11 @@ impl S3 {
     fn error(&self, response: &Response, skew: i64, is_write: bool) -> StoreError {
         let date = response
             .header("date")
-            .and_then(|it| jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(it).ok());
-        let actual = date.map_or(skew, |date| date.as_second() - Timestamp::now().as_second());
-        let (name, source) = (self.bucket.name(), self.credentials.name());
+            .and_then(|date| jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(date).ok());
+        let actual_skew = date.map_or(skew, |date| date.as_second() - Timestamp::now().as_second());
+
+        let name = self.bucket.name();
+        let source = self.credentials.name();
         let (kind, cause) = match (response.status, response.code().unwrap_or_default()) {
             (_, "NoSuchBucket") => (Rejected, format!("the bucket {name} does not exist")),
             // Any other 404 may come from a proxy, and says nothing about the object.
@@ -348,11 +385,11 @@ impl S3 {
                 let kind = if code.contains("Throttling") { Unavailable } else { Rejected };
                 (kind, "the store cannot use its KMS key".to_owned())
             }
-            (403, _) if (actual - skew).abs() > SKEW_MAX => {
-                self.skew.store(actual, Ordering::Relaxed);
+            (403, _) if (actual_skew - skew).abs() > SKEW_MAX => {
+                self.skew.store(actual_skew, Ordering::Relaxed);
                 (
                     Unavailable,
-                    format!("this machine's clock differs from the store's by {actual} s"),
+                    format!("this machine's clock differs from the store's by {actual_skew} s"),
                 )
             }
             (301 | 307, _) | (_, "AuthorizationQueryParametersError") => (
@@ -396,17 +433,13 @@ impl S3 {
 }
 
 /// Returns the headers for the configured server-side encryption.
-fn encryption(setting: Lookup<'_>) -> Result<Headers, String> {
+fn encryption(setting: Lookup<'_>) -> Result<Headers, ConfigError> {
     let algorithm = setting(ENCRYPTION).filter(|name| name != "default");
     let key = setting(KMS_KEY);
     match algorithm.as_deref() {
-        None | Some("AES256") if key.is_some() => {
-            return Err(format!("{KMS_KEY} needs {ENCRYPTION}=aws:kms or aws:kms:dsse"));
-        }
+        None | Some("AES256") if key.is_some() => return Err(ConfigError::KeyWithoutKms),
         None | Some("AES256" | "aws:kms" | "aws:kms:dsse") => {}
-        Some(_) => {
-            return Err(format!("{ENCRYPTION} must be default, AES256, aws:kms or aws:kms:dsse"));
-        }
+        Some(_) => return Err(ConfigError::InvalidEncryption),
     }
 
     let mut headers = Headers::new();

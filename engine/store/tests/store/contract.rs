@@ -31,20 +31,21 @@ fn the_directory_store_keeps_the_contract() {
 fn minio_keeps_the_contract_over_tls() {
     let minio = Minio::start();
     check(&minio.open(&[]));
-    for (wrong, words) in [
+
+    for (wrong, expected) in [
         ((URL, "s3://missing"), "the bucket missing does not exist"),
         (("AWS_SECRET_ACCESS_KEY", "wrong"), "SignatureDoesNotMatch"),
         (("AWS_CA_BUNDLE", ""), "certificate"),
     ] {
         let error = call(&minio.open(&[wrong]), "one/a", Get(None)).unwrap_err();
-        assert!(error.message.contains(words) && error.kind != NotFound, "{error:?}");
+        assert!(error.message.contains(expected) && error.kind != NotFound, "{error:?}");
     }
 }
 
 fn check(store: &Client) {
-    conditions(store);
-    listings(store);
-    uploads(store);
+    check_conditions(store);
+    check_listings(store);
+    check_uploads(store);
 }
 
 fn put(store: &Client, key: &str, text: &str, condition: Condition) -> StoreResult {
@@ -63,23 +64,28 @@ fn keys(store: &Client, prefix: &str, token: Option<String>) -> Vec<String> {
     [page, next.map(|next| keys(store, prefix, Some(next))).unwrap_or_default()].concat()
 }
 
-fn conditions(store: &Client) {
-    assert_eq!(call(store, "one/a", Get(None)).map_err(|it| it.kind), Err(NotFound));
+fn check_conditions(store: &Client) {
+    assert_eq!(call(store, "one/a", Get(None)).map_err(|error| error.kind), Err(NotFound));
+
     let mut condition = Condition::Absent;
     for round in 0..3 {
         let results = std::thread::scope(|scope| {
             let writers = [0, 1, 2, 3].map(|writer| {
-                let (text, condition) = (format!("{round} {writer}"), condition.clone());
+                let text = format!("{round} {writer}");
+                let condition = condition.clone();
                 scope.spawn(move || (put(store, "one/a", &text, condition), text))
             });
             writers.map(|writer| writer.join().expect("the writer ends"))
         });
-        let mut winners: Vec<_> = results.into_iter().filter(|it| it.0.is_ok()).collect();
+
+        let mut winners: Vec<_> =
+            results.into_iter().filter(|(result, _)| result.is_ok()).collect();
         assert_eq!(winners.len(), 1);
         let (version, text) = winners.remove(0);
         let version = tag(version);
+
         assert_eq!(
-            put(store, "one/a", "late", condition).map_err(|it| it.kind),
+            put(store, "one/a", "late", condition).map_err(|error| error.kind),
             Err(ConditionFailed)
         );
         assert_eq!(
@@ -90,25 +96,28 @@ fn conditions(store: &Client) {
     }
 }
 
-fn listings(store: &Client) {
+fn check_listings(store: &Client) {
     let names: Vec<String> =
         (10..30).map(|number| format!("list/1/{}/{number}", number / 10)).collect();
     for key in names.iter().map(String::as_str).rev().chain(["list/10/other"]) {
         tag(put(store, key, "", Condition::None));
     }
     assert_eq!(keys(store, "list/1/", None), names);
+
     for _ in 0..2 {
         assert_eq!(call(store, "", DeleteMany(names[5..].to_vec())), Ok(StoreResponse::Done));
     }
     assert_eq!(keys(store, "list/1/", None), names[..5]);
+
     for key in names.iter().chain(&names[..1]) {
         assert_eq!(call(store, key, Delete), Ok(StoreResponse::Done));
     }
     assert_eq!(keys(store, "list/", None), ["list/10/other"]);
 }
 
-fn uploads(store: &Client) {
+fn check_uploads(store: &Client) {
     const PART: u32 = 5 << 20;
+
     let [kept, aborted] = ["up/kept", "up/aborted"].map(|key| tag(call(store, key, BeginUpload)));
     let part = |number, position, body| {
         tag(call(store, "up/kept", PutPart { upload: kept.clone(), number, position, body }))
@@ -116,12 +125,14 @@ fn uploads(store: &Client) {
     let second = part(2, PART.into(), vec![Bytes::from("b"), Bytes::from("cd")]);
     let first = part(1, 0, vec![vec![b'a'; PART as usize].into()]);
     assert!(keys(store, "up/", None).is_empty());
+
     assert_eq!(
         call(store, "up/kept", CompleteUpload(kept, vec![first, second])),
         Ok(StoreResponse::Done)
     );
     let read = call(store, "up/kept", Get(Some(u64::from(PART) - 1..u64::from(PART) + 2)));
     assert!(matches!(&read, Ok(StoreResponse::Object(body, _)) if body == "abc"), "{read:?}");
+
     let unfinished = vec![("up/aborted".to_owned(), aborted.clone())];
     assert_eq!(call(store, "up/", ListUploads), Ok(StoreResponse::Uploads(unfinished)));
     for _ in 0..2 {

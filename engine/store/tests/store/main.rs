@@ -11,7 +11,7 @@ use millrace_store::Client;
 fn open(values: &[(&str, &str)]) -> Result<Client, String> {
     let lookup = |name: &str| {
         let mut all = values.iter().chain(&[("AWS_EC2_METADATA_DISABLED", "true")]);
-        all.find(|it| it.0 == name).map(|it| it.1.to_owned())
+        all.find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned())
     };
     millrace_store::open(&lookup, &lookup)
 }

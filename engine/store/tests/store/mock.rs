@@ -26,20 +26,24 @@ impl Mock {
         let url = format!("http://{}", listener.local_addr().expect("it is bound"));
         let requests = Arc::<Mutex<Vec<String>>>::default();
         let recorded = Arc::clone(&requests);
+
         std::thread::spawn(move || -> std::io::Result<()> {
             loop {
-                let (mut stream, mut request) =
-                    (BufReader::new(listener.accept()?.0), String::new());
+                let mut stream = BufReader::new(listener.accept()?.0);
+                let mut request = String::new();
+                // The head ends with a line of only CR and LF.
                 while stream.read_line(&mut request)? > 2 {}
                 if request.starts_with("CONNECT ") {
                     // As a proxy, the server itself responds to the request in the tunnel.
                     stream.get_mut().write_all(b"HTTP/1.1 200 OK\r\n\r\n")?;
                     while stream.read_line(&mut request)? > 2 {}
                 }
+
                 let length = request
                     .lines()
-                    .find_map(|it| it.strip_prefix("content-length: ")?.parse().ok());
+                    .find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
                 stream.by_ref().take(length.unwrap_or(0)).read_to_string(&mut request)?;
+
                 let (status, body) = respond(&request);
                 recorded.lock().expect("no thread has panicked").push(request);
                 let length = body.len();
@@ -50,6 +54,7 @@ impl Mock {
                 );
             }
         });
+
         Self { url, requests }
     }
 
@@ -75,12 +80,14 @@ impl Minio {
 
     fn spawn() -> Result<Self, Box<dyn std::error::Error>> {
         let program = Command::new(format!("{ROOT}/.ci/tool")).arg("minio").output()?.stdout;
-        let (root, port) =
-            (tempfile::tempdir()?, TcpListener::bind("127.0.0.1:0")?.local_addr()?.port());
+        let root = tempfile::tempdir()?;
+        let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
+
         let signed = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
         std::fs::create_dir_all(root.path().join("data/bucket"))?;
         std::fs::write(root.path().join("public.crt"), signed.cert.pem())?;
         std::fs::write(root.path().join("private.key"), signed.signing_key.serialize_pem())?;
+
         let child = Command::new(String::from_utf8(program)?.trim())
             .args(["server", "data", "--certs-dir", ".", "--address", &format!("127.0.0.1:{port}")])
             .envs([("MINIO_ROOT_USER", "test"), ("MINIO_ROOT_PASSWORD", "testtest")])
@@ -116,9 +123,9 @@ impl Drop for Minio {
 }
 
 pub(crate) fn wait_until(mut condition: impl FnMut() -> bool) {
-    let began = Instant::now();
+    let started = Instant::now();
     while !condition() {
-        assert!(began.elapsed() < Duration::from_mins(1), "the condition never holds");
+        assert!(started.elapsed() < Duration::from_mins(1), "the condition never holds");
         std::thread::sleep(Duration::from_millis(100));
     }
 }

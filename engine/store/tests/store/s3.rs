@@ -16,8 +16,8 @@ const KEYS: [(&str, &str); 3] = [
     ("AWS_SESSION_TOKEN", "TOKEN"),
 ];
 
-fn client(s3: &Mock, more: &[(&str, &str)]) -> Client {
-    open(&[&[(URL, "s3://bucket/prefix/"), ("AWS_ENDPOINT_URL_S3", &s3.url)], more].concat())
+fn client(s3: &Mock, settings: &[(&str, &str)]) -> Client {
+    open(&[&[(URL, "s3://bucket/prefix/"), ("AWS_ENDPOINT_URL_S3", &s3.url)], settings].concat())
         .expect("the settings are valid")
 }
 
@@ -56,13 +56,14 @@ fn settings_come_before_the_environment() {
     assert!(
         request.starts_with("DELETE /bucket/prefix/a?") && request.contains("Security-Token=TOKEN")
     );
+
     let own =
         [("millrace.tier.s3.access.key.id", "OWN"), ("millrace.tier.s3.secret.access.key", "s")];
     assert!(!assert_signs_with(&[&own[..], &KEYS].concat(), &["OWN"]).contains("Security-Token"));
 }
 
 #[test]
-fn a_profile_is_read_as_people_save_it() {
+fn profile_may_have_byte_order_mark_crlf_and_comments() {
     let (_keys, keys) = file(
         "\u{feff}[work] # mine\r\naws_access_key_id = WORK ; new\r\naws_secret_access_key=s\r\n[default]\r\naws_access_key_id=OTHER",
     );
@@ -72,6 +73,7 @@ fn a_profile_is_read_as_people_save_it() {
         ("AWS_SHARED_CREDENTIALS_FILE", &keys),
         ("AWS_CONFIG_FILE", &config),
     ];
+
     assert!(assert_signs_with(&values, &["WORK"]).contains("eu-west-1"));
 }
 
@@ -108,18 +110,21 @@ fn a_web_identity_is_renewed_with_the_rotated_token() {
         ("AWS_WEB_IDENTITY_TOKEN_FILE", &path),
         ("AWS_ENDPOINT_URL_STS", &sts.url),
     ];
+
     assert_signs_with(&values, &["FIRST", "SECOND"]);
     assert!(sts.last_request().contains("RoleArn=arn%3Arole"));
 }
 
 #[test]
 fn container_credentials_are_renewed() {
-    let ((_token, path), mut count) = (file("pod"), 0);
+    let (_token, path) = file("pod");
+    let mut count = 0;
     let agent = Mock::start(move |_| ("200 OK", temporary(&mut count)));
     let values = [
         ("AWS_CONTAINER_CREDENTIALS_FULL_URI", &*agent.url),
         ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", &path),
     ];
+
     assert!(assert_signs_with(&values, &["KEY1", "KEY2"]).contains("Security-Token=TOKEN"));
     assert!(agent.last_request().contains("authorization: pod"));
 }
@@ -134,15 +139,17 @@ fn instance_credentials_use_a_session_and_can_be_disabled() {
         _ => ("200 OK", "role\n".to_owned()),
     });
     let endpoint = ("AWS_EC2_METADATA_SERVICE_ENDPOINT", &*service.url);
+
     let disabled = open(&[(URL, "s3://bucket"), ("AWS_ENDPOINT_URL", &service.url), endpoint]);
-    assert!(disabled.is_err_and(|it| it.contains("no credentials")));
+    assert!(disabled.is_err_and(|error| error.contains("no credentials")));
+
     assert_signs_with(&[endpoint, ("AWS_EC2_METADATA_DISABLED", "false")], &["KEY1", "KEY2"]);
 }
 
 #[test]
 fn errors_name_their_cause_and_no_secret() {
     let replace = || Put(Vec::new(), Condition::Version("1".to_owned()));
-    for (status, code, action, kind, words) in [
+    for (status, code, action, kind, expected) in [
         ("404 No", "NoSuchKey", Get(None), NotFound, "does not exist"),
         ("404 No", "", Get(None), Rejected, "HTTP 404"),
         ("404 No", "NoSuchKey", replace(), ConditionFailed, "does not exist"),
@@ -167,10 +174,11 @@ fn errors_name_their_cause_and_no_secret() {
         let s3 = Mock::start(move |request| {
             (status, format!("<Error><Code>{code}</Code><Message>{request}</Message></Error>"))
         });
+
         let error = call(&client(&s3, &KEYS), "a", action).unwrap_err();
-        assert!(error.kind == kind && error.message.contains(words), "{error:?}");
+        assert!(error.kind == kind && error.message.contains(expected), "{error:?}");
         assert!(
-            ["SECRET", "TOKEN", "X-Amz"].iter().all(|it| !error.message.contains(it)),
+            ["SECRET", "TOKEN", "X-Amz"].iter().all(|secret| !error.message.contains(secret)),
             "{error:?}"
         );
     }
@@ -180,12 +188,12 @@ fn errors_name_their_cause_and_no_secret() {
 fn a_wrong_clock_is_corrected() {
     let s3 = Mock::start(|request| {
         let is_right = request.contains("X-Amz-Date=20200101T");
-        (
-            if is_right { "200 OK" } else { "403 No\r\ndate: Wed, 01 Jan 2020 12:00:00 GMT" },
-            String::new(),
-        )
+        let status =
+            if is_right { "200 OK" } else { "403 No\r\ndate: Wed, 01 Jan 2020 12:00:00 GMT" };
+        (status, String::new())
     });
     let store = client(&s3, &KEYS);
+
     assert_eq!(call(&store, "a", Delete).unwrap_err().kind, Unavailable);
     call(&store, "a", Delete).unwrap();
 }
@@ -284,7 +292,7 @@ fn an_etag_loses_its_quotes_only_after_a_true_condition_has_failed() {
 }
 
 #[test]
-fn only_requests_that_create_an_object_ask_for_encryption() {
+fn only_requests_that_create_an_object_have_encryption_headers() {
     let s3 = Mock::start(|_| ("200 OK\r\netag: 1", "<UploadId>1</UploadId>".to_owned()));
     let key = ("millrace.tier.s3.encryption.kms.key.id", "mine");
     let store =
@@ -300,7 +308,7 @@ fn only_requests_that_create_an_object_ask_for_encryption() {
     }
 
     let without_kms = [(URL, "s3://bucket"), ("AWS_ENDPOINT_URL", &s3.url), key];
-    assert!(open(&[&KEYS[..], &without_kms].concat()).is_err_and(|it| it.contains("needs")));
+    assert!(open(&[&KEYS[..], &without_kms].concat()).is_err_and(|error| error.contains("needs")));
 }
 
 #[test]

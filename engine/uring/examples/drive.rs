@@ -39,15 +39,19 @@ fn number(options: &Options, key: &str, default: u64) -> u64 {
 fn main() {
     let mut args = std::env::args().skip(1);
     let mode = args.next().expect("a mode: echo, sink, source, message");
-    let second = args.next().expect("a backend: auto, uring, epoll");
+    let backend_or_address = args.next().expect("a backend: auto, uring, epoll");
     let options: Options = args
-        .filter_map(|arg| arg.split_once('=').map(|(k, v)| (k.to_owned(), v.to_owned())))
+        .filter_map(|arg| {
+            arg.split_once('=').map(|(key, value)| (key.to_owned(), value.to_owned()))
+        })
         .collect();
+
     if let Some(mode) = mode.strip_prefix("client-") {
-        client(mode, second.parse().expect("an address"), &options);
+        client(mode, backend_or_address.parse().expect("an address"), &options);
         return;
     }
-    let backend: Backend = second.parse().expect("a backend");
+
+    let backend: Backend = backend_or_address.parse().expect("a backend");
     let mut config = DriverConfig {
         backend,
         pin_cpus: vec![0, 1],
@@ -58,7 +62,6 @@ fn main() {
         socket_receive_buffer_bytes: options
             .get("rcvbuf")
             .map(|text| text.parse().expect("a number")),
-
         batch_completions: u16::try_from(number(&options, "batch", 16)).expect("fits"),
         ..DriverConfig::default()
     };
@@ -67,8 +70,9 @@ fn main() {
         Some("ring") => AppendPolicy::Ring,
         _ => AppendPolicy::Auto,
     };
+
     if mode == "message" {
-        message_batch(config, number(&options, "rounds", 200_000));
+        exchange_messages(config, number(&options, "rounds", 200_000));
         return;
     }
     serve(&mode, &config, &options);
@@ -106,6 +110,7 @@ fn serve(mode: &str, config: &DriverConfig, options: &Options) {
     let mut driver: Driver<u64> = seat.into_driver().expect("a driver");
     let any = SocketAddr::from(([127, 0, 0, 1], 0));
     let (_, addr) = driver.listen(any).expect("listens");
+
     let mut server = Server {
         mode,
         ops: Vec::new(),
@@ -118,6 +123,7 @@ fn serve(mode: &str, config: &DriverConfig, options: &Options) {
         frame: u32::try_from(number(options, "frame", 65536)).expect("fits"),
         messages: 0,
     };
+
     let mut child = Command::new(std::env::current_exe().expect("a path"))
         .arg(format!("client-{mode}"))
         .arg(addr.to_string())
@@ -125,6 +131,7 @@ fn serve(mode: &str, config: &DriverConfig, options: &Options) {
         .stdin(Stdio::null())
         .spawn()
         .expect("a client");
+
     let connections = number(options, "connections", 1);
     let deadline_ms = number(options, "deadline", 0);
     let mut closed = 0;
@@ -137,16 +144,21 @@ fn serve(mode: &str, config: &DriverConfig, options: &Options) {
             start = Some((sys::mono(), sys::usage(), driver.counters().values()));
         }
         for completion in completions.drain(..) {
-            closed += u64::from(server.on(completion));
+            closed += u64::from(server.on_completion(completion));
         }
     }
-    let (began, usage, counters) = start.expect("something came");
-    let (end, used) = (sys::mono(), sys::usage());
+
+    let (started, usage_before, counters_before) = start.expect("something came");
+    let end = sys::mono();
+    let usage_after = sys::usage();
     child.wait().expect("the client ends");
-    let spent = driver.counters().values().since(&counters);
-    let cpu_ns = used.user_ns + used.system_ns - usage.user_ns - usage.system_ns;
+    let spent = driver.counters().values().since(&counters_before);
+    let cpu_ns =
+        usage_after.user_ns + usage_after.system_ns - usage_before.user_ns - usage_before.system_ns;
     let bytes = (spent.recv_bytes + spent.send_bytes + spent.sendfile_bytes).max(1);
-    let (messages, wall) = (server.messages, end.since(began));
+    let messages = server.messages;
+    let wall = end.since(started);
+
     println!(
         "{mode} {} {options:?}: {messages} messages, {:.3} calls, {:.3} enters, {:.2} CPU µs per \
          message; {:.3} CPU-s/GB; {:.0} messages/s, {:.2} GB/s",
@@ -173,9 +185,11 @@ fn fill_file(driver: &mut Driver<u64>, dir: &str) -> FileRef {
             break result.expect("opens").0;
         }
     };
+
     let chunk = Bytes::from(vec![7; 1 << 20]);
     for position in (0..CIRCLE_BYTES + (8 << 20)).step_by(1 << 20) {
-        let (file, chunks) = (file.clone(), vec![chunk.clone()]);
+        let file = file.clone();
+        let chunks = vec![chunk.clone()];
         ops.push(Op::Write { token, file, position, chunks });
         while completions.is_empty() {
             driver.turn(&mut ops, None, &mut completions);
@@ -187,24 +201,24 @@ fn fill_file(driver: &mut Driver<u64>, dir: &str) -> FileRef {
 
 impl Server<'_> {
     /// Handles a completion. Returns whether a connection was closed.
-    fn on(&mut self, completion: Completion<u64>) -> bool {
+    fn on_completion(&mut self, completion: Completion<u64>) -> bool {
         match completion {
             Completion::Accepted { socket, .. } => {
                 let peer = Peer { partial: Vec::new(), frame_bytes: 0, owed: 0, sending: false };
                 self.peers.insert(socket, peer);
                 self.ops.push(Op::Receive { socket });
             }
-            Completion::Received { socket, data } => self.received(socket, data),
+            Completion::Received { socket, data } => self.on_received(socket, data),
             Completion::Filled { socket, buffer } => {
                 let frame_bytes = self.peers[&socket].frame_bytes;
                 let whole = buffer.freeze();
-                self.frame(socket, whole.slice(..frame_bytes));
-                self.begin(socket, &whole.slice(frame_bytes..));
+                self.on_frame(socket, whole.slice(..frame_bytes));
+                self.parse_frames(socket, &whole.slice(frame_bytes..));
             }
             Completion::Wrote { token, result, .. } => {
                 result.expect("writes");
                 let socket = self.writing.remove(&token.seq).expect("was written");
-                self.response(socket);
+                self.respond(socket);
             }
             Completion::Sent { socket } => {
                 if let Some(peer) = self.peers.get_mut(&socket) {
@@ -222,7 +236,7 @@ impl Server<'_> {
         false
     }
 
-    fn received(&mut self, socket: SocketId, data: Bytes) {
+    fn on_received(&mut self, socket: SocketId, data: Bytes) {
         match self.mode {
             "echo" => {
                 self.messages += 1;
@@ -231,28 +245,29 @@ impl Server<'_> {
             "source" => {
                 for _ in 0..data.len() / 4 {
                     self.messages += 1;
-                    self.response(socket);
+                    self.respond(socket);
                 }
             }
             _ => {
                 let peer = self.peers.get_mut(&socket).expect("accepted");
                 let mut stream = std::mem::take(&mut peer.partial);
                 stream.extend_from_slice(&data);
-                self.begin(socket, &stream);
+                self.parse_frames(socket, &stream);
             }
         }
     }
 
     /// Parses the start of a frame, and any frames after it, in `sink` mode.
-    fn begin(&mut self, socket: SocketId, mut stream: &[u8]) {
+    fn parse_frames(&mut self, socket: SocketId, mut stream: &[u8]) {
         while stream.len() >= 4 {
             let frame_bytes = u32::from_be_bytes(stream[..4].try_into().expect("four")) as usize;
             let head = &stream[4..];
             if head.len() >= frame_bytes {
-                self.frame(socket, Bytes::copy_from_slice(&head[..frame_bytes]));
+                self.on_frame(socket, Bytes::copy_from_slice(&head[..frame_bytes]));
                 stream = &head[frame_bytes..];
                 continue;
             }
+
             let mut buffer = self.pool.take(frame_bytes + 4);
             buffer.as_mut_vec().extend_from_slice(head);
             let bytes_min = frame_bytes - head.len();
@@ -261,29 +276,34 @@ impl Server<'_> {
             self.ops.push(Op::ReceiveInto { socket, buffer, bytes_min, bytes_max });
             return;
         }
+
         self.peers.get_mut(&socket).expect("accepted").partial = stream.to_vec();
         self.ops.push(Op::Receive { socket });
     }
 
-    fn frame(&mut self, socket: SocketId, frame: Bytes) {
+    fn on_frame(&mut self, socket: SocketId, frame: Bytes) {
         self.messages += 1;
         let Some(file) = &self.file else {
-            self.response(socket);
+            self.respond(socket);
             return;
         };
+
         let length = frame.len() as u64;
         if self.position + length > CIRCLE_BYTES {
             self.position = 0;
         }
+
         self.seq = self.seq.wrapping_add(1);
         self.writing.insert(self.seq, socket);
         let token = Token { owner: 0, seq: self.seq };
-        let (file, position, chunks) = (file.clone(), self.position, vec![frame]);
+        let file = file.clone();
+        let position = self.position;
+        let chunks = vec![frame];
         self.ops.push(Op::Write { token, file, position, chunks });
         self.position += length;
     }
 
-    fn response(&mut self, socket: SocketId) {
+    fn respond(&mut self, socket: SocketId) {
         if let Some(peer) = self.peers.get_mut(&socket) {
             peer.owed += 1;
         }
@@ -295,6 +315,7 @@ impl Server<'_> {
         if peer.sending || peer.owed == 0 {
             return;
         }
+
         peer.sending = true;
         let owed = std::mem::take(&mut peer.owed);
         let mut chunks = Vec::new();
@@ -325,6 +346,7 @@ fn client(mode: &str, addr: SocketAddr, options: &Options) {
     for stream in &streams {
         stream.set_nodelay(true).expect("a TCP socket");
     }
+
     let frame = number(options, "frame", 65536);
     let frames = number(options, "frames", 20_000);
     match mode {
@@ -344,16 +366,17 @@ fn client(mode: &str, addr: SocketAddr, options: &Options) {
             let length = u32::try_from(frame).expect("fits").to_be_bytes();
             let mut wire = length.to_vec();
             wire.resize(4 + usize::try_from(frame).expect("fits"), 7);
+
             let stream = &mut streams[0];
-            let mut response = [0; 4];
+            let mut ack = [0; 4];
             for sent in 0..frames {
                 if sent >= WINDOW {
-                    stream.read_exact(&mut response).expect("is answered");
+                    stream.read_exact(&mut ack).expect("is answered");
                 }
                 stream.write_all(&wire).expect("sends");
             }
             for _ in 0..WINDOW.min(frames) {
-                stream.read_exact(&mut response).expect("is answered");
+                stream.read_exact(&mut ack).expect("is answered");
             }
         }
         _ => {
@@ -362,12 +385,13 @@ fn client(mode: &str, addr: SocketAddr, options: &Options) {
             for _ in 0..WINDOW {
                 stream.write_all(&[0; 4]).expect("sends");
             }
+
             for _ in 0..frames {
                 let mut rest = reply;
                 while rest > 0 {
-                    let got = sys::receive_discard(stream.as_fd(), rest).expect("is answered");
-                    assert!(got > 0, "the server closed");
-                    rest -= got;
+                    let count = sys::receive_discard(stream.as_fd(), rest).expect("is answered");
+                    assert!(count > 0, "the server closed");
+                    rest -= count;
                 }
                 stream.write_all(&[0; 4]).expect("sends");
             }
@@ -375,15 +399,17 @@ fn client(mode: &str, addr: SocketAddr, options: &Options) {
     }
 }
 
-fn message_batch(config: DriverConfig, rounds: u64) {
+fn exchange_messages(config: DriverConfig, rounds: u64) {
     let config = DriverConfig { shards: 2, ..config };
     let start = sys::mono();
     let running = start_shards(&config, |shard| {
         move |mut driver: Driver<u64>| {
-            let (mut ops, mut completions) = (Vec::new(), Vec::new());
+            let mut ops = Vec::new();
+            let mut completions = Vec::new();
             if shard == ShardId(0) {
                 ops.push(Op::MessageBatch { to: ShardId(1), message_batch: 0 });
             }
+
             let mut count = 0;
             while count < rounds {
                 driver.turn(&mut ops, None, &mut completions);
@@ -399,11 +425,14 @@ fn message_batch(config: DriverConfig, rounds: u64) {
         }
     })
     .expect("starts");
+
     println!("{}", running.report().why);
     let counters = running.counters().to_vec();
     running.join().expect("ends");
+
     let spent = counters[0].values().plus(&counters[1].values());
-    let (hops, wall) = (rounds * 2, sys::mono().since(start));
+    let hops = rounds * 2;
+    let wall = sys::mono().since(start);
     println!(
         "message: {:.2} µs, {:.2} calls, {:.2} wake-ups per hop",
         wall as f64 / 1e3 / hops as f64,

@@ -44,11 +44,13 @@ impl Alarm {
         if self.at <= deadline && self.at.since(now) > MARGIN_NS {
             return None;
         }
+
         let wait_ns = deadline.since(now);
         if wait_ns < WAIT_NS_MIN || self.fd().is_none_or(|fd| sys::set_timer(fd, wait_ns).is_err())
         {
             return Some(wait_ns);
         }
+
         counters.other_calls.bump();
         self.at = deadline;
         None
@@ -61,11 +63,13 @@ mod tests {
 
     #[test]
     fn the_alarm_is_set_only_for_an_earlier_deadline_or_when_it_nearly_expires() {
-        let (mut alarm, counters) = (Alarm::new(), Counters::default());
+        let mut alarm = Alarm::new();
+        let counters = Counters::default();
         let mut wait = |now, deadline| {
             let [now, deadline] = [now, deadline].map(|ms| Mono(0).plus_ms(ms));
             (alarm.timeout_ns(deadline, now, &counters), counters.other_calls.value())
         };
+
         assert_eq!(wait(0, 500), (None, 1));
         assert_eq!(wait(1, 501), (None, 1));
         assert_eq!(wait(2, 3), (Some(1_000_000), 1));

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use io_uring::{IoUring, opcode, types};
 
 use crate::append_way::{AppendWay, set_append_way};
-use crate::files::{Cursor, write_all};
+use crate::files::write_all;
 use crate::sys::{self, FsKind};
 
 /// The append performance of a log directory's filesystem.
@@ -59,7 +59,7 @@ impl AppendReport {
 
 impl std::fmt::Display for AppendReport {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let way = match self.way() {
+        let summary = match self.way() {
             Some(AppendWay::Ring) => "appends use io_uring, which completes them inline",
             Some(AppendWay::SmallByCall) => {
                 "small appends use direct system calls, because io_uring passes writes to a worker thread"
@@ -70,11 +70,12 @@ impl std::fmt::Display for AppendReport {
             }
             None => "appends use direct system calls, because io_uring is unavailable",
         };
+
         let us = |ns| ns / 1000;
         let Times { call_ns, ring_ns } = self.small;
         write!(
             f,
-            "{:?}: {way} (16 KiB: direct {} µs, io_uring {} µs",
+            "{:?}: {summary} (16 KiB: direct {} µs, io_uring {} µs",
             self.fs,
             us(call_ns),
             us(ring_ns)
@@ -99,6 +100,7 @@ pub fn probe_append(dir: &Path) -> io::Result<AppendReport> {
     let file = OpenOptions::new().write(true).create(true).truncate(true).open(&path)?;
     let report = measure(&file);
     std::fs::remove_file(&path)?;
+
     let report = report?;
     if let Some(way) = report.way() {
         set_append_way(dir, way)?;
@@ -110,9 +112,9 @@ const SMALL_WRITES: usize = 5;
 const SMALL_BYTES: usize = 16 * 1024;
 /// The maximum number of large writes per path. They reuse the same pages, because a new page costs
 /// the same on both paths.
-const LARGE_WRITES: usize = 9;
+const LARGE_WRITES: u8 = 9;
 /// The measurement ends early once one path has won this many more pairs than the other.
-const LARGE_LEAD: usize = 2;
+const LARGE_LEAD: u8 = 2;
 const LARGE_BYTES: usize = 1024 * 1024;
 
 fn measure(file: &File) -> io::Result<AppendReport> {
@@ -122,10 +124,11 @@ fn measure(file: &File) -> io::Result<AppendReport> {
     let mut call_ns = Vec::new();
     for _ in 0..SMALL_WRITES {
         let start = sys::mono();
-        write_all(file.as_fd(), &chunk, Cursor::default(), position).1?;
+        write_all(file.as_fd(), &chunk, position)?;
         call_ns.push(sys::mono().since(start));
         position += SMALL_BYTES as u64;
     }
+
     let mut small = Times { call_ns: median(call_ns), ring_ns: 0 };
     let mut large = Times::default();
     let mut ring_is_inline = None;
@@ -162,35 +165,52 @@ fn measure_ring(
 /// Measures the CPU time of large writes, alternating between the two paths. The kernel worker must
 /// be woken and must read data from this thread's CPU cache, and that cost varies between machines.
 fn measure_large(mut ring: IoUring, file: &File) -> Option<Times> {
-    let (mut call_ns, mut ring_ns) = (Vec::new(), Vec::new());
+    let mut call_ns = Vec::new();
+    let mut ring_ns = Vec::new();
+    let mut expensive_pairs = 0;
     let mut bytes = vec![0; LARGE_BYTES];
-    for turn in 0..LARGE_WRITES {
-        for by_ring in [false, true] {
-            // As after a receive, the bytes were just written by this thread.
-            bytes.fill(u8::try_from(turn).unwrap_or(0));
-            let chunk = Bytes::from(bytes);
-            let start = sys::process_cpu_ns(std::process::id()).ok()?;
-            if by_ring {
-                write_by_ring(&mut ring, file, &chunk, 0)?;
-            } else {
-                let chunk = std::slice::from_ref(&chunk);
-                write_all(file.as_fd(), chunk, Cursor::default(), 0).1.ok()?;
-            }
-            let used = sys::process_cpu_ns(std::process::id()).ok()?.saturating_sub(start);
-            // The first pair only faults the pages in.
-            if turn > 0 {
-                if by_ring { &mut ring_ns } else { &mut call_ns }.push(used);
-            }
-            bytes = chunk.into();
+
+    for round in 0..LARGE_WRITES {
+        let pair = Times {
+            call_ns: cpu_ns_of_write(&mut bytes, round, |chunk| {
+                write_all(file.as_fd(), std::slice::from_ref(chunk), 0).ok()
+            })?,
+            ring_ns: cpu_ns_of_write(&mut bytes, round, |chunk| {
+                write_by_ring(&mut ring, file, chunk, 0).map(drop)
+            })?,
+        };
+        // The first pair only faults the pages in.
+        if round == 0 {
+            continue;
         }
-        let pairs = call_ns.iter().zip(&ring_ns);
-        let pairs = pairs.map(|(&call_ns, &ring_ns)| Times { call_ns, ring_ns });
-        let expensive = pairs.filter(|pair| pair.is_ring_expensive()).count();
-        if expensive.abs_diff(turn - expensive) >= LARGE_LEAD {
+
+        call_ns.push(pair.call_ns);
+        ring_ns.push(pair.ring_ns);
+        expensive_pairs += u8::from(pair.is_ring_expensive());
+        let cheap_pairs = round - expensive_pairs;
+        if expensive_pairs.abs_diff(cheap_pairs) >= LARGE_LEAD {
             break;
         }
     }
     Some(Times { call_ns: median(call_ns), ring_ns: median(ring_ns) })
+}
+
+/// Returns the CPU time that all threads spend on writing `bytes`. They are filled first, because
+/// after a receive they would be in this thread's CPU cache too.
+fn cpu_ns_of_write(
+    bytes: &mut Vec<u8>,
+    fill: u8,
+    write: impl FnOnce(&Bytes) -> Option<()>,
+) -> Option<u64> {
+    bytes.fill(fill);
+    let chunk = Bytes::from(std::mem::take(bytes));
+
+    let start_ns = sys::process_cpu_ns(std::process::id()).ok()?;
+    write(&chunk)?;
+    let end_ns = sys::process_cpu_ns(std::process::id()).ok()?;
+
+    *bytes = chunk.into();
+    Some(end_ns.saturating_sub(start_ns))
 }
 
 /// Writes through io_uring and waits. Returns whether the write completed within the call that
@@ -203,6 +223,7 @@ fn write_by_ring(ring: &mut IoUring, file: &File, chunk: &Bytes, position: u64) 
     // SAFETY: the chunk and the file outlive the operation, because its completion is awaited
     // below.
     unsafe { ring.submission().push(&write) }.ok()?;
+
     let submitted = ring.submit();
     let completed = submitted.ok().and_then(|_| ring.completion().next());
     let is_inline = completed.is_some();
@@ -231,9 +252,10 @@ mod tests {
     use crate::append_way::append_way;
 
     #[test]
-    fn a_probe_leaves_nothing_behind_and_is_remembered() {
+    fn probe_removes_its_file_and_records_its_result() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let report = probe_append(dir.path()).expect("a writable directory");
+
         assert_eq!(std::fs::read_dir(dir.path()).expect("a directory").count(), 0);
         assert!(report.small.call_ns > 0);
         assert_eq!(report.large != Times::default(), report.ring_is_inline == Some(false));
@@ -244,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn large_appends_leave_the_ring_where_its_worker_is_dear() {
+    fn large_appends_avoid_ring_if_its_worker_is_expensive() {
         let way = |ring_is_inline, call_ns, ring_ns| {
             let large = Times { call_ns, ring_ns };
             AppendReport { fs: FsKind::Ext4, ring_is_inline, small: Times::default(), large }.way()

@@ -42,36 +42,41 @@ impl AppendWay {
 
 /// Sets the append path of every file on the device of `dir` that this process opens afterwards.
 pub fn set_append_way(dir: &Path, way: AppendWay) -> io::Result<()> {
-    found().insert(std::fs::metadata(dir)?.dev(), way);
+    measured_ways().insert(std::fs::metadata(dir)?.dev(), way);
     Ok(())
 }
 
 /// Returns whether a write into preallocated blocks in `dir` succeeds on a full disk. Copy-on-write
 /// filesystems do not guarantee this, and ext4 without extents cannot preallocate.
 pub fn keeps_reservations(dir: &Path) -> bool {
-    let nameless = OpenOptions::new().write(true).custom_flags(libc::O_TMPFILE).open(dir);
-    nameless.is_ok_and(|file| {
-        let kind = sys::fs_info(file.as_fd()).map(|info| info.kind);
-        matches!(kind, Ok(FsKind::Ext4 | FsKind::Xfs | FsKind::Tmpfs))
-            && sys::allocate(file.as_fd(), 0, 1)
-                .map_or_else(|error| error.kind() == io::ErrorKind::StorageFull, |()| true)
-    })
+    let Ok(file) = OpenOptions::new().write(true).custom_flags(libc::O_TMPFILE).open(dir) else {
+        return false;
+    };
+    let kind = sys::fs_info(file.as_fd()).map(|info| info.kind);
+    if !matches!(kind, Ok(FsKind::Ext4 | FsKind::Xfs | FsKind::Tmpfs)) {
+        return false;
+    }
+
+    match sys::allocate(file.as_fd(), 0, 1) {
+        Ok(()) => true,
+        Err(error) => error.kind() == io::ErrorKind::StorageFull,
+    }
 }
 
 /// The append path of each measured device.
-static FOUND: Mutex<BTreeMap<u64, AppendWay>> = Mutex::new(BTreeMap::new());
+static MEASURED_WAYS: Mutex<BTreeMap<u64, AppendWay>> = Mutex::new(BTreeMap::new());
 
-fn found() -> std::sync::MutexGuard<'static, BTreeMap<u64, AppendWay>> {
-    FOUND.lock().unwrap_or_else(PoisonError::into_inner)
+fn measured_ways() -> std::sync::MutexGuard<'static, BTreeMap<u64, AppendWay>> {
+    MEASURED_WAYS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Returns the measured append path of a device, or the default for its filesystem.
 pub(crate) fn append_way(device: u64, fs: FsKind) -> AppendWay {
-    let known = match fs {
+    let default = match fs {
         FsKind::Xfs | FsKind::Btrfs => AppendWay::Ring,
         FsKind::Ext4 | FsKind::Tmpfs | FsKind::Other(_) => AppendWay::SmallByCall,
     };
-    found().get(&device).copied().unwrap_or(known)
+    measured_ways().get(&device).copied().unwrap_or(default)
 }
 
 #[cfg(test)]
@@ -79,20 +84,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_found_before_counts_and_has_a_name() {
+    fn stored_append_way_overrides_filesystem_default() {
         // No other test writes to this device.
         let dir = Path::new("/proc");
         for way in AppendWay::ALL {
             assert_eq!(AppendWay::named(way.name()), Some(way));
         }
         assert_eq!(AppendWay::named("by hand"), None);
+
         set_append_way(dir, AppendWay::Call).expect("a directory");
         let device = std::fs::metadata(dir).expect("a directory").dev();
         assert_eq!(append_way(device, FsKind::Xfs), AppendWay::Call);
     }
 
     #[test]
-    fn an_unmeasured_device_goes_by_its_filesystem() {
+    fn unmeasured_device_uses_filesystem_default() {
         assert_eq!(append_way(u64::MAX, FsKind::Xfs), AppendWay::Ring);
         assert_eq!(append_way(u64::MAX, FsKind::Ext4), AppendWay::SmallByCall);
     }

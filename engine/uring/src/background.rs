@@ -16,7 +16,7 @@
 //!
 //! A computation that panics ends only its own thread (see [`containment`]): its operation fails
 //! and a new thread replaces the old one. The old thread never releases its resources, so the
-//! process aborts after more than [`DEATHS_MAX`] panics.
+//! process aborts after more than [`PANICS_MAX`] panics.
 
 use std::collections::VecDeque;
 use std::os::fd::{AsFd as _, BorrowedFd};
@@ -28,14 +28,14 @@ use std::{io, thread};
 use bytes::Bytes;
 use millrace_io::{BufferPool, FileRef, IoError, IoErrorKind, Mono, Token, Work};
 
-use crate::files::{self, Cursor, FileHandle, handle, slices};
-use crate::waker::{FileDone, Inbox, Outcome};
+use crate::files::{self, FileHandle, handle, slices};
+use crate::waker::{Inbox, JobResult, Outcome};
 use crate::{containment, sys};
 
 /// The nice value of the nice thread. A busy shard keeps 90 % of a shared CPU, and background work
 /// still progresses on a machine without idle time.
 const NICENESS: i32 = 10;
-/// The time slice of the aside thread, which is several times the default.
+/// The time slice of the preemptible thread, which is several times the default.
 const SLICE_NS: u64 = 20_000_000;
 /// The idle thread counts as starved if a computation takes this much longer than its CPU time.
 const STARVED_NS: u64 = 25_000_000;
@@ -47,11 +47,11 @@ const STARVED_FOR_NS: u64 = 1_000_000_000;
 /// machine, the allocation can take ten times as long as the copy.
 const PIECE_BYTES: usize = 16 << 10;
 /// The maximum range that one system call evicts from the page cache.
-const FORGET_BYTES: u64 = 512 << 10;
+const EVICT_BYTES: u64 = 512 << 10;
 
 /// The maximum number of threads that are replaced after a panic. A log that caused a panic is not
 /// compacted again, so this limit is generous.
-const DEATHS_MAX: u32 = 32;
+const PANICS_MAX: u32 = 32;
 
 /// A background task.
 #[derive(Debug)]
@@ -63,8 +63,8 @@ pub(crate) enum BackgroundTask {
 
 #[derive(Debug)]
 enum Job {
-    Task { inbox: Arc<Inbox>, token: Token, task: BackgroundTask, since: Mono },
-    Forget { file: FileRef, position: u64, length: u64 },
+    Task { inbox: Arc<Inbox>, token: Token, task: BackgroundTask, queued_at: Mono },
+    Evict { file: FileRef, position: u64, length: u64 },
 }
 
 /// The background threads and their queue.
@@ -77,9 +77,9 @@ pub(crate) struct Background {
 struct Shared {
     queue: Mutex<Queue>,
     /// One condition variable for each [`Lane`].
-    more: [Condvar; 4],
+    job_queued: [Condvar; 4],
     /// Signalled when a thread exits.
-    gone: Condvar,
+    thread_exited: Condvar,
     pool: BufferPool,
 }
 
@@ -88,13 +88,13 @@ struct Queue {
     jobs: VecDeque<Job>,
     /// The number of running threads.
     alive: u32,
-    deaths: u32,
+    panics: u32,
     /// The thread with the higher priority takes the jobs until this time.
     starved_until: Mono,
     /// Whether clients wait for these jobs.
-    is_waited_for: bool,
-    /// Whether the thread of normal priority is running a job. The aside thread then starts none,
-    /// because the memory budget allows for one job at a time.
+    is_awaited: bool,
+    /// Whether the thread of normal priority is running a job. The preemptible thread then starts
+    /// none, because the memory budget allows for one job at a time.
     is_normal_busy: bool,
     is_closing: bool,
 }
@@ -103,10 +103,10 @@ impl Queue {
     /// Returns the thread that should take the next job.
     fn lane(&self) -> Lane {
         let is_starved = self.is_normal_busy || sys::mono() < self.starved_until;
-        match (self.is_waited_for, is_starved) {
+        match (self.is_awaited, is_starved) {
             (false, false) => Lane::Idle,
             (false, true) => Lane::Nice,
-            (true, false) => Lane::Aside,
+            (true, false) => Lane::Preemptible,
             (true, true) => Lane::Normal,
         }
     }
@@ -117,7 +117,7 @@ impl Queue {
 enum Lane {
     Idle = 0,
     Nice = 1,
-    Aside = 2,
+    Preemptible = 2,
     Normal = 3,
 }
 
@@ -132,11 +132,11 @@ impl Background {
     }
 
     /// Starts the threads for work that clients wait for.
-    pub(crate) fn start_aside(pool: BufferPool) -> io::Result<Self> {
+    pub(crate) fn start_awaited(pool: BufferPool) -> io::Result<Self> {
         containment::install();
         let shared = Arc::new(Shared::new(pool));
-        shared.lock().is_waited_for = true;
-        shared.spawn(Lane::Aside)?;
+        shared.lock().is_awaited = true;
+        shared.spawn(Lane::Preemptible)?;
         shared.spawn(Lane::Normal)?;
         Ok(Self { shared })
     }
@@ -144,19 +144,19 @@ impl Background {
     /// Queues a task whose result is delivered to `inbox`.
     pub(crate) fn submit(&self, inbox: &Arc<Inbox>, token: Token, task: BackgroundTask) {
         let inbox = Arc::clone(inbox);
-        self.push(Job::Task { inbox, token, task, since: sys::mono() }, VecDeque::push_back);
+        self.push(Job::Task { inbox, token, task, queued_at: sys::mono() }, VecDeque::push_back);
     }
 
     /// Like [`Self::submit`], but the task runs before those that are queued.
     pub(crate) fn submit_first(&self, inbox: &Arc<Inbox>, token: Token, task: BackgroundTask) {
         let inbox = Arc::clone(inbox);
-        self.push(Job::Task { inbox, token, task, since: sys::mono() }, VecDeque::push_front);
+        self.push(Job::Task { inbox, token, task, queued_at: sys::mono() }, VecDeque::push_front);
     }
 
     /// Evicts a range from the page cache, unless the file was cached before its first background
     /// read.
-    pub(crate) fn forget(&self, file: FileRef, position: u64, length: u64) {
-        self.push(Job::Forget { file, position, length }, VecDeque::push_back);
+    pub(crate) fn evict(&self, file: FileRef, position: u64, length: u64) {
+        self.push(Job::Evict { file, position, length }, VecDeque::push_back);
     }
 
     fn push(&self, job: Job, insert: fn(&mut VecDeque<Job>, Job)) {
@@ -164,7 +164,8 @@ impl Background {
         insert(&mut queue.jobs, job);
         let lane = queue.lane();
         drop(queue);
-        self.shared.more(lane).notify_one();
+
+        self.shared.job_queued(lane).notify_one();
     }
 
     /// Stops the threads after their current jobs. Queued jobs are dropped without a completion.
@@ -172,55 +173,59 @@ impl Background {
         let mut queue = self.shared.lock();
         queue.is_closing = true;
         queue.jobs.clear();
-        for lane in [Lane::Idle, Lane::Nice, Lane::Aside, Lane::Normal] {
-            self.shared.more(lane).notify_one();
+        for lane in [Lane::Idle, Lane::Nice, Lane::Preemptible, Lane::Normal] {
+            self.shared.job_queued(lane).notify_one();
         }
+
         while queue.alive > 0 {
-            queue = self.shared.gone.wait(queue).unwrap_or_else(PoisonError::into_inner);
+            queue = self.shared.thread_exited.wait(queue).unwrap_or_else(PoisonError::into_inner);
         }
     }
 }
 
 impl Shared {
     fn new(pool: BufferPool) -> Self {
-        let more = Default::default();
-        Self { queue: Mutex::default(), more, gone: Condvar::new(), pool }
+        let job_queued = Default::default();
+        Self { queue: Mutex::default(), job_queued, thread_exited: Condvar::new(), pool }
     }
 
     fn spawn(self: &Arc<Self>, lane: Lane) -> io::Result<()> {
         let name = match lane {
             Lane::Idle => "millrace-idle",
             Lane::Nice => "millrace-nice",
-            Lane::Aside => "millrace-aside",
+            Lane::Preemptible => "millrace-aside",
             Lane::Normal => "millrace-normal",
         };
+
         // The count is raised first, because the new thread may exit before `spawn` returns.
         self.lock().alive += 1;
         let runner = Arc::clone(self);
         let spawned = thread::Builder::new().name(name.to_owned()).spawn(move || runner.run(lane));
-        spawned.map(drop).inspect_err(|_| self.leave())
+        spawned.map(drop).inspect_err(|_| self.record_exit())
     }
 
     /// Replaces the calling thread, which has panicked, and fails its operation. Returns false if
     /// no replacement can be started.
     fn replace_thread(self: &Arc<Self>, lane: Lane, inbox: &Inbox, token: Token) -> bool {
         let mut queue = self.lock();
-        queue.deaths += 1;
-        let is_one_too_many = queue.deaths > DEATHS_MAX;
+        queue.panics += 1;
+        let is_one_too_many = queue.panics > PANICS_MAX;
         drop(queue);
+
         // During shutdown the replacement exits immediately.
         if is_one_too_many || self.spawn(lane).is_err() {
             return false;
         }
-        inbox.deliver(FileDone { token, outcome: Outcome::Computed(Err(DIED)) });
-        self.leave();
+
+        inbox.deliver(JobResult { token, outcome: Outcome::Computed(Err(PANICKED)) });
+        self.record_exit();
         true
     }
 
     /// Records that a thread has exited.
-    fn leave(&self) {
+    fn record_exit(&self) {
         self.lock().alive -= 1;
-        self.gone.notify_all();
+        self.thread_exited.notify_all();
     }
 
     fn lock(&self) -> MutexGuard<'_, Queue> {
@@ -230,23 +235,26 @@ impl Shared {
     fn run(self: &Arc<Self>, lane: Lane) {
         // If the priority cannot be lowered, the thread runs at normal priority.
         match lane {
-            Lane::Idle => drop(sys::become_idle().or_else(|_| sys::be_nice(NICENESS))),
-            Lane::Nice => drop(sys::be_nice(NICENESS)),
+            Lane::Idle => drop(sys::become_idle().or_else(|_| sys::set_niceness(NICENESS))),
+            Lane::Nice => drop(sys::set_niceness(NICENESS)),
             // The thread keeps the priority of the process.
             Lane::Normal => {}
-            Lane::Aside => {
-                drop(sys::be_preemptible(NICENESS, SLICE_NS).or_else(|_| sys::be_nice(NICENESS)));
+            Lane::Preemptible => {
+                drop(
+                    sys::become_preemptible(NICENESS, SLICE_NS)
+                        .or_else(|_| sys::set_niceness(NICENESS)),
+                );
             }
         }
 
-        // The time that a job waits for earlier ones does not count as starvation of the aside
-        // thread. Otherwise a burst of handshakes would raise its own priority.
+        // The time that a job waits for earlier ones does not count as starvation of the
+        // preemptible thread. Otherwise a burst of handshakes would raise its own priority.
         let mut free_since = Mono(0);
         let mut queue = self.lock();
         loop {
             if queue.is_closing {
                 drop(queue);
-                self.leave();
+                self.record_exit();
                 return;
             }
             if queue.jobs.is_empty() {
@@ -255,90 +263,95 @@ impl Shared {
             }
             if queue.lane() != lane {
                 // The active lane may have changed while this thread was waking.
-                self.more(queue.lane()).notify_one();
+                self.job_queued(queue.lane()).notify_one();
                 queue = self.wait(lane, queue);
                 continue;
             }
+
             let Some(job) = queue.jobs.pop_front() else { continue };
             queue.is_normal_busy = lane == Lane::Normal;
             drop(queue);
+
             let is_starved = self.run_job(lane, job, free_since);
-            if lane == Lane::Aside && !is_starved {
+            if lane == Lane::Preemptible && !is_starved {
                 free_since = sys::mono();
                 // Yielding makes a shard on this CPU wait for one handshake instead of a whole time
                 // slice.
-                files::give_way();
+                files::yield_to_shards();
             }
+
             queue = self.lock();
             queue.is_normal_busy = false;
-            if is_starved && matches!(lane, Lane::Idle | Lane::Aside) {
+            if is_starved && matches!(lane, Lane::Idle | Lane::Preemptible) {
                 queue.starved_until = Mono(sys::mono().0 + STARVED_FOR_NS);
-                if lane == Lane::Aside {
+                if lane == Lane::Preemptible {
                     free_since = queue.starved_until;
                 }
             }
         }
     }
 
-    const fn more(&self, lane: Lane) -> &Condvar {
-        &self.more[lane as usize]
+    const fn job_queued(&self, lane: Lane) -> &Condvar {
+        &self.job_queued[lane as usize]
     }
 
     fn wait<'a>(&self, lane: Lane, queue: MutexGuard<'a, Queue>) -> MutexGuard<'a, Queue> {
-        self.more(lane).wait(queue).unwrap_or_else(PoisonError::into_inner)
+        self.job_queued(lane).wait(queue).unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Runs a job. Returns whether the thread was starved of CPU time.
     fn run_job(self: &Arc<Self>, lane: Lane, job: Job, free_since: Mono) -> bool {
         match job {
-            Job::Forget { file, position, length } => {
+            Job::Evict { file, position, length } => {
                 let handle = handle(&file);
                 if !handle.was_cached() {
                     // The kernel evicts only whole pages, so the range includes the page shared
                     // with the previous range.
                     let from = position - position % sys::page_bytes() as u64;
-                    for (position, length) in slices(from, position + length, FORGET_BYTES) {
-                        files::give_way();
+                    for (position, length) in slices(from, position + length, EVICT_BYTES) {
+                        files::yield_to_shards();
                         drop(sys::advise(handle.as_fd(), position, length, sys::Advice::Drop));
                     }
                 }
                 false
             }
-            Job::Task { inbox, token, task, since } => {
+            Job::Task { inbox, token, task, queued_at } => {
                 // Reads and writes also wait for the disk, so their duration does not indicate
                 // starvation.
-                let is_reported = matches!(task, BackgroundTask::Compute(_));
-                let cpu = sys::thread_cpu_ns();
-                let outcome = self.run_task(lane, task, (&inbox, token));
-                let used = sys::thread_cpu_ns() - cpu;
-                let took = sys::mono().since(since.max(free_since));
-                inbox.deliver(FileDone { token, outcome });
-                is_reported && took.saturating_sub(used) > STARVED_NS
+                let is_cpu_bound = matches!(task, BackgroundTask::Compute(_));
+                let cpu_before_ns = sys::thread_cpu_ns();
+                let outcome = self.run_task(lane, task, &inbox, token);
+                let cpu_ns = sys::thread_cpu_ns() - cpu_before_ns;
+                let elapsed_ns = sys::mono().since(queued_at.max(free_since));
+
+                inbox.deliver(JobResult { token, outcome });
+                is_cpu_bound && elapsed_ns.saturating_sub(cpu_ns) > STARVED_NS
             }
         }
     }
 
-    /// Runs a task. `requester` is notified if a computation panics.
+    /// Runs a task. If a computation panics, its failure is delivered to `inbox`.
     fn run_task(
         self: &Arc<Self>,
         lane: Lane,
         task: BackgroundTask,
-        requester: (&Arc<Inbox>, Token),
+        inbox: &Arc<Inbox>,
+        token: Token,
     ) -> Outcome {
         match task {
             BackgroundTask::Compute(work) => {
-                let (shared, inbox, token) =
-                    (Arc::clone(self), Arc::clone(requester.0), requester.1);
+                let shared = Arc::clone(self);
+                let inbox = Arc::clone(inbox);
                 let recovery = Box::new(move || shared.replace_thread(lane, &inbox, token));
                 Outcome::Computed(Ok(containment::run(recovery, || {
                     #[cfg(feature = "faults")]
-                    die_if_requested();
+                    panic_if_requested();
                     work.run()
                 })))
             }
             BackgroundTask::Read { file, position, length } => {
                 let handle = handle(&file);
-                handle.begin_behind();
+                handle.begin_background_reads();
                 let read = self.read(handle, position, length as usize);
                 Outcome::Read(read.map_err(|error| sys::io_error(&error)))
             }
@@ -355,7 +368,7 @@ impl Shared {
         let mut buffer = self.pool.take(length);
         let bytes = buffer.as_mut_vec();
         loop {
-            files::give_way();
+            files::yield_to_shards();
             let until = length.min(bytes.len() + PIECE_BYTES);
             file.read_ahead(position + bytes.len() as u64..position + until as u64);
             files::read_rest(file.as_fd(), position, until, bytes)?;
@@ -387,15 +400,15 @@ fn write(fd: BorrowedFd<'_>, chunks: &[Bytes], mut position: u64) -> io::Result<
 }
 
 fn write_piece(fd: BorrowedFd<'_>, piece: &mut Vec<Bytes>, position: u64) -> io::Result<()> {
-    files::give_way();
-    let (_, result) = files::write_all(fd, piece, Cursor::default(), position);
+    files::yield_to_shards();
+    let result = files::write_all(fd, piece, position);
     piece.clear();
     result
 }
 
 /// Panics if `MILLRACE_FAULT_COMPUTE` is the number of this computation, counted from 1.
 #[cfg(feature = "faults")]
-fn die_if_requested() {
+fn panic_if_requested() {
     static COUNT: AtomicU64 = AtomicU64::new(0);
     let number = COUNT.fetch_add(1, Ordering::Relaxed) + 1;
     let requested = std::env::var("MILLRACE_FAULT_COMPUTE").ok().and_then(|text| text.parse().ok());
@@ -403,7 +416,7 @@ fn die_if_requested() {
 }
 
 /// The error of a computation that panicked.
-const DIED: IoError = IoError { kind: IoErrorKind::Other, errno: 0 };
+const PANICKED: IoError = IoError { kind: IoErrorKind::Other, errno: 0 };
 
 #[cfg(test)]
 mod tests {
@@ -420,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn pieces_put_together_are_what_was_written() {
+    fn piecewise_reads_return_what_piecewise_writes_wrote() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let path = dir.path().join("pieces");
         let pool = BufferPool::new(1 << 20);
@@ -431,20 +444,22 @@ mod tests {
         let shared = Shared::new(pool);
         let bytes: Vec<u8> = (0..3_000_000_u32).map(|index| (index % 251) as u8).collect();
         let all = Bytes::from(bytes);
-        for cuts in [vec![], vec![1, 2, 61], vec![PIECE_BYTES], vec![PIECE_BYTES - 1, 200_000]] {
+
+        for splits in [vec![], vec![1, 2, 61], vec![PIECE_BYTES], vec![PIECE_BYTES - 1, 200_000]] {
             let mut chunks = Vec::new();
             let mut from = 0;
-            for cut in cuts.into_iter().chain([all.len()]) {
-                chunks.push(all.slice(from..cut));
-                from = cut;
+            for split in splits.into_iter().chain([all.len()]) {
+                chunks.push(all.slice(from..split));
+                from = split;
             }
             write(handle(&file).as_fd(), &chunks, 7).expect("written");
+
             // The file is evicted from the page cache, so that the reads exercise readahead.
             sys::sync_data(handle(&file).as_fd()).expect("synced");
             sys::advise(handle(&file).as_fd(), 0, 0, sys::Advice::Drop).expect("advised");
             // This handle knows the new length of the file.
-            let known = open(OpenMode::Read);
-            for file in [&known, &file] {
+            let reopened = open(OpenMode::Read);
+            for file in [&reopened, &file] {
                 let read =
                     |position, length| shared.read(handle(file), position, length).expect("read");
                 assert_eq!(read(7, all.len()), all);
@@ -457,11 +472,12 @@ mod tests {
     }
 
     #[test]
-    fn while_the_idle_thread_is_starved_the_nice_one_works() {
+    fn nice_thread_takes_over_while_idle_thread_is_starved() {
         let background = Background::start(BufferPool::new(1 << 20)).expect("threads");
         let inbox = Arc::new(Inbox::new().expect("an event"));
         let name = |(): ()| thread::current().name().map(str::to_owned);
-        let mut seen = Vec::new();
+        let mut thread_names = Vec::new();
+
         for starved_until in [Mono(u64::MAX), Mono(0)] {
             background.shared.lock().starved_until = starved_until;
             let token = Token { owner: 1, seq: 1 };
@@ -470,13 +486,14 @@ mod tests {
                 let Completion::Computed { result: Ok(computed), .. } = completion else {
                     panic!("{completion:?}");
                 };
-                seen.extend(computed.take::<Option<String>>().flatten());
+                thread_names.extend(computed.take::<Option<String>>().flatten());
             }
         }
         background.close();
-        assert_eq!(seen, ["millrace-nice", "millrace-idle"]);
-        let aside = Background::start_aside(BufferPool::new(1 << 20)).expect("a thread");
-        aside.submit(
+        assert_eq!(thread_names, ["millrace-nice", "millrace-idle"]);
+
+        let awaited = Background::start_awaited(BufferPool::new(1 << 20)).expect("a thread");
+        awaited.submit(
             &inbox,
             Token { owner: 1, seq: 1 },
             BackgroundTask::Compute(Work::new((), name)),
@@ -484,7 +501,7 @@ mod tests {
         let Some(Completion::Computed { result: Ok(done), .. }) = computed(&inbox).pop() else {
             panic!("it was not computed")
         };
-        aside.close();
+        awaited.close();
         assert_eq!(done.take(), Some(Some("millrace-aside".to_owned())));
     }
 }

@@ -52,13 +52,16 @@ fn calibrate() -> Option<quanta::Clock> {
     if !cfg!(target_arch = "x86_64") || source.trim() != "tsc" {
         return None;
     }
+
     let counter = quanta::Clock::new();
     // Preemption during calibration can give a wrong rate, which quanta does not detect.
-    let before = (read(&counter), sys::mono());
+    let counter_start_ns = read(&counter);
+    let kernel_start = sys::mono();
     thread::sleep(CHECK_TIME);
-    let after = (read(&counter), sys::mono());
-    let elapsed_ns = after.1.since(before.1);
-    let error_ns = after.0.saturating_sub(before.0).abs_diff(elapsed_ns);
+    let counted_ns = read(&counter).saturating_sub(counter_start_ns);
+    let elapsed_ns = sys::mono().since(kernel_start);
+
+    let error_ns = counted_ns.abs_diff(elapsed_ns);
     (error_ns <= elapsed_ns / 1000).then_some(counter)
 }
 
@@ -132,6 +135,7 @@ impl Anchor {
         if let Some(time_ns) = self.within_window(counter) {
             return time_ns;
         }
+
         // The counter is read first. Preemption between the two readings then shortens the window,
         // which limits the error to one window.
         let counter_ns = counter();
@@ -141,6 +145,7 @@ impl Anchor {
             // The counter ran fast. Time stands still until the kernel's clock has caught up.
             return end_ns;
         }
+
         self.wall_offset_ns.store(wall_ns.wrapping_sub(mono_ns), Ordering::Relaxed);
         self.mono_offset_ns.store(mono_ns.wrapping_sub(counter_ns), Ordering::Release);
         self.end_ns.store(mono_ns + WINDOW_NS, Ordering::Release);
@@ -162,7 +167,9 @@ mod tests {
     #[test]
     fn a_counter_with_a_wrong_rate_neither_drifts_nor_goes_backwards() {
         for percent in [95, 100, 105] {
-            let (anchor, mut last, mut renewals) = (Anchor::new(), 0, 0);
+            let anchor = Anchor::new();
+            let mut last = 0;
+            let mut renewals = 0;
             for true_ns in (BOOT_NS..2 * BOOT_NS).step_by(70_000) {
                 let kernel = || {
                     renewals += 1;

@@ -14,15 +14,20 @@ pub enum Backend {
     Epoll,
 }
 
-impl std::str::FromStr for Backend {
-    type Err = String;
+/// The error of parsing a name that is not that of a [`Backend`].
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("`{0}` is not one of auto, uring, epoll")]
+pub struct UnknownBackend(String);
 
-    fn from_str(text: &str) -> Result<Self, String> {
+impl std::str::FromStr for Backend {
+    type Err = UnknownBackend;
+
+    fn from_str(text: &str) -> Result<Self, UnknownBackend> {
         match text {
             "auto" => Ok(Self::Auto),
             "uring" => Ok(Self::Uring),
             "epoll" => Ok(Self::Epoll),
-            other => Err(format!("`{other}` is not one of auto, uring, epoll")),
+            other => Err(UnknownBackend(other.to_owned())),
         }
     }
 }

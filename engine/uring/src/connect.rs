@@ -6,17 +6,17 @@
 use std::collections::VecDeque;
 use std::io;
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
-use std::os::fd::{AsFd as _, OwnedFd};
+use std::os::fd::AsFd as _;
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use millrace_io::{IoError, Token};
-use socket2::{Domain, Protocol, Socket, Type};
+use socket2::Socket;
 
-use crate::connection::{Connection, adopted};
+use crate::connection::{Connection, NO_LISTENER};
 use crate::sys;
-use crate::waker::{FileDone, Inbox, Outcome};
+use crate::waker::{Inbox, JobResult, Outcome};
 
 /// How long one address is tried. Kafka's `socket.connection.setup.timeout.ms`.
 const CONNECT_WAIT: Duration = Duration::from_secs(10);
@@ -37,17 +37,19 @@ pub(crate) struct SocketBuffers {
 pub(crate) fn connect(
     inbox: &Arc<Inbox>,
     token: Token,
-    (host, port): (String, u16),
+    host: String,
+    port: u16,
     buffers: SocketBuffers,
 ) {
-    let done = Arc::clone(inbox);
+    let destination = Arc::clone(inbox);
     let work = move || {
         let result = connect_to(&host, port, buffers);
-        done.deliver(FileDone { token, outcome: Outcome::Connected(result) });
+        destination.deliver(JobResult { token, outcome: Outcome::Connected(result) });
     };
+
     if let Err(error) = thread::Builder::new().name("millrace-connect".to_owned()).spawn(work) {
         let outcome = Outcome::Connected(Err(sys::io_error(&error)));
-        inbox.deliver(FileDone { token, outcome });
+        inbox.deliver(JobResult { token, outcome });
     }
 }
 
@@ -56,11 +58,9 @@ fn connect_to(host: &str, port: u16, buffers: SocketBuffers) -> Result<Connectio
         Some(_) => sys::io_error(&error),
         None => IoError::UNRESOLVED,
     })?;
-    let connected = race(addresses.collect(), buffers).and_then(|socket| {
-        let fd = OwnedFd::from(socket);
-        let (peer, local) = sys::addresses(fd.as_fd())?;
-        Ok(Connection { fd, origin: adopted(peer, local) })
-    });
+
+    let connected = race(addresses.collect(), buffers)
+        .and_then(|socket| Connection::new(socket.into(), NO_LISTENER));
     connected.map_err(|error| sys::io_error(&error))
 }
 
@@ -79,41 +79,51 @@ fn race(addresses: Vec<SocketAddr>, buffers: SocketBuffers) -> io::Result<Socket
     let mut poller = sys::Poller::new(waiting.len())?;
     // Indexed by the poller's data. Closing a socket removes it from the poller.
     let mut attempts: Vec<Option<Socket>> = Vec::new();
-    let (mut failure, mut is_refused) = (libc::EADDRNOTAVAIL, false);
-    let (mut last_start, mut has_failed) = (Instant::now(), true);
+    let mut last_errno = libc::EADDRNOTAVAIL;
+    let mut is_refused = false;
+    let mut last_start = Instant::now();
+    let mut starts_next_now = true;
+
     loop {
-        is_refused |= failure == libc::ECONNREFUSED;
-        if (has_failed || last_start.elapsed() >= ATTEMPT_DELAY)
+        is_refused |= last_errno == libc::ECONNREFUSED;
+        if (starts_next_now || last_start.elapsed() >= ATTEMPT_DELAY)
             && let Some(address) = waiting.pop_front()
         {
-            match begin(address, buffers) {
+            match start_connect(address, buffers) {
                 Ok(socket) => {
                     poller.add_both(socket.as_fd(), attempts.len() as u64)?;
                     attempts.push(Some(socket));
-                    (last_start, has_failed) = (Instant::now(), false);
+                    last_start = Instant::now();
+                    starts_next_now = false;
                 }
-                Err(error) => (failure, has_failed) = (sys::io_error(&error).errno, true),
+                Err(error) => {
+                    last_errno = sys::io_error(&error).errno;
+                    starts_next_now = true;
+                }
             }
             continue;
         }
+
         let limit = match (waiting.is_empty(), is_refused) {
             (false, _) => ATTEMPT_DELAY,
             (true, true) => WAIT_AFTER_REFUSAL,
             (true, false) => CONNECT_WAIT,
         };
-        let left = limit.saturating_sub(last_start.elapsed());
+        let remaining = limit.saturating_sub(last_start.elapsed());
         let is_pending = attempts.iter().any(Option::is_some);
         if is_pending {
-            for ready in poller.wait(u64::try_from(left.as_nanos()).ok())? {
+            for ready in poller.wait(u64::try_from(remaining.as_nanos()).ok())? {
                 let index = usize::try_from(ready.data).unwrap_or(usize::MAX);
                 let Some(socket) = attempts.get_mut(index).and_then(Option::take) else { continue };
                 let Some(error) = socket.take_error()? else { return Ok(socket) };
-                (failure, has_failed) = (sys::io_error(&error).errno, true);
-                is_refused |= failure == libc::ECONNREFUSED;
+                last_errno = sys::io_error(&error).errno;
+                starts_next_now = true;
+                is_refused |= last_errno == libc::ECONNREFUSED;
             }
         }
-        if waiting.is_empty() && (!is_pending || left.is_zero()) {
-            let last = if is_pending { libc::ETIMEDOUT } else { failure };
+
+        if waiting.is_empty() && (!is_pending || remaining.is_zero()) {
+            let last = if is_pending { libc::ETIMEDOUT } else { last_errno };
             return Err(sys::errno(if is_refused { libc::ECONNREFUSED } else { last }));
         }
     }
@@ -124,22 +134,14 @@ fn interleaved(addresses: Vec<SocketAddr>) -> VecDeque<SocketAddr> {
     let is_ipv6_first = addresses.first().is_some_and(SocketAddr::is_ipv6);
     let (preferred, other): (Vec<_>, Vec<_>) =
         addresses.into_iter().partition(|address| address.is_ipv6() == is_ipv6_first);
-    let pairs = (0..preferred.len().max(other.len())).map(|at| [preferred.get(at), other.get(at)]);
+    let pairs =
+        (0..preferred.len().max(other.len())).map(|index| [preferred.get(index), other.get(index)]);
     pairs.flatten().flatten().copied().collect()
 }
 
 /// Starts a non-blocking connect.
-fn begin(address: SocketAddr, buffers: SocketBuffers) -> io::Result<Socket> {
-    let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
-    socket.set_nonblocking(true)?;
-    socket.set_tcp_nodelay(true)?;
-    sys::set_keepalive(&socket)?;
-    if let Some(bytes) = buffers.send_bytes {
-        socket.set_send_buffer_size(bytes as usize)?;
-    }
-    if let Some(bytes) = buffers.receive_bytes {
-        socket.set_recv_buffer_size(bytes as usize)?;
-    }
+fn start_connect(address: SocketAddr, buffers: SocketBuffers) -> io::Result<Socket> {
+    let socket = sys::tcp_socket(address, buffers.send_bytes, buffers.receive_bytes)?;
     match socket.connect(&address.into()) {
         Err(error) if error.raw_os_error() != Some(libc::EINPROGRESS) => Err(error),
         Ok(()) | Err(_) => Ok(socket),
@@ -150,7 +152,7 @@ fn begin(address: SocketAddr, buffers: SocketBuffers) -> io::Result<Socket> {
 mod tests {
     use std::net::TcpListener;
 
-    use socket2::SockRef;
+    use socket2::{Domain, SockRef, Type};
 
     use super::*;
 
@@ -171,16 +173,19 @@ mod tests {
 
     #[test]
     fn a_later_address_is_tried_while_the_first_is_still_pending() {
-        let ((_dropping, dead), (_bound, refusing)) = (dropping(), bound());
+        let (_dropping, dead) = dropping();
+        let (_bound, refusing) = bound();
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let alive = listener.local_addr().unwrap();
+
         let stream = connect_stream(&[dead, refusing, alive][..]).unwrap();
         assert_eq!(stream.peer_addr().unwrap(), alive);
     }
 
     #[test]
     fn a_refusal_is_reported_in_preference_to_a_timeout() {
-        let ((_dropping, dead), (_bound, refusing)) = (dropping(), bound());
+        let (_dropping, dead) = dropping();
+        let (_bound, refusing) = bound();
         for addresses in [&[refusing][..], &[refusing, dead]] {
             let error = connect_stream(addresses).unwrap_err();
             assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
@@ -197,7 +202,9 @@ mod tests {
 
     #[test]
     fn address_families_alternate() {
-        let parse = |text: &str| text.split(' ').map(|it| it.parse().unwrap()).collect::<Vec<_>>();
+        let parse = |text: &str| {
+            text.split(' ').map(|address| address.parse().unwrap()).collect::<Vec<_>>()
+        };
         let ordered = interleaved(parse("[::1]:1 [::1]:2 [::1]:3 127.0.0.1:4"));
         assert_eq!(ordered, parse("[::1]:1 127.0.0.1:4 [::1]:2 [::1]:3"));
     }

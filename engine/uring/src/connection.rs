@@ -1,14 +1,18 @@
 //! Connection types that the io_uring and epoll backends share.
 
+use std::io;
 use std::net::SocketAddr;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd as _, OwnedFd};
 
-use millrace_io::{ListenerId, PooledBuffer, SocketId};
+use millrace_io::{Completion, ListenerId, PooledBuffer, SocketId};
 
+use crate::sys;
 use crate::table::Key;
 
 /// How long a listener pauses when the process has run out of file descriptors.
 pub(crate) const ACCEPT_PAUSE_MS: u64 = 100;
+/// The listener of a connection that this process has not accepted.
+pub(crate) const NO_LISTENER: ListenerId = ListenerId(u16::MAX);
 
 /// A connection that a shard has yet to adopt.
 #[derive(Debug)]
@@ -17,12 +21,28 @@ pub(crate) struct Connection {
     pub(crate) origin: Origin,
 }
 
+impl Connection {
+    /// Reads the addresses of a socket, which fails if the peer has already disconnected.
+    pub(crate) fn new(fd: OwnedFd, listener: ListenerId) -> io::Result<Self> {
+        let (peer, local) = sys::addresses(fd.as_fd())?;
+        Ok(Self { fd, origin: Origin { listener, peer, local } })
+    }
+}
+
 /// The listener and the addresses of a connection.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Origin {
-    pub(crate) listener: ListenerId,
-    pub(crate) peer: SocketAddr,
-    pub(crate) local: SocketAddr,
+    listener: ListenerId,
+    peer: SocketAddr,
+    local: SocketAddr,
+}
+
+impl Origin {
+    /// Returns the completion that reports the connection to the shard.
+    pub(crate) const fn accepted<M>(self, socket: SocketId) -> Completion<M> {
+        let Self { listener, peer, local } = self;
+        Completion::Accepted { socket, listener, peer, local }
+    }
 }
 
 /// The destination buffer of a bulk receive.
@@ -42,8 +62,8 @@ impl Target {
             bytes_min <= bytes_max && bytes_max > 0,
             "a receive of {bytes_min} to {bytes_max} bytes"
         );
-        let room = buffer.as_mut_vec().capacity() - length;
-        assert!(bytes_max <= room, "room for {room} bytes, {bytes_max} wanted");
+        let spare = buffer.as_mut_vec().capacity() - length;
+        assert!(bytes_max <= spare, "room for {spare} bytes, {bytes_max} wanted");
         Self { buffer, length_min: length + bytes_min, length_max: length + bytes_max }
     }
 
@@ -57,7 +77,7 @@ impl Target {
     }
 
     /// Returns the number of bytes that the buffer can still take.
-    pub(crate) fn room(&self) -> usize {
+    pub(crate) fn spare(&self) -> usize {
         self.length_max - self.buffer.len()
     }
 }
@@ -68,9 +88,4 @@ pub(crate) const fn socket_id(key: Key) -> SocketId {
 
 pub(crate) const fn key_of(socket: SocketId) -> Key {
     Key { slot: socket.slot, generation: socket.generation }
-}
-
-/// Returns the origin of a connection that did not come from a listener.
-pub(crate) fn adopted(peer: SocketAddr, local: SocketAddr) -> Origin {
-    Origin { listener: ListenerId(u16::MAX), peer, local }
 }

@@ -39,6 +39,7 @@ pub(crate) fn install() {
         let report = take_hook();
         set_hook(Box::new(move |panic| {
             report(panic);
+
             let recovery = RECOVERY.take();
             if recovery.is_none() && !ABORTS.load(Ordering::Relaxed) {
                 return;
@@ -48,6 +49,7 @@ pub(crate) fn install() {
                 // thread.
                 process::abort();
             }
+
             loop {
                 thread::park();
             }

@@ -1,7 +1,7 @@
 //! The driver of one shard. It performs operations, waits once per turn and returns completions.
 
+mod backend;
 mod inline_turn;
-mod sockets;
 
 use std::io;
 use std::net::SocketAddr;
@@ -11,15 +11,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use millrace_io::{BufferPool, Completion, FileRef, ListenerId, Mono, Now, Op, ShardId, Token};
 
-use self::sockets::Sockets;
+use self::backend::ActiveBackend;
 use crate::alarm::Alarm;
 use crate::background::BackgroundTask;
 use crate::config::{AppendPolicy, DriverConfig};
 use crate::connect::{SocketBuffers, connect};
-use crate::connection::{Connection, Target, adopted};
+use crate::connection::{Connection, NO_LISTENER, Target};
 use crate::counters::Counters;
 use crate::file_pool::{Chore, Job, Task};
-use crate::files::{self, Cursor, handle};
+use crate::files::{self, handle};
 use crate::handoff::{HandoffSlot, InlineRunner, PendingWork};
 use crate::helpers::Helpers;
 use crate::mesh::{Envelope, MeshEnd};
@@ -46,7 +46,7 @@ pub struct Driver<M> {
     work: PendingWork<M>,
     /// This is set if there are more shards than CPUs.
     oversubscription: Option<Oversubscription>,
-    backend: Sockets,
+    backend: ActiveBackend,
     alarm: Alarm,
     shared: Shared,
     connections: Vec<Connection>,
@@ -74,7 +74,8 @@ pub(crate) struct Shared {
 
 impl<M: Send> Driver<M> {
     pub(crate) fn new(
-        (mesh, handoffs): (MeshEnd<M>, Arc<[HandoffSlot<M>]>),
+        mesh: MeshEnd<M>,
+        handoffs: Arc<[HandoffSlot<M>]>,
         oversubscription: Option<Oversubscription>,
         config: DriverConfig,
         counters: Arc<Counters>,
@@ -83,7 +84,8 @@ impl<M: Send> Driver<M> {
     ) -> io::Result<Self> {
         let inbox = Arc::clone(&mesh.wakers[usize::from(mesh.shard.0)]);
         let alarm = Alarm::new();
-        let backend = Sockets::new(&config, &pool, &inbox, &alarm, &mesh.wakers, &counters)?;
+        let backend = ActiveBackend::new(&config, &pool, &inbox, &alarm, &mesh.wakers, &counters)?;
+
         Ok(Self {
             shard: mesh.shard,
             mesh,
@@ -117,8 +119,8 @@ impl<M: Send> Driver<M> {
     /// Returns `uring` or `epoll`.
     pub const fn backend_name(&self) -> &'static str {
         match self.backend {
-            Sockets::Epoll(_) => "epoll",
-            Sockets::Uring(_) => "uring",
+            ActiveBackend::Epoll(_) => "epoll",
+            ActiveBackend::Uring(_) => "uring",
         }
     }
 
@@ -130,8 +132,8 @@ impl<M: Send> Driver<M> {
     /// Returns the number of open connections on this shard.
     pub fn socket_count(&self) -> usize {
         match &self.backend {
-            Sockets::Epoll(epoll) => epoll.socket_count(),
-            Sockets::Uring(uring) => uring.socket_count(),
+            ActiveBackend::Epoll(epoll) => epoll.socket_count(),
+            ActiveBackend::Uring(uring) => uring.socket_count(),
         }
     }
 
@@ -151,9 +153,10 @@ impl<M: Send> Driver<M> {
             config.send_buffer_bytes,
             config.socket_receive_buffer_bytes,
         )?;
+
         let listener = match &mut self.backend {
-            Sockets::Epoll(epoll) => epoll.add_listener(fd)?,
-            Sockets::Uring(uring) => uring.add_listener(fd)?,
+            ActiveBackend::Epoll(epoll) => epoll.add_listener(fd)?,
+            ActiveBackend::Uring(uring) => uring.add_listener(fd)?,
         };
         Ok((listener, local))
     }
@@ -163,10 +166,9 @@ impl<M: Send> Driver<M> {
     pub fn adopt(&mut self, fd: OwnedFd) -> io::Result<()> {
         let socket = socket2::SockRef::from(&fd);
         socket.set_nonblocking(true)?;
-        let (peer, local) = sys::addresses(fd.as_fd())?;
-        let origin = adopted(peer, local);
-        let envelope = Envelope::Connection(Box::new(Connection { fd, origin }));
-        self.mesh.post(self.mesh.shard, envelope, &self.shared.counters);
+
+        let envelope = Envelope::Connection(Box::new(Connection::new(fd, NO_LISTENER)?));
+        self.mesh.send(self.mesh.shard, envelope, &self.shared.counters);
         Ok(())
     }
 
@@ -183,14 +185,16 @@ impl<M: Send> Driver<M> {
     ) -> Now {
         self.shared.counters.turns.bump();
         self.perform_all(ops, completions);
+
         let counters = &self.shared.counters;
         match &mut self.backend {
-            Sockets::Epoll(epoll) => {
+            ActiveBackend::Epoll(epoll) => {
                 epoll.maybe_resume_accepting();
                 epoll.begin(completions, counters);
             }
-            Sockets::Uring(uring) => uring.begin(completions),
+            ActiveBackend::Uring(uring) => uring.begin(completions),
         }
+
         let should_yield = self.oversubscription.as_mut().is_some_and(|oversubscription| {
             oversubscription.is_busy(clock::mono(), || sys::process_cpu_ns(0).unwrap_or(0))
         });
@@ -198,6 +202,8 @@ impl<M: Send> Driver<M> {
             self.handle_light_messages();
             self.collect(completions);
         }
+
+        // While completions are waiting, a few turns skip the system call that polls the kernel.
         if !completions.is_empty() && self.unpolled < UNPOLLED_MAX {
             let now = clock::now();
             if now.mono.since(self.polled_at) < UNPOLLED_NS_MAX {
@@ -205,10 +211,13 @@ impl<M: Send> Driver<M> {
                 return now;
             }
         }
+
         self.unpolled = 0;
-        let deadline = if should_yield { self.give_way(deadline, completions) } else { deadline };
+        let deadline =
+            if should_yield { self.yield_to_shards(deadline, completions) } else { deadline };
         self.wait(deadline, completions);
         self.collect(completions);
+
         let now = clock::now();
         self.polled_at = now.mono;
         now
@@ -216,18 +225,22 @@ impl<M: Send> Driver<M> {
 
     /// Performs `ops` and publishes the message batches for other shards.
     fn perform_all(&mut self, ops: &mut Vec<Op<M>>, completions: &mut Vec<Completion<M>>) {
-        let (mut has_sync, mut has_started) = (false, false);
+        let mut has_queued_sync = false;
+        let mut has_started_syncs = false;
         for op in ops.drain(..) {
-            let is_first_write = !has_started && matches!(op, Op::Write { .. });
-            if has_sync && (is_first_write || matches!(op, Op::Send { .. })) {
+            let is_first_write = !has_started_syncs && matches!(op, Op::Write { .. });
+            if has_queued_sync && (is_first_write || matches!(op, Op::Send { .. })) {
                 self.start_syncs();
-                (has_sync, has_started) = (false, true);
+                has_queued_sync = false;
+                has_started_syncs = true;
             }
-            has_sync |= matches!(op, Op::Sync { .. });
+            has_queued_sync |= matches!(op, Op::Sync { .. });
             self.perform(op, completions);
         }
+
         self.shared.flush_jobs();
-        let (backend, counters) = (&mut self.backend, &self.shared.counters);
+        let backend = &mut self.backend;
+        let counters = &self.shared.counters;
         self.mesh.publish(|inbox| backend.wake(inbox, counters));
     }
 
@@ -236,36 +249,39 @@ impl<M: Send> Driver<M> {
     /// the shard sleeps.
     fn start_syncs(&mut self) {
         self.shared.flush_jobs();
-        if let Sockets::Uring(uring) = &mut self.backend {
+        if let ActiveBackend::Uring(uring) = &mut self.backend {
             uring.submit();
         }
+
         let before = clock::mono();
         if before >= self.yields_from {
             self.shared.counters.other_calls.bump();
             std::thread::yield_now();
-            let away_ns = clock::mono().since(before);
-            if away_ns > YIELD_NS_MAX {
+            let yielded_ns = clock::mono().since(before);
+            if yielded_ns > YIELD_NS_MAX {
                 self.yields_from =
-                    Mono(before.0 + (away_ns * YIELD_REST_TIMES).min(YIELD_REST_NS_MAX));
+                    Mono(before.0 + (yielded_ns * YIELD_PAUSE_FACTOR).min(YIELD_PAUSE_NS_MAX));
             }
         }
     }
 
     /// Submits this shard's responses and yields the CPU to other shards (see
     /// `oversubscription.rs`). Returns the deadline of the following wait.
-    fn give_way(
+    fn yield_to_shards(
         &mut self,
         deadline: Option<Mono>,
         completions: &mut Vec<Completion<M>>,
     ) -> Option<Mono> {
-        if let Sockets::Uring(uring) = &mut self.backend {
+        if let ActiveBackend::Uring(uring) = &mut self.backend {
             uring.submit();
         }
+
         self.shared.counters.other_calls.bump();
         // No inline turn may handle messages that are newer than those already collected.
         self.release_handoff(if completions.is_empty() { deadline } else { Some(Mono(0)) });
         std::thread::yield_now();
         let deadline = self.reclaim_handoff(completions);
+
         self.handle_light_messages();
         self.collect(completions);
         deadline
@@ -277,10 +293,10 @@ impl<M: Send> Driver<M> {
         while let Some((token, connection)) = self.connected.pop() {
             let before = completions.len();
             match &mut self.backend {
-                Sockets::Epoll(epoll) => {
+                ActiveBackend::Epoll(epoll) => {
                     epoll.adopt(connection, completions, &self.shared.counters);
                 }
-                Sockets::Uring(uring) => uring.adopt(connection, completions),
+                ActiveBackend::Uring(uring) => uring.adopt(connection, completions),
             }
             // An outgoing connection is reported as `Connected`, not as `Accepted`.
             let result = match completions.drain(before..).next() {
@@ -289,34 +305,38 @@ impl<M: Send> Driver<M> {
             };
             completions.push(Completion::Connected { token, result });
         }
+
         self.mesh.drain(completions, &mut self.connections, &self.shared.counters);
         if self.connections.is_empty() {
             return;
         }
+
         let counters = &self.shared.counters;
         for connection in self.connections.drain(..) {
             match &mut self.backend {
-                Sockets::Epoll(epoll) => epoll.adopt(connection, completions, counters),
-                Sockets::Uring(uring) => uring.adopt(connection, completions),
+                ActiveBackend::Epoll(epoll) => epoll.adopt(connection, completions, counters),
+                ActiveBackend::Uring(uring) => uring.adopt(connection, completions),
             }
         }
     }
 
+    /// Polls the kernel and handles its events. The shard sleeps only if it has no work at all.
     fn wait(&mut self, deadline: Option<Mono>, completions: &mut Vec<Completion<M>>) {
         let parking = &self.shared.inbox.waker.parking;
         let mut timeout_ns = Some(0);
-        let ready = match &self.backend {
-            Sockets::Epoll(epoll) => epoll.has_ready(),
-            Sockets::Uring(uring) => uring.has_ready(),
+        let has_ready = match &self.backend {
+            ActiveBackend::Epoll(epoll) => epoll.has_ready(),
+            ActiveBackend::Uring(uring) => uring.has_ready(),
         };
-        if completions.is_empty() && !ready {
-            parking.announce();
+
+        if completions.is_empty() && !has_ready {
+            parking.prepare_to_park();
             if !self.mesh.has_more() && !self.shared.inbox.has_more() {
-                let own = match &self.backend {
-                    Sockets::Epoll(epoll) => epoll.deadline(),
-                    Sockets::Uring(uring) => uring.deadline(),
+                let backend_deadline = match &self.backend {
+                    ActiveBackend::Epoll(epoll) => epoll.deadline(),
+                    ActiveBackend::Uring(uring) => uring.deadline(),
                 };
-                let deadline = own.into_iter().chain(deadline).min();
+                let deadline = backend_deadline.into_iter().chain(deadline).min();
                 timeout_ns = deadline.and_then(|at| {
                     // Without a timeout, the kernel would end each batching wait after its minimum.
                     if self.shared.config.batch_wait_us > 0 {
@@ -326,32 +346,35 @@ impl<M: Send> Driver<M> {
                 });
             }
         }
-        let is_away = self.inline_turn.is_some() && timeout_ns != Some(0);
-        if is_away {
+
+        let hands_off = self.inline_turn.is_some() && timeout_ns != Some(0);
+        if hands_off {
             self.release_handoff(deadline);
         }
+
         let waited = match &mut self.backend {
-            Sockets::Epoll(epoll) => epoll.wait(timeout_ns, &self.shared.counters),
-            Sockets::Uring(uring) => uring.wait(timeout_ns),
+            ActiveBackend::Epoll(epoll) => epoll.wait(timeout_ns, &self.shared.counters),
+            ActiveBackend::Uring(uring) => uring.wait(timeout_ns),
         };
-        self.shared.inbox.waker.parking.up();
+        self.shared.inbox.waker.parking.unpark();
         waited.expect("the kernel lets a thread wait on its own descriptors");
-        if is_away {
+
+        if hands_off {
             self.reclaim_handoff(completions);
         }
         match &mut self.backend {
-            Sockets::Epoll(epoll) => {
+            ActiveBackend::Epoll(epoll) => {
                 epoll.reap(&mut self.connections, completions, &self.shared.counters);
             }
-            Sockets::Uring(uring) => uring.reap(&mut self.connections, completions),
+            ActiveBackend::Uring(uring) => uring.reap(&mut self.connections, completions),
         }
     }
 
     fn perform(&mut self, op: Op<M>, completions: &mut Vec<Completion<M>>) {
         let shared = &mut self.shared;
-        let sockets = &mut self.backend;
+        let backend = &mut self.backend;
         match op {
-            Op::Open { token, path, mode } => shared.job(token, Task::Open(path, mode)),
+            Op::Open { token, path, mode } => shared.queue_job(token, Task::Open(path, mode)),
             Op::Read { token, file, position, length } => {
                 self.read(token, file, position, length, completions);
             }
@@ -359,16 +382,16 @@ impl<M: Send> Driver<M> {
                 self.write(token, file, position, chunks, completions);
             }
             Op::ReadBehind { token, file, position, length } => {
-                shared.behind(token, BackgroundTask::Read { file, position, length });
+                shared.in_background(token, BackgroundTask::Read { file, position, length });
             }
             Op::WriteBehind { token, file, position, chunks } => {
                 shared.counters.write_bytes.add(bytes_of(&chunks) as u64);
-                shared.behind(token, BackgroundTask::Write { file, position, chunks });
+                shared.in_background(token, BackgroundTask::Write { file, position, chunks });
             }
             Op::Sync { token, file } => {
                 shared.counters.syncs.bump();
-                match sockets.ring_for(&file) {
-                    None => shared.job(token, Task::Sync(file)),
+                match backend.ring_for(&file) {
+                    None => shared.queue_job(token, Task::Sync(file)),
                     Some(uring) => uring.sync(token, file),
                 }
             }
@@ -379,35 +402,37 @@ impl<M: Send> Driver<M> {
             }
             Op::DropCache { file, position, length } => {
                 shared.counters.other_calls.bump();
-                shared.helpers.forget(file, position, length);
+                shared.helpers.evict(file, position, length);
             }
             Op::Prefetch { token, file, position, length } => {
                 self.prefetch(token, file, position, length, completions);
             }
             Op::Allocate { token, file, position, length } => {
-                shared.job(token, Task::Allocate { file, position, length });
+                shared.queue_job(token, Task::Allocate { file, position, length });
             }
             Op::Truncate { token, file, length } => {
-                shared.job(token, Task::Truncate { file, length });
+                shared.queue_job(token, Task::Truncate { file, length });
             }
             Op::ReadWhole { token, path, length_max } => {
-                shared.job(token, Task::ReadWhole(path, length_max));
+                shared.queue_job(token, Task::ReadWhole(path, length_max));
             }
             Op::WriteWhole { token, path, content } => {
-                shared.job(token, Task::WriteWhole(path, content));
+                shared.queue_job(token, Task::WriteWhole(path, content));
             }
-            Op::Rename { token, from, to } => shared.job(token, Task::Rename { from, to }),
-            Op::Remove { token, path } => shared.job(token, Task::Remove(path)),
-            Op::Touch { token, path } => shared.job(token, Task::Touch(path)),
+            Op::Rename { token, from, to } => shared.queue_job(token, Task::Rename { from, to }),
+            Op::Remove { token, path } => shared.queue_job(token, Task::Remove(path)),
+            Op::Touch { token, path } => shared.queue_job(token, Task::Touch(path)),
             Op::MakeDir { token, path, is_new } => {
-                shared.job(token, Task::MakeDir { path, is_new });
+                shared.queue_job(token, Task::MakeDir { path, is_new });
             }
-            Op::SyncDir { token, path } => shared.job(token, Task::SyncDir(path)),
-            Op::List { token, path, details } => shared.job(token, Task::List(path, details)),
-            Op::Compute { token, work } => shared.behind(token, BackgroundTask::Compute(work)),
+            Op::SyncDir { token, path } => shared.queue_job(token, Task::SyncDir(path)),
+            Op::List { token, path, details } => shared.queue_job(token, Task::List(path, details)),
+            Op::Compute { token, work } => {
+                shared.in_background(token, BackgroundTask::Compute(work));
+            }
             Op::ComputeAside { token, work } => {
                 shared.counters.other_calls.bump();
-                shared.helpers.aside(&shared.inbox, token, work);
+                shared.helpers.offload(&shared.inbox, token, work);
             }
             Op::Store { .. }
             | Op::ReadBulk { .. }
@@ -416,19 +441,19 @@ impl<M: Send> Driver<M> {
                 let store = self.store.as_ref().expect("a store is set before it is used");
                 store.submit(&shared.inbox, op);
             }
-            Op::Receive { socket } => sockets.receive(socket, &shared.counters),
-            Op::ReceiveStop { socket } => sockets.receive_stop(socket, &shared.counters),
+            Op::Receive { socket } => backend.receive(socket, &shared.counters),
+            Op::ReceiveStop { socket } => backend.receive_stop(socket, &shared.counters),
             Op::ReceiveInto { socket, buffer, bytes_min, bytes_max } => {
                 let target = Target::new(buffer, bytes_min, bytes_max);
-                sockets.receive_into(socket, target, &shared.counters);
+                backend.receive_into(socket, target, &shared.counters);
             }
-            Op::Send { socket, chunks } => sockets.send(socket, chunks),
-            Op::LimitSocket { socket, limit } => sockets.limit(socket, limit, &shared.counters),
-            Op::Close { socket } => sockets.close(socket, &shared.counters),
+            Op::Send { socket, chunks } => backend.send(socket, chunks),
+            Op::LimitSocket { socket, limit } => backend.limit(socket, limit, &shared.counters),
+            Op::Close { socket } => backend.close(socket, &shared.counters),
             Op::HandOver { socket, to } => {
-                if let Some(connection) = sockets.release(socket, &shared.counters) {
+                if let Some(connection) = backend.release(socket, &shared.counters) {
                     let envelope = Envelope::Connection(Box::new(connection));
-                    self.mesh.post(to, envelope, &shared.counters);
+                    self.mesh.send(to, envelope, &shared.counters);
                 }
             }
             Op::Connect { token, host, port } => {
@@ -436,22 +461,23 @@ impl<M: Send> Driver<M> {
                     send_bytes: shared.config.send_buffer_bytes,
                     receive_bytes: shared.config.socket_receive_buffer_bytes,
                 };
-                connect(&shared.inbox, token, (host, port), buffers);
+                connect(&shared.inbox, token, host, port, buffers);
             }
-            Op::MessageBatch { to, message_batch } => self.post(to, message_batch),
+            Op::MessageBatch { to, message_batch } => self.send(to, message_batch),
         }
     }
 
-    fn post(&mut self, to: ShardId, message_batch: M) {
-        if self.inline_turn.as_ref().is_some_and(|it| (it.is_light)(&message_batch)) {
+    /// Queues a message batch. A light one is left to [`Self::handle_light_messages`].
+    fn send(&mut self, to: ShardId, message_batch: M) {
+        if self.inline_turn.as_ref().is_some_and(|runner| (runner.is_light)(&message_batch)) {
             self.light_targets.push(to);
-            self.mesh.post_silently(
+            self.mesh.send_without_wakeup(
                 to,
                 Envelope::MessageBatch(message_batch),
                 &self.shared.counters,
             );
         } else {
-            self.mesh.post(to, Envelope::MessageBatch(message_batch), &self.shared.counters);
+            self.mesh.send(to, Envelope::MessageBatch(message_batch), &self.shared.counters);
         }
     }
 
@@ -469,8 +495,9 @@ impl<M: Send> Driver<M> {
             completions.push(Completion::Read { token, result: Ok(data) });
             return;
         }
+
         match self.backend.ring_for(&file) {
-            None => shared.job(token, Task::Read { file, position, length }),
+            None => shared.queue_job(token, Task::Read { file, position, length }),
             Some(uring) => uring.read(token, file, position, length),
         }
     }
@@ -488,11 +515,12 @@ impl<M: Send> Driver<M> {
             completions.push(Completion::Wrote { token, chunks, result });
             return;
         }
+
         shared.counters.write_bytes.add(bytes_of(&chunks) as u64);
         match self.backend.ring_for(&file) {
             None => {
                 shared.counters.write_helper.bump();
-                shared.job(token, Task::Write { file, position, chunks });
+                shared.queue_job(token, Task::Write { file, position, chunks });
             }
             Some(uring) => uring.write(token, file, position, chunks),
         }
@@ -510,8 +538,9 @@ impl<M: Send> Driver<M> {
             completions.push(Completion::Done { token, result: Ok(()) });
             return;
         }
+
         let task = Task::Prefetch { file, position, length };
-        self.shared.job(token, task);
+        self.shared.queue_job(token, task);
     }
 }
 
@@ -526,12 +555,12 @@ const GATHERING_SHARDS_MIN: usize = 3;
 /// A yield for an fsync that lasts longer than this has lost a time slice to another process.
 const YIELD_NS_MAX: u64 = 600_000;
 /// After losing a time slice, the shard does not yield for this multiple of the lost time.
-const YIELD_REST_TIMES: u64 = 32;
+const YIELD_PAUSE_FACTOR: u64 = 32;
 /// The upper limit of that pause. It is needed because the whole machine may have been suspended.
-const YIELD_REST_NS_MAX: u64 = 1_000_000_000;
+const YIELD_PAUSE_NS_MAX: u64 = 1_000_000_000;
 
 impl Shared {
-    pub(crate) fn job(&mut self, token: Token, task: Task) {
+    pub(crate) fn queue_job(&mut self, token: Token, task: Task) {
         let inbox = Arc::clone(&self.inbox);
         self.jobs.push(Job { inbox, token, task });
     }
@@ -540,15 +569,16 @@ impl Shared {
         if self.jobs.is_empty() {
             return;
         }
+
         self.counters.helper_jobs.add(self.jobs.len() as u64);
         // This counts the futex call that wakes a helper.
         self.counters.other_calls.bump();
         self.helpers.submit(&mut self.jobs);
     }
 
-    fn behind(&self, token: Token, task: BackgroundTask) {
+    fn in_background(&self, token: Token, task: BackgroundTask) {
         self.counters.other_calls.bump();
-        self.helpers.behind(&self.inbox, token, task);
+        self.helpers.in_background(&self.inbox, token, task);
     }
 
     /// Reads a range if all of it is in the page cache.
@@ -575,6 +605,7 @@ impl Shared {
                 Err(_) => return None,
             }
         }
+
         self.counters.read_bytes.add(buffer.len() as u64);
         Some(buffer.freeze())
     }
@@ -588,12 +619,13 @@ impl Shared {
     /// Writes with a direct system call if the append policy allows it. Returns `None` if it does not.
     fn try_write_inline(
         &self,
-        backend: &Sockets,
+        backend: &ActiveBackend,
         file: &FileRef,
         position: u64,
         chunks: &[Bytes],
     ) -> Option<Result<(), millrace_io::IoError>> {
-        let (bytes, start) = (bytes_of(chunks), clock::mono());
+        let bytes = bytes_of(chunks);
+        let start = clock::mono();
         let is_inline = match self.config.append_policy {
             AppendPolicy::Auto => backend.prefers_inline(file, bytes, &self.config, start),
             AppendPolicy::Inline => true,
@@ -603,10 +635,12 @@ impl Shared {
         if !is_inline || handle.pool().is_isolated() {
             return None;
         }
-        let (calls, result) = files::write_all(handle.as_fd(), chunks, Cursor::default(), position);
+
+        let mut calls = 0;
+        let result = files::write_all_counting(handle.as_fd(), chunks, position, &mut calls);
         self.counters.write_calls.add(calls);
         self.counters.write_bytes.add(bytes as u64);
-        if handle.note_write(start, clock::mono()) {
+        if handle.record_write(start, clock::mono()) {
             self.counters.write_slow.bump();
         }
         Some(result.map_err(|error| sys::io_error(&error)))

@@ -25,7 +25,7 @@ use crate::{clock, sys};
 
 #[derive(Debug)]
 pub(crate) struct Epoll {
-    watch: OwnedFd,
+    instance: OwnedFd,
     events: Vec<libc::epoll_event>,
     sockets: Table<Socket>,
     listeners: Vec<Listener>,
@@ -40,7 +40,7 @@ pub(crate) struct Epoll {
     low_mark: LowMark,
     turn: u64,
     /// When listeners that ran out of file descriptors resume accepting.
-    accept_again: Option<Mono>,
+    resume_accepting_at: Option<Mono>,
 }
 
 #[derive(Debug)]
@@ -57,14 +57,14 @@ struct Socket {
     writable: bool,
     /// The peer has closed or reset the connection. No further event will arrive, so the socket
     /// must be read to its end.
-    over: bool,
+    is_hung_up: bool,
     /// Whether the socket is in the ready queue.
     queued: bool,
     receive: Receive,
     low_mark: LowMark,
     /// The last turn that delivered data. The shard may respond with `ReceiveInto`, so there is at
     /// most one delivery per turn.
-    delivered: u64,
+    delivered_in_turn: u64,
     sending: Option<Sending>,
     cork: Cork,
     reported_eof: bool,
@@ -85,12 +85,13 @@ impl Epoll {
         waker: BorrowedFd<'_>,
         alarm: &Alarm,
     ) -> io::Result<Self> {
-        let watch = sys::epoll_create()?;
+        let instance = sys::epoll_create()?;
         for waker in alarm.fd().into_iter().chain([waker]) {
-            sys::epoll_add(watch.as_fd(), waker, libc::EPOLLIN | libc::EPOLLET, WAKER)?;
+            sys::epoll_add(instance.as_fd(), waker, libc::EPOLLIN | libc::EPOLLET, WAKER)?;
         }
+
         Ok(Self {
-            watch,
+            instance,
             events: Vec::with_capacity(EVENTS_MAX),
             sockets: Table::new(),
             listeners: Vec::new(),
@@ -103,22 +104,15 @@ impl Epoll {
             receive_memory_bytes: config.receive_memory_bytes,
             low_mark: LowMark::new(config),
             turn: 0,
-            accept_again: None,
+            resume_accepting_at: None,
         })
     }
 
     pub(crate) fn add_listener(&mut self, fd: OwnedFd) -> io::Result<ListenerId> {
         let index = u16::try_from(self.listeners.len()).map_err(|_| sys::errno(libc::EMFILE))?;
-        self.watch_listener(fd.as_fd(), index)?;
+        watch_listener(self.instance.as_fd(), fd.as_fd(), index)?;
         self.listeners.push(Listener { fd, paused: false });
         Ok(ListenerId(index))
-    }
-
-    /// Registers a listener as level-triggered, so that connections left by one turn are reported
-    /// in the next.
-    fn watch_listener(&self, fd: BorrowedFd<'_>, index: u16) -> io::Result<()> {
-        let data = LISTENER | u64::from(index);
-        sys::epoll_add(self.watch.as_fd(), fd, libc::EPOLLIN, data)
     }
 
     /// Registers a connection with this shard.
@@ -134,32 +128,28 @@ impl Epoll {
             origin,
             readable: false,
             writable: true,
-            over: false,
+            is_hung_up: false,
             queued: false,
             receive: Receive::Stopped,
             low_mark: self.low_mark,
-            delivered: 0,
+            delivered_in_turn: 0,
             sending: None,
             cork: Cork::default(),
             reported_eof: false,
             reported_error: false,
         });
         self.resize_buffers();
+
         let socket = self.sockets.get_mut(key).expect("just inserted");
         let mask = libc::EPOLLIN | libc::EPOLLOUT | libc::EPOLLRDHUP | libc::EPOLLET;
-        let data = u64::from(key.generation) << 32 | u64::from(key.slot);
         counters.other_calls.bump();
-        if sys::epoll_add(self.watch.as_fd(), socket.fd.as_fd(), mask, data).is_err() {
+        if sys::epoll_add(self.instance.as_fd(), socket.fd.as_fd(), mask, key.pack()).is_err() {
             // The kernel is out of memory. The client sees a closed connection and reconnects.
             self.sockets.remove(key);
             return;
         }
-        completions.push(Completion::Accepted {
-            socket: socket_id(key),
-            listener: origin.listener,
-            peer: origin.peer,
-            local: origin.local,
-        });
+
+        completions.push(origin.accepted(socket_id(key)));
     }
 
     /// Removes a connection so that another shard can adopt it. Returns `None` if it is closed.
@@ -167,7 +157,7 @@ impl Epoll {
         let Socket { fd, origin, .. } = self.sockets.remove(key_of(socket))?;
         counters.other_calls.bump();
         // The descriptor stays open, so epoll would otherwise keep reporting it.
-        sys::epoll_remove(self.watch.as_fd(), fd.as_fd()).ok()?;
+        sys::epoll_remove(self.instance.as_fd(), fd.as_fd()).ok()?;
         Some(Connection { fd, origin })
     }
 
@@ -190,6 +180,7 @@ impl Epoll {
                 // A bulk receive ends only when its buffer is filled or the connection closes.
                 return;
             }
+
             let missing = if let Receive::Into(target) = &receive { target.missing() } else { 1 };
             socket.low_mark.limit(socket.fd.as_fd(), missing, counters);
             socket.receive = receive;
@@ -210,7 +201,10 @@ impl Epoll {
         if self.sockets.remove(key_of(socket)).is_some() {
             counters.closed.bump();
             counters.other_calls.bump();
-            self.accept_again = self.accept_again.map(|_| Mono(0));
+            // A descriptor has become free, so paused listeners resume at once.
+            if self.resume_accepting_at.is_some() {
+                self.resume_accepting_at = Some(Mono(0));
+            }
             self.resize_buffers();
         }
     }
@@ -252,14 +246,14 @@ impl Epoll {
 
     /// Returns the next time at which the backend itself has work.
     pub(crate) const fn deadline(&self) -> Option<Mono> {
-        self.accept_again
+        self.resume_accepting_at
     }
 
     /// Waits for at most `timeout_ns`. The caller must call [`Self::reap`] next.
     pub(crate) fn wait(&mut self, timeout_ns: Option<u64>, counters: &Counters) -> io::Result<()> {
         self.buffers.reclaim();
         counters.epoll_waits.bump();
-        sys::epoll_wait(self.watch.as_fd(), &mut self.events, timeout_ns)
+        sys::epoll_wait(self.instance.as_fd(), &mut self.events, timeout_ns)
     }
 
     /// Handles the events of the last wait. New connections are appended to `connections`.
@@ -271,28 +265,30 @@ impl Epoll {
     ) {
         let events = mem::take(&mut self.events);
         for event in &events {
-            let (mask, data) = (event.events, event.u64);
+            let data = event.u64;
             if data == WAKER {
                 // Each signal is a new edge, so the descriptor need not be read.
             } else if data & LISTENER == LISTENER {
-                self.accept((data & 0xffff) as usize, connections, counters);
+                self.accept(ListenerId((data & 0xffff) as u16), connections, counters);
             } else {
-                self.on_edge(mask, data);
+                self.on_edge(Key::unpack(data), event.events);
             }
         }
         self.events = events;
+
         self.advance_ready(completions, counters);
     }
 
-    fn on_edge(&mut self, mask: u32, data: u64) {
-        let key = Key { slot: (data & 0xffff_ffff) as u32, generation: (data >> 32) as u32 };
+    /// Records the readiness of a socket, unless it has been closed since the event.
+    fn on_edge(&mut self, key: Key, mask: u32) {
         let Some(socket) = self.sockets.get_mut(key) else {
             return;
         };
-        let over = libc::EPOLLHUP | libc::EPOLLERR;
-        let input = libc::EPOLLIN | libc::EPOLLRDHUP | over;
-        let output = libc::EPOLLOUT | over;
-        socket.over |= mask & (over | libc::EPOLLRDHUP) as u32 != 0;
+
+        let failure = libc::EPOLLHUP | libc::EPOLLERR;
+        let input = libc::EPOLLIN | libc::EPOLLRDHUP | failure;
+        let output = libc::EPOLLOUT | failure;
+        socket.is_hung_up |= mask & (failure | libc::EPOLLRDHUP) as u32 != 0;
         socket.readable |= mask & input as u32 != 0;
         socket.writable |= mask & output as u32 != 0;
         self.enqueue(key);
@@ -303,30 +299,36 @@ impl Epoll {
             let Some(key) = self.ready.pop_front() else {
                 return;
             };
+            // The socket may have been closed since it was queued.
             let Some(socket) = self.sockets.get_mut(key) else {
                 continue;
             };
             socket.queued = false;
-            if socket.delivered != self.turn {
-                let delivered = socket.advance_receive(
+
+            if socket.delivered_in_turn != self.turn {
+                let has_delivered = socket.advance_receive(
                     socket_id(key),
                     &mut self.buffers,
                     completions,
                     counters,
                 );
-                if delivered {
-                    socket.delivered = self.turn;
+                if has_delivered {
+                    socket.delivered_in_turn = self.turn;
                 }
             }
+
             socket.advance_send(socket_id(key), &mut self.joined, completions, counters);
             self.enqueue(key);
         }
     }
 
-    fn accept(&mut self, index: usize, connections: &mut Vec<Connection>, counters: &Counters) {
-        let Ok(listener) = u16::try_from(index).map(ListenerId) else {
-            return;
-        };
+    fn accept(
+        &mut self,
+        listener: ListenerId,
+        connections: &mut Vec<Connection>,
+        counters: &Counters,
+    ) {
+        let index = usize::from(listener.0);
         for _ in 0..ACCEPTS_PER_TURN {
             counters.other_calls.bump();
             let accepted = sys::accept(self.listeners[index].fd.as_fd());
@@ -334,10 +336,8 @@ impl Epoll {
                 Ok(fd) => {
                     counters.accepted.bump();
                     counters.other_calls.add(2);
-                    // The peer may already have disconnected.
-                    if let Ok((peer, local)) = sys::addresses(fd.as_fd()) {
-                        let origin = Origin { listener, peer, local };
-                        connections.push(Connection { fd, origin });
+                    if let Ok(connection) = Connection::new(fd, listener) {
+                        connections.push(connection);
                     }
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
@@ -356,32 +356,36 @@ impl Epoll {
     /// listener would spin.
     fn pause_accepting(&mut self, index: usize) {
         let listener = &mut self.listeners[index];
-        if !listener.paused && sys::epoll_remove(self.watch.as_fd(), listener.fd.as_fd()).is_ok() {
+        if !listener.paused && sys::epoll_remove(self.instance.as_fd(), listener.fd.as_fd()).is_ok()
+        {
             listener.paused = true;
-            self.accept_again = Some(clock::mono().plus_ms(ACCEPT_PAUSE_MS));
+            self.resume_accepting_at = Some(clock::mono().plus_ms(ACCEPT_PAUSE_MS));
         }
     }
 
     /// Registers paused listeners again once the pause is over.
     pub(crate) fn maybe_resume_accepting(&mut self) {
-        if self.accept_again.is_none_or(|at| clock::mono() < at) {
+        if self.resume_accepting_at.is_none_or(|at| clock::mono() < at) {
             return;
         }
-        self.accept_again = None;
-        for index in 0..self.listeners.len() {
-            let watched = !self.listeners[index].paused
-                || self
-                    .watch_listener(
-                        self.listeners[index].fd.as_fd(),
-                        u16::try_from(index).unwrap_or(u16::MAX),
-                    )
-                    .is_ok();
-            self.listeners[index].paused = !watched;
-            if !watched {
-                self.accept_again = Some(clock::mono().plus_ms(ACCEPT_PAUSE_MS));
+
+        self.resume_accepting_at = None;
+        for (listener, index) in self.listeners.iter_mut().zip(0..=u16::MAX) {
+            if !listener.paused {
+                continue;
+            }
+            match watch_listener(self.instance.as_fd(), listener.fd.as_fd(), index) {
+                Ok(()) => listener.paused = false,
+                Err(_) => self.resume_accepting_at = Some(clock::mono().plus_ms(ACCEPT_PAUSE_MS)),
             }
         }
     }
+}
+
+/// Registers a listener as level-triggered, so that connections left by one turn are reported in
+/// the next.
+fn watch_listener(epoll: BorrowedFd<'_>, listener: BorrowedFd<'_>, index: u16) -> io::Result<()> {
+    sys::epoll_add(epoll, listener, libc::EPOLLIN, LISTENER | u64::from(index))
 }
 
 impl Socket {
@@ -402,6 +406,7 @@ impl Socket {
         if !self.readable || self.reported_eof || self.reported_error {
             return false;
         }
+
         let result = match &mut self.receive {
             Receive::Stopped => return false,
             Receive::Pooled => {
@@ -410,28 +415,31 @@ impl Socket {
                 let result = sys::receive_fill(self.fd.as_fd(), &mut buffer);
                 let is_full = buffer.len() == buffer.capacity();
                 if let Some(data) = buffers.deliver(buffer, counters) {
-                    self.readable = is_full || self.over;
+                    // A short read has drained the socket, and new data causes a new event.
+                    self.readable = is_full || self.is_hung_up;
                     completions.push(Completion::Received { socket: id, data });
                     return true;
                 }
                 result
             }
             Receive::Into(target) => {
-                let room = target.room();
+                let spare = target.spare();
                 counters.recv_calls.bump();
-                let result = sys::receive_append(self.fd.as_fd(), target.buffer.as_mut_vec(), room);
+                let result =
+                    sys::receive_append(self.fd.as_fd(), target.buffer.as_mut_vec(), spare);
                 if let Ok(count @ 1..) = result {
                     counters.recv_bytes.add(count as u64);
-                    self.readable = count == room || self.over;
+                    self.readable = count == spare || self.is_hung_up;
                     if !target.is_filled() {
                         self.low_mark.raise(self.fd.as_fd(), target.missing(), counters);
                         self.low_mark.limit(self.fd.as_fd(), target.missing(), counters);
                     }
-                    return self.maybe_filled(id, completions);
+                    return self.deliver_if_filled(id, completions);
                 }
                 result
             }
         };
+
         match result {
             Ok(_) => self.report_eof(id, completions),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
@@ -446,7 +454,8 @@ impl Socket {
         }
     }
 
-    fn maybe_filled<M>(&mut self, id: SocketId, completions: &mut Vec<Completion<M>>) -> bool {
+    /// Delivers the target of a bulk receive if it is filled. Returns whether it did.
+    fn deliver_if_filled<M>(&mut self, id: SocketId, completions: &mut Vec<Completion<M>>) -> bool {
         match mem::replace(&mut self.receive, Receive::Stopped) {
             Receive::Into(target) if target.is_filled() => {
                 completions.push(Completion::Filled { socket: id, buffer: target.buffer });
@@ -493,6 +502,7 @@ impl Socket {
         let Some(sending) = &mut self.sending else {
             return;
         };
+
         match sending.advance(self.fd.as_fd(), &mut self.cork, joined, counters) {
             SendStep::Done => {
                 self.sending = None;

@@ -16,9 +16,9 @@ use bytes::Bytes;
 use millrace_io::spare::Spare as _;
 use millrace_io::{BufferPool, Details, FileRef, OpenMode, Token};
 
-use crate::files::{self, Cursor, handle, slices};
+use crate::files::{self, handle, slices};
 use crate::sys;
-use crate::waker::{FileDone, Inbox, Outcome};
+use crate::waker::{Inbox, JobResult, Outcome};
 
 /// A task and the destination of its result.
 #[derive(Debug)]
@@ -134,7 +134,9 @@ impl FilePool {
         // There are at least `2 * cold_max` threads. Waking more threads than there are jobs is
         // wasteful.
         if count < 2 * self.cold_max {
-            (0..count).for_each(|_| self.work.notify_one());
+            for _ in 0..count {
+                self.work.notify_one();
+            }
         } else {
             self.work.notify_all();
         }
@@ -148,6 +150,7 @@ impl FilePool {
             run_chore(chore);
             return;
         }
+
         queue.chores.push_back(chore);
         drop(queue);
         self.work.notify_one();
@@ -157,6 +160,7 @@ impl FilePool {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Runs jobs on the calling thread until the pool is closed and has none left for it.
     pub(crate) fn run(self: Arc<Self>) {
         let mut queue = self.lock();
         loop {
@@ -191,24 +195,26 @@ impl FilePool {
     fn run_job(self: &Arc<Self>, job: Job) {
         let Job { inbox, token, task } = job;
         let outcome = self.run_task(task);
-        inbox.deliver(FileDone { token, outcome });
+        inbox.deliver(JobResult { token, outcome });
     }
 
     fn run_task(self: &Arc<Self>, task: Task) -> Outcome {
-        let done = |result: io::Result<()>| Outcome::Done(result.map_err(|e| sys::io_error(&e)));
+        let done =
+            |result: io::Result<()>| Outcome::Done(result.map_err(|error| sys::io_error(&error)));
+
         match task {
             Task::Open(path, mode) => {
                 let opened = files::open(&path, mode, Arc::clone(self));
-                Outcome::Opened(opened.map_err(|e| sys::io_error(&e)))
+                Outcome::Opened(opened.map_err(|error| sys::io_error(&error)))
             }
             Task::Read { file, position, length } => {
                 let read = files::read(handle(&file).as_fd(), position, length, &self.buffers);
-                Outcome::Read(read.map_err(|e| sys::io_error(&e)))
+                Outcome::Read(read.map_err(|error| sys::io_error(&error)))
             }
             Task::Write { file, position, chunks } => {
                 let fd = handle(&file).as_fd();
-                let (_, result) = files::write_all(fd, &chunks, Cursor::default(), position);
-                Outcome::Wrote(chunks, result.map_err(|e| sys::io_error(&e)))
+                let result = files::write_all(fd, &chunks, position);
+                Outcome::Wrote(chunks, result.map_err(|error| sys::io_error(&error)))
             }
             Task::Sync(file) => {
                 let result = sys::sync_data(handle(&file).as_fd());
@@ -219,12 +225,12 @@ impl FilePool {
                 done(files::prefetch(handle(&file), position, length))
             }
             Task::Allocate { file, position, length } => {
-                done(or_unsupported(sys::allocate(handle(&file).as_fd(), position, length)))
+                done(ignore_unsupported(sys::allocate(handle(&file).as_fd(), position, length)))
             }
             Task::Truncate { file, length } => done(sys::truncate(handle(&file).as_fd(), length)),
             Task::ReadWhole(path, length_max) => {
                 let read = files::with_spare(|| files::read_whole(&path, length_max));
-                Outcome::Read(read.map_err(|e| sys::io_error(&e)))
+                Outcome::Read(read.map_err(|error| sys::io_error(&error)))
             }
             Task::WriteWhole(path, content) => {
                 done(files::with_spare(|| files::write_whole(&path, &content)))
@@ -236,14 +242,14 @@ impl FilePool {
             Task::SyncDir(path) => done(files::with_spare(|| files::sync_dir(&path))),
             Task::List(path, details) => {
                 let listed = files::with_spare(|| files::list(&path, details));
-                Outcome::Listed(listed.map_err(|e| sys::io_error(&e)))
+                Outcome::Listed(listed.map_err(|error| sys::io_error(&error)))
             }
         }
     }
 }
 
 /// Ignores missing support for preallocation, which is only an optimization.
-fn or_unsupported(result: io::Result<()>) -> io::Result<()> {
+fn ignore_unsupported(result: io::Result<()>) -> io::Result<()> {
     match result {
         Err(error) if matches!(error.raw_os_error(), Some(libc::EOPNOTSUPP | libc::ENOSYS)) => {
             Ok(())
@@ -265,7 +271,7 @@ fn run_chore(chore: Chore) {
         }
         Chore::Writeback { file, position, length } => {
             for (position, length) in slices(position, position + length, WRITEBACK_BYTES) {
-                files::give_way();
+                files::yield_to_shards();
                 drop(sys::start_writeback(handle(&file).as_fd(), position, length));
             }
         }

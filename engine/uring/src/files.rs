@@ -34,7 +34,7 @@ pub struct FileHandle {
     /// The bytes that must be prefetched without the disk before [`is_cached`] applies again.
     cold_bytes: AtomicU64,
     /// Whether most of the file was cached before its first background read. See
-    /// [`FileHandle::begin_behind`].
+    /// [`FileHandle::begin_background_reads`].
     cached: OnceLock<bool>,
     /// The position up to which readahead was requested. See [`FileHandle::read_ahead`].
     ahead: AtomicU64,
@@ -56,16 +56,18 @@ impl FileHandle {
     /// Records the duration of an inline write and returns whether it was slow. A single slow write
     /// may only mean that the thread was preempted, whereas an overloaded disk also slows the next
     /// one.
-    pub(crate) fn note_write(&self, start: Mono, end: Mono) -> bool {
+    pub(crate) fn record_write(&self, start: Mono, end: Mono) -> bool {
         if end.since(start) <= SLOW_NS {
             self.slow_streak.store(0, Ordering::Relaxed);
             return false;
         }
+
         let streak = self.slow_streak.load(Ordering::Relaxed) + 1;
         if streak < SLOW_STREAK || self.fs == FsKind::Tmpfs {
             self.slow_streak.store(streak, Ordering::Relaxed);
             return true;
         }
+
         self.slow_streak.store(0, Ordering::Relaxed);
         self.slow_until.store(end.0.saturating_add(SLOW_MEMORY_NS), Ordering::Relaxed);
         true
@@ -74,12 +76,12 @@ impl FileHandle {
     /// Prepares the file for its first background read. If most of the file is cached, it has other
     /// readers and must not be evicted later. This also disables the kernel's readahead in favour
     /// of [`FileHandle::read_ahead`].
-    pub(crate) fn begin_behind(&self) {
+    pub(crate) fn begin_background_reads(&self) {
         let _first = self.cached.get_or_init(|| {
             drop(sys::advise(self.as_fd(), 0, 0, sys::Advice::Random));
-            let parts = slices(0, self.bytes_at_open, LOOK_BYTES);
+            let parts = slices(0, self.bytes_at_open, CACHESTAT_BYTES);
             let pages = parts.map(|(position, length)| {
-                give_way();
+                yield_to_shards();
                 sys::cached_pages(self.as_fd(), position, length).unwrap_or(0)
             });
             pages.sum::<u64>() > self.bytes_at_open / sys::page_bytes() as u64 / 2
@@ -94,7 +96,7 @@ impl FileHandle {
         let end = self.bytes_at_open.min(whole_steps);
         let from = self.ahead.fetch_max(end, Ordering::Relaxed).max(range.start);
         for (position, length) in slices(from, end, AHEAD_STEP_BYTES) {
-            give_way();
+            yield_to_shards();
             drop(sys::advise(self.as_fd(), position, length, sys::Advice::WillNeed));
         }
     }
@@ -132,12 +134,12 @@ const AHEAD_BYTES: u64 = 1 << 20;
 /// The size of one readahead request.
 const AHEAD_STEP_BYTES: u64 = 128 << 10;
 /// The range that one `cachestat` call examines. The call takes about 50 µs if the range is cached.
-const LOOK_BYTES: u64 = 16 << 20;
+const CACHESTAT_BYTES: u64 = 16 << 20;
 
 /// Yields between two background system calls, so that a runnable shard gets the CPU. If the shard
 /// has recently exceeded its share, the scheduler may otherwise let even an idle thread run until
 /// the next tick.
-pub(crate) fn give_way() {
+pub(crate) fn yield_to_shards() {
     thread::yield_now();
 }
 
@@ -145,10 +147,12 @@ pub(crate) fn give_way() {
 pub(crate) fn slices(from: u64, until: u64, bytes: u64) -> impl Iterator<Item = (u64, u64)> {
     let mut position = from;
     std::iter::from_fn(move || {
-        let end = until.min((position / bytes + 1) * bytes);
-        let slice = (position < end).then_some((position, end.saturating_sub(position)));
-        position = end;
-        slice
+        if position >= until {
+            return None;
+        }
+        let start = position;
+        position = until.min((start / bytes + 1) * bytes);
+        Some((start, position - start))
     })
 }
 
@@ -182,7 +186,7 @@ pub fn handle(file: &FileRef) -> &FileHandle {
 const PRIVATE_DIRECTORY: &str = "__cluster_metadata-0";
 
 /// Returns the options that create `path` for writing, with the permissions that its content needs.
-fn creating(path: &Path) -> OpenOptions {
+fn create_options(path: &Path) -> OpenOptions {
     let is_private = path.parent().is_some_and(|parent| parent.ends_with(PRIVATE_DIRECTORY));
     let mut options = OpenOptions::new();
     options.write(true).create(true).truncate(false).mode(if is_private { 0o600 } else { 0o666 });
@@ -191,9 +195,11 @@ fn creating(path: &Path) -> OpenOptions {
 
 /// Opens a file and returns it with its length.
 pub(crate) fn open(path: &Path, mode: OpenMode, pool: Arc<FilePool>) -> io::Result<(FileRef, u64)> {
-    let mut options = if mode == OpenMode::Create { creating(path) } else { OpenOptions::new() };
+    let mut options =
+        if mode == OpenMode::Create { create_options(path) } else { OpenOptions::new() };
     options.read(true).write(mode != OpenMode::Read);
     let file = without_spare(|| options.open(path))?;
+
     let metadata = file.metadata()?;
     let length = metadata.len();
     let fs = sys::fs_info(file.as_fd())?.kind;
@@ -209,6 +215,7 @@ pub(crate) fn open(path: &Path, mode: OpenMode, pool: Arc<FilePool>) -> io::Resu
         ahead: AtomicU64::new(0),
         pool,
     };
+
     let id = FILES.fetch_add(1, Ordering::Relaxed);
     Ok((FileRef::new(id, Arc::new(handle)), length))
 }
@@ -287,19 +294,24 @@ impl Cursor {
     }
 }
 
-/// Writes the chunks from `cursor` onward at `position`, blocking. Also returns the number of
-/// system calls.
-pub(crate) fn write_all(
+/// Writes all chunks at `position`, blocking.
+pub(crate) fn write_all(fd: BorrowedFd<'_>, chunks: &[Bytes], position: u64) -> io::Result<()> {
+    write_all_counting(fd, chunks, position, &mut 0)
+}
+
+/// Like [`write_all`], and adds the number of system calls to `calls`.
+pub(crate) fn write_all_counting(
     fd: BorrowedFd<'_>,
     chunks: &[Bytes],
-    mut cursor: Cursor,
     mut position: u64,
-) -> (u64, io::Result<()>) {
+    calls: &mut u64,
+) -> io::Result<()> {
     // Most writes have one batch, and filling the larger array would cost more than gathering it.
     let mut pair = [IoSlice::new(&[]); 2];
     let mut small;
     let mut large = Vec::new();
-    let mut calls = 0;
+
+    let mut cursor = Cursor::default();
     cursor.advance(chunks, 0);
     while cursor.chunk < chunks.len() {
         let rest = (chunks.len() - cursor.chunk).min(sys::IOV_MAX);
@@ -312,19 +324,20 @@ pub(crate) fn write_all(
             large.resize(rest, IoSlice::new(&[]));
             &mut large[..]
         };
+
         let count = cursor.gather(chunks, parts);
-        calls += 1;
+        *calls += 1;
         match sys::write_vectored_at(fd, &parts[..count], position) {
-            Ok(0) => return (calls, Err(io::ErrorKind::WriteZero.into())),
+            Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
             Ok(written) => {
                 position += written as u64;
                 cursor.advance(chunks, written);
             }
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) => return (calls, Err(error)),
+            Err(error) => return Err(error),
         }
     }
-    (calls, Ok(()))
+    Ok(())
 }
 
 /// The maximum number of slices that are gathered on the stack.
@@ -356,6 +369,7 @@ pub(crate) fn prefetch(handle: &FileHandle, position: u64, length: u64) -> io::R
     let length = length + PREFETCH_MARGIN_BYTES;
     let mut scratch = Vec::with_capacity(PREFETCH_STEP_BYTES);
     let mut done = 0;
+
     while done < length {
         scratch.clear();
         let step = usize::try_from(length - done).unwrap_or(usize::MAX);
@@ -367,6 +381,7 @@ pub(crate) fn prefetch(handle: &FileHandle, position: u64, length: u64) -> io::R
             Err(error) => return Err(error),
         }
     }
+
     let used_disk = sys::thread_blocks_read() > blocks_before;
     handle.cold_bytes.update(Ordering::Relaxed, Ordering::Relaxed, |left| {
         if used_disk { COLD_BYTES } else { left.saturating_sub(length) }
@@ -389,7 +404,7 @@ static SPARE: RwLock<Option<File>> = RwLock::new(None);
 
 /// Runs `open` without letting it take the spare descriptor.
 fn without_spare<T>(open: impl FnOnce() -> T) -> T {
-    let _kept = SPARE.read().unwrap_or_else(PoisonError::into_inner);
+    let _guard = SPARE.read().unwrap_or_else(PoisonError::into_inner);
     open()
 }
 
@@ -400,6 +415,7 @@ pub(crate) fn with_spare<T>(mut open: impl FnMut() -> io::Result<T>) -> io::Resu
     if !first.as_ref().is_err_and(sys::is_exhausted) {
         return first;
     }
+
     let mut spare = SPARE.write().unwrap_or_else(PoisonError::into_inner);
     *spare = None;
     let second = open();
@@ -412,6 +428,7 @@ pub(crate) fn keep_spare() {
     if SPARE.read().unwrap_or_else(PoisonError::into_inner).is_some() {
         return;
     }
+
     let mut spare = SPARE.write().unwrap_or_else(PoisonError::into_inner);
     if spare.is_none() {
         *spare = File::open("/dev/null").ok();
@@ -425,6 +442,7 @@ pub(crate) fn read_whole(path: &Path, length_max: u32) -> io::Result<Bytes> {
         // Opening a FIFO would block until it has a writer.
         return Err(sys::errno(libc::EINVAL));
     }
+
     let file = File::open(path)?;
     let mut content = Vec::new();
     let limit = u64::from(length_max) + 1;
@@ -438,17 +456,20 @@ pub(crate) fn read_whole(path: &Path, length_max: u32) -> io::Result<Bytes> {
 /// Replaces a file atomically: writes a temporary file, fsyncs it, renames it and fsyncs the
 /// directory.
 pub(crate) fn write_whole(path: &Path, content: &[u8]) -> io::Result<()> {
-    let mut aside = path.as_os_str().to_owned();
-    aside.push(".tmp");
-    let aside = PathBuf::from(aside);
-    let mut file = creating(path).truncate(true).open(&aside)?;
+    let mut temporary = path.as_os_str().to_owned();
+    temporary.push(".tmp");
+    let temporary = PathBuf::from(temporary);
+
+    let mut file = create_options(path).truncate(true).open(&temporary)?;
     let written = file.write_all(content).and_then(|()| file.sync_all());
     drop(file);
-    if let Err(error) = written.and_then(|()| fs::rename(&aside, path)) {
+
+    if let Err(error) = written.and_then(|()| fs::rename(&temporary, path)) {
         // The old file is intact. The partial new file must not occupy scarce disk space.
-        let _ = fs::remove_file(&aside);
+        let _ = fs::remove_file(&temporary);
         return Err(error);
     }
+
     sync_dir(path.parent().unwrap_or(Path::new("/")))
 }
 
@@ -463,7 +484,7 @@ pub(crate) fn sync_dir(path: &Path) -> io::Result<()> {
 
 /// Creates an empty file unless the file exists.
 pub(crate) fn touch(path: &Path) -> io::Result<()> {
-    creating(path).open(path).map(drop)
+    create_options(path).open(path).map(drop)
 }
 
 /// Creates a directory and its parents. With `is_new`, it fails if the directory exists.
@@ -499,9 +520,11 @@ pub(crate) fn list(path: &Path, details: Details) -> io::Result<Vec<DirEntry>> {
     let mut entries = Vec::new();
     for entry in fs::read_dir(path)? {
         let entry = entry?;
+        // The broker creates no names that are not UTF-8.
         let Ok(name) = entry.file_name().into_string() else {
             continue;
         };
+
         if !details.cover(&name) {
             // On most filesystems the directory entry holds the type, so this needs no `stat`.
             let is_dir = match entry.file_type() {
@@ -512,6 +535,7 @@ pub(crate) fn list(path: &Path, details: Details) -> io::Result<Vec<DirEntry>> {
             entries.push(DirEntry { name, length: 0, modified_ms: 0, is_dir });
             continue;
         }
+
         let metadata = match entry.metadata() {
             Ok(link) if link.is_symlink() => fs::metadata(entry.path()).unwrap_or(link),
             Ok(metadata) => metadata,
@@ -528,7 +552,8 @@ pub(crate) fn list(path: &Path, details: Details) -> io::Result<Vec<DirEntry>> {
             is_dir: metadata.is_dir(),
         });
     }
-    entries.sort_by(|a, b| a.name.cmp(&b.name));
+
+    entries.sort_by(|left, right| left.name.cmp(&right.name));
     Ok(entries)
 }
 
@@ -537,13 +562,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slices_are_cut_at_multiples_and_leave_nothing_out() {
-        let cut = |from, until| slices(from, until, 100).collect::<Vec<_>>();
-        assert_eq!(cut(0, 250), [(0, 100), (100, 100), (200, 50)]);
-        assert_eq!(cut(30, 200), [(30, 70), (100, 100)]);
-        assert_eq!(cut(130, 140), [(130, 10)]);
+    fn slices_split_at_multiples_and_cover_the_range() {
+        let split = |from, until| slices(from, until, 100).collect::<Vec<_>>();
+        assert_eq!(split(0, 250), [(0, 100), (100, 100), (200, 50)]);
+        assert_eq!(split(30, 200), [(30, 70), (100, 100)]);
+        assert_eq!(split(130, 140), [(130, 10)]);
         for (from, until) in [(0, 0), (100, 100), (7, 7), (9, 8), (900, 100)] {
-            assert!(cut(from, until).is_empty(), "{from} to {until}");
+            assert!(split(from, until).is_empty(), "{from} to {until}");
         }
     }
 

@@ -7,8 +7,8 @@
 //!
 //! - The shard puts its mesh end in the slot before it waits in the kernel, and takes it back
 //!   afterwards.
-//! - The sender posts a message and tries to lock the slot. If the shard is awake or another sender
-//!   holds the lock, it uses an ordinary wake-up.
+//! - The sender queues a message and tries to lock the slot. If the shard is awake or another
+//!   sender holds the lock, it uses an ordinary wake-up.
 //! - Otherwise the sender runs the turn, performs the direct system calls and sends the responses.
 //!   Work that needs the shard's own driver stays in the slot, and the shard is woken.
 //!

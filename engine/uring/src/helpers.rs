@@ -41,8 +41,8 @@ impl Helpers {
             routes: Vec::new(),
             threads: Vec::new(),
             background: Background::start(buffers.clone())?,
-            requests: Background::start_aside(buffers.clone())?,
-            handshakes: Background::start_aside(buffers.clone())?,
+            requests: Background::start_awaited(buffers.clone())?,
+            handshakes: Background::start_awaited(buffers.clone())?,
         };
         helpers.start_pool(SMALL_POOL_THREADS, buffers)?;
 
@@ -57,7 +57,7 @@ impl Helpers {
             helpers.routes.extend(routes);
         }
 
-        helpers.routes.sort_by(|left, right| right.0.cmp(&left.0));
+        helpers.routes.sort_by(|(left, _), (right, _)| right.cmp(left));
         Ok(helpers)
     }
 
@@ -108,12 +108,12 @@ impl Helpers {
     }
 
     /// Queues a low-priority task.
-    pub(crate) fn behind(&self, inbox: &Arc<Inbox>, token: Token, task: BackgroundTask) {
+    pub(crate) fn in_background(&self, inbox: &Arc<Inbox>, token: Token, task: BackgroundTask) {
         self.background.submit(inbox, token, task);
     }
 
     /// Queues a computation that a client or another node waits for.
-    pub(crate) fn aside(&self, inbox: &Arc<Inbox>, token: Token, work: Work) {
+    pub(crate) fn offload(&self, inbox: &Arc<Inbox>, token: Token, work: Work) {
         let class = work.class();
         let task = BackgroundTask::Compute(work);
         match class {
@@ -124,8 +124,8 @@ impl Helpers {
     }
 
     /// Evicts a range from the page cache after the queued background tasks have run.
-    pub(crate) fn forget(&self, file: FileRef, position: u64, length: u64) {
-        self.background.forget(file, position, length);
+    pub(crate) fn evict(&self, file: FileRef, position: u64, length: u64) {
+        self.background.evict(file, position, length);
     }
 }
 

@@ -56,7 +56,7 @@ mod waker;
 pub use allocator::MapLargeBlocks;
 pub use append_probe::{AppendReport, Times, probe_append};
 pub use append_way::{AppendWay, keeps_reservations, set_append_way};
-pub use config::{AppendPolicy, Backend, DriverConfig};
+pub use config::{AppendPolicy, Backend, DriverConfig, UnknownBackend};
 pub use connect::connect_stream;
 pub use containment::abort_on_panic;
 pub use counters::{Counter, CounterValues, Counters};

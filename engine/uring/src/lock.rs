@@ -24,9 +24,10 @@ impl DirectoryLock {
     /// the same ID.
     pub fn cache_id(&self, boot_id: u128) -> io::Result<u128> {
         let info = self.file.metadata()?;
-        let made = info.created().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
-        let made = made.map_or(0, |since| since.as_nanos());
-        let parts = [info.dev().into(), info.ino().into(), made];
+        let created = info.created().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
+        let created = created.map_or(0, |since| since.as_nanos());
+
+        let parts = [info.dev().into(), info.ino().into(), created];
         let mix = |id: u128, part: u128| (id ^ part).wrapping_mul(MIX).rotate_left(61);
         Ok(parts.into_iter().fold(boot_id, mix))
     }
@@ -36,30 +37,31 @@ impl DirectoryLock {
     /// A copied directory may never have been fsynced. Its files nevertheless claim to be durable,
     /// so nothing else would fsync them.
     pub fn settle(&self, cache_id: u128) -> io::Result<()> {
-        let settled = text(cache_id);
-        let mut said = String::new();
-        let mut start = (&self.file).take(settled.len() as u64);
-        if start.read_to_string(&mut said).is_ok() && said == settled {
+        let expected = format_cache_id(cache_id);
+        let mut stored = String::new();
+        let mut start = (&self.file).take(expected.len() as u64);
+        if start.read_to_string(&mut stored).is_ok() && stored == expected {
             return Ok(());
         }
+
         sys::sync_filesystem(self.file.as_fd())?;
         self.begin(cache_id)
     }
 
     /// Writes one byte after the cache id and waits until it is durable, to test the disk.
     pub fn probe_disk(&self) -> io::Result<()> {
-        self.file.write_all_at(b"\n", text(0).len() as u64)?;
+        self.file.write_all_at(b"\n", format_cache_id(0).len() as u64)?;
         self.file.sync_data()
     }
 
     /// Records that the directory with `cache_id` is new, so it holds no copied files. Later
     /// writers fsync their own files.
     pub fn begin(&self, cache_id: u128) -> io::Result<()> {
-        self.file.write_all_at(text(cache_id).as_bytes(), 0)
+        self.file.write_all_at(format_cache_id(cache_id).as_bytes(), 0)
     }
 }
 
-fn text(cache_id: u128) -> String {
+fn format_cache_id(cache_id: u128) -> String {
     format!("{cache_id:032x}")
 }
 
@@ -75,8 +77,9 @@ pub fn lock_directory(directory: &Path, timeout: Duration) -> io::Result<Option<
     std::fs::create_dir_all(directory)?;
     let path = directory.join(LOCK_FILE);
     let file = File::options().create(true).truncate(false).read(true).write(true).open(path)?;
+
     let is_taken = |locked: &io::Result<bool>| matches!(locked, Ok(false));
-    let is_ours = sys::while_held(timeout, || sys::try_lock(file.as_fd()), is_taken)?;
+    let is_ours = sys::retry_while_held(timeout, || sys::try_lock(file.as_fd()), is_taken)?;
     Ok(is_ours.then_some(DirectoryLock { file }))
 }
 
@@ -85,19 +88,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_locked_folder_is_not_locked_twice_and_dropping_frees_it() {
+    fn directory_lock_is_exclusive_until_dropped() {
         let dir = tempfile::tempdir().unwrap();
         let directory = dir.path().join("made/here");
-        let now = Duration::ZERO;
-        let lock = lock_directory(&directory, now).unwrap();
+        let no_wait = Duration::ZERO;
+        let lock = lock_directory(&directory, no_wait).unwrap();
         assert!(lock.is_some());
-        assert!(lock_directory(&directory, now).unwrap().is_none());
+        assert!(lock_directory(&directory, no_wait).unwrap().is_none());
+
         drop(lock);
-        assert!(lock_directory(&directory, now).unwrap().is_some());
+        assert!(lock_directory(&directory, no_wait).unwrap().is_some());
     }
 
     #[test]
-    fn a_moved_folder_is_the_same_and_a_copied_one_or_another_boot_is_not() {
+    fn cache_id_survives_move_but_not_copy_or_reboot() {
         let dir = tempfile::tempdir().unwrap();
         let id = |directory: &Path, boot_id| {
             let lock = lock_directory(directory, Duration::ZERO).unwrap().unwrap();
@@ -108,17 +112,20 @@ mod tests {
             id
         };
         let [first, moved, copied] = ["first", "moved", "copied"].map(|name| dir.path().join(name));
-        let known = id(&first, 1);
-        assert_ne!(id(&first, 2), known);
+
+        let original = id(&first, 1);
+        assert_ne!(id(&first, 2), original);
+
         std::fs::rename(&first, &moved).unwrap();
-        assert_eq!(id(&moved, 1), known);
+        assert_eq!(id(&moved, 1), original);
+
         std::fs::create_dir(&copied).unwrap();
         std::fs::copy(moved.join(LOCK_FILE), copied.join(LOCK_FILE)).unwrap();
-        assert_ne!(id(&copied, 1), known);
+        assert_ne!(id(&copied, 1), original);
     }
 
     #[test]
-    fn a_lock_that_is_about_to_go_is_waited_for() {
+    fn locking_waits_for_previous_holder() {
         let dir = tempfile::tempdir().unwrap();
         let lock = lock_directory(dir.path(), Duration::ZERO).unwrap().unwrap();
         std::thread::scope(|scope| {

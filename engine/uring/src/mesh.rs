@@ -29,7 +29,7 @@ pub(crate) struct MeshEnd<M> {
     /// The incoming rings, indexed by sender. This shard's own entry is `None`.
     inboxes: Vec<Option<spsc::Receiver<Envelope<M>>>>,
     /// The items that the shard has sent to itself.
-    own: VecDeque<Envelope<M>>,
+    loopback: VecDeque<Envelope<M>>,
     /// The inboxes of all shards, used to wake them.
     pub(crate) wakers: Vec<Arc<Inbox>>,
     /// The senders that are waiting for ring space and must be woken.
@@ -43,7 +43,7 @@ struct Outbox<M> {
     /// requests that a shard has received bound what it sends.
     overflow: VecDeque<Envelope<M>>,
     /// Whether an unpublished item requires the target to be woken.
-    rings: bool,
+    needs_wakeup: bool,
 }
 
 impl<M> Default for MeshEnd<M> {
@@ -53,7 +53,7 @@ impl<M> Default for MeshEnd<M> {
             shard: ShardId(0),
             outboxes: Vec::new(),
             inboxes: Vec::new(),
-            own: VecDeque::new(),
+            loopback: VecDeque::new(),
             wakers: Vec::new(),
             to_wake: Vec::new(),
         }
@@ -69,11 +69,12 @@ impl<M: Send> MeshEnd<M> {
                 shard: ShardId(u16::try_from(shard).expect("shards are counted in 16 bits")),
                 outboxes: Vec::new(),
                 inboxes: (0..count).map(|_| None).collect(),
-                own: VecDeque::new(),
+                loopback: VecDeque::new(),
                 wakers: wakers.to_vec(),
                 to_wake: Vec::new(),
             })
             .collect();
+
         for from in 0..count {
             for to in 0..count {
                 if from == to {
@@ -82,7 +83,7 @@ impl<M: Send> MeshEnd<M> {
                 }
                 let (ring, receiver) = spsc::ring(capacity);
                 let overflow = VecDeque::new();
-                ends[from].outboxes.push(Some(Outbox { ring, overflow, rings: false }));
+                ends[from].outboxes.push(Some(Outbox { ring, overflow, needs_wakeup: false }));
                 ends[to].inboxes[from] = Some(receiver);
             }
         }
@@ -90,16 +91,16 @@ impl<M: Send> MeshEnd<M> {
     }
 
     /// Queues an item. The target sees it after [`Self::publish`].
-    pub(crate) fn post(&mut self, to: ShardId, envelope: Envelope<M>, counters: &Counters) {
-        self.post_silently(to, envelope, counters);
+    pub(crate) fn send(&mut self, to: ShardId, envelope: Envelope<M>, counters: &Counters) {
+        self.send_without_wakeup(to, envelope, counters);
         if let Some(outbox) = &mut self.outboxes[usize::from(to.0)] {
-            outbox.rings = true;
+            outbox.needs_wakeup = true;
         }
     }
 
     /// Queues an item without requesting a wake-up. The caller must ensure that a sleeping target
     /// handles it.
-    pub(crate) fn post_silently(
+    pub(crate) fn send_without_wakeup(
         &mut self,
         to: ShardId,
         envelope: Envelope<M>,
@@ -108,9 +109,10 @@ impl<M: Send> MeshEnd<M> {
         let outbox = self.outboxes.get_mut(usize::from(to.0));
         let outbox = outbox.unwrap_or_else(|| panic!("there is no shard {}", to.0));
         let Some(outbox) = outbox else {
-            self.own.push_back(envelope);
+            self.loopback.push_back(envelope);
             return;
         };
+
         counters.mail_posted.bump();
         if !outbox.overflow.is_empty() {
             counters.mail_overflowed.bump();
@@ -125,22 +127,25 @@ impl<M: Send> MeshEnd<M> {
     pub(crate) fn publish(&mut self, mut wake: impl FnMut(&Inbox)) {
         for (outbox, waker) in self.outboxes.iter_mut().zip(&self.wakers) {
             let Some(outbox) = outbox else { continue };
-            outbox.rings |= !outbox.overflow.is_empty();
+            outbox.needs_wakeup |= !outbox.overflow.is_empty();
             if !outbox.overflow.is_empty() && outbox.ring.is_closed() {
                 // The target shard has stopped, so nothing waits for these items.
                 outbox.overflow.clear();
             }
+
             while let Some(envelope) = outbox.overflow.pop_front() {
                 if let Err(envelope) = outbox.ring.push(envelope) {
                     outbox.overflow.push_front(envelope);
                     break;
                 }
             }
-            let rings = std::mem::take(&mut outbox.rings);
-            if outbox.ring.publish() && rings && waker.waker.parking.must_wake() {
+
+            let needs_wakeup = std::mem::take(&mut outbox.needs_wakeup);
+            if outbox.ring.publish() && needs_wakeup && waker.waker.parking.must_wake() {
                 wake(waker);
             }
         }
+
         while let Some(shard) = self.to_wake.pop() {
             let waker = &self.wakers[usize::from(shard.0)];
             if waker.waker.parking.must_wake() {
@@ -154,7 +159,7 @@ impl<M: Send> MeshEnd<M> {
     pub(crate) fn has_more(&mut self) -> bool {
         let mut inboxes = self.inboxes.iter_mut().flatten();
         let mut outboxes = self.outboxes.iter_mut().flatten();
-        !self.own.is_empty()
+        !self.loopback.is_empty()
             || inboxes.any(spsc::Receiver::has_more)
             || outboxes.any(|outbox| !outbox.overflow.is_empty() && outbox.ring.has_room())
     }
@@ -183,9 +188,11 @@ impl<M: Send> MeshEnd<M> {
             }
             Envelope::Connection(connection) => connections.push(*connection),
         };
-        while let Some(envelope) = self.own.pop_front() {
+
+        while let Some(envelope) = self.loopback.pop_front() {
             take(self.shard, envelope);
         }
+
         for (from, inbox) in (0..).map(ShardId).zip(self.inboxes.iter_mut()) {
             let Some(inbox) = inbox else { continue };
             while let Some(envelope) = inbox.pop() {

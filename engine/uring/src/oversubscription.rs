@@ -14,26 +14,30 @@ use millrace_io::Mono;
 #[derive(Debug)]
 pub(crate) struct Oversubscription {
     cpus: u64,
-    /// The time of the last sample, and the process's CPU time then, in nanoseconds.
-    looked: (Mono, u64),
+    sampled_at: Mono,
+    /// The process's CPU time at the last sample.
+    sampled_cpu_ns: u64,
     is_busy: bool,
 }
 
 impl Oversubscription {
     /// Returns `None` if there is a CPU for each shard, or if `cpus` is 0 (unknown).
     pub(crate) fn of(shards: u16, cpus: usize) -> Option<Self> {
-        let oversubscription = Self { cpus: cpus as u64, looked: (Mono(0), 0), is_busy: false };
+        let oversubscription =
+            Self { cpus: cpus as u64, sampled_at: Mono(0), sampled_cpu_ns: 0, is_busy: false };
         (1..usize::from(shards)).contains(&cpus).then_some(oversubscription)
     }
 
     /// Returns whether the process has recently kept its CPUs busy. `cpu_ns` reads the process's
-    /// CPU time and is called at most once per [`LOOK_NS`].
+    /// CPU time and is called at most once per [`SAMPLE_INTERVAL_NS`].
     pub(crate) fn is_busy(&mut self, now: Mono, cpu_ns: impl FnOnce() -> u64) -> bool {
-        let passed_ns = now.since(self.looked.0);
-        if passed_ns >= LOOK_NS {
-            let (_, before_ns) = std::mem::replace(&mut self.looked, (now, cpu_ns()));
-            let used_ns = self.looked.1.saturating_sub(before_ns);
-            self.is_busy = used_ns / self.cpus >= passed_ns / 8 * BUSY_EIGHTHS;
+        let elapsed_ns = now.since(self.sampled_at);
+        if elapsed_ns >= SAMPLE_INTERVAL_NS {
+            let total_ns = cpu_ns();
+            let used_ns = total_ns.saturating_sub(self.sampled_cpu_ns);
+            self.is_busy = used_ns / self.cpus >= elapsed_ns / 8 * BUSY_EIGHTHS;
+            self.sampled_at = now;
+            self.sampled_cpu_ns = total_ns;
         }
         self.is_busy
     }
@@ -41,7 +45,7 @@ impl Oversubscription {
 
 /// The sampling interval. It is longer than a time slice, so that the CPU use of other processes is
 /// visible.
-const LOOK_NS: u64 = 4_000_000;
+const SAMPLE_INTERVAL_NS: u64 = 4_000_000;
 /// The utilization, in eighths, at which the CPUs count as busy.
 const BUSY_EIGHTHS: u64 = 7;
 
@@ -50,24 +54,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_more_shards_than_processors_are_a_crowd() {
-        let are = [(1, 1), (2, 2), (2, 0), (2, 1), (8, 7)]
-            .map(|it| Oversubscription::of(it.0, it.1).is_some());
-        assert_eq!(are, [false, false, false, true, true]);
+    fn oversubscription_needs_more_shards_than_cpus() {
+        let is_oversubscribed = [(1, 1), (2, 2), (2, 0), (2, 1), (8, 7)]
+            .map(|(shards, cpus)| Oversubscription::of(shards, cpus).is_some());
+        assert_eq!(is_oversubscribed, [false, false, false, true, true]);
     }
 
     #[test]
     fn processors_are_busy_while_the_process_has_nearly_all_of_their_time() {
         let mut oversubscription = Oversubscription::of(8, 2).expect("more shards than CPUs");
-        let mut at = |looks: u64, used: u64| {
-            oversubscription.is_busy(Mono(looks * LOOK_NS), || used * LOOK_NS)
+        let mut is_busy_at = |intervals: u64, used: u64| {
+            oversubscription
+                .is_busy(Mono(intervals * SAMPLE_INTERVAL_NS), || used * SAMPLE_INTERVAL_NS)
         };
-        assert!(!at(10, 1), "at rest");
-        assert!(at(11, 3), "both, all the time");
-        assert!(!at(12, 4), "another program has one");
-        assert!(at(22, 22));
+
+        assert!(!is_busy_at(10, 1), "at rest");
+        assert!(is_busy_at(11, 3), "both, all the time");
+        assert!(!is_busy_at(12, 4), "another program has one");
+        assert!(is_busy_at(22, 22));
         assert!(
-            oversubscription.is_busy(Mono(23 * LOOK_NS - 1), || panic!("it is not time to look"))
+            oversubscription
+                .is_busy(Mono(23 * SAMPLE_INTERVAL_NS - 1), || panic!("no sample is due"))
         );
     }
 }

@@ -23,13 +23,13 @@ impl Parking {
     }
 
     /// Sets the flag. The shard calls this before its last check of the queues.
-    pub(crate) fn announce(&self) {
+    pub(crate) fn prepare_to_park(&self) {
         self.asleep.store(true, Ordering::Relaxed);
         fence(Ordering::SeqCst);
     }
 
     /// Clears the flag after the shard has woken or decided not to sleep.
-    pub(crate) fn up(&self) {
+    pub(crate) fn unpark(&self) {
         self.asleep.store(false, Ordering::Relaxed);
     }
 
@@ -50,14 +50,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_sleeper_is_woken_and_only_once() {
+    fn only_parked_shard_is_woken_and_only_once() {
         let parking = Parking::new();
         assert!(!parking.must_wake());
-        parking.announce();
+
+        parking.prepare_to_park();
         assert!(parking.must_wake());
         assert!(!parking.must_wake());
-        parking.announce();
-        parking.up();
+
+        parking.prepare_to_park();
+        parking.unpark();
         assert!(!parking.must_wake());
     }
 }
@@ -69,11 +71,11 @@ mod model {
     use super::*;
 
     #[test]
-    fn work_brought_to_a_sleeper_is_seen_or_rings_the_bell() {
+    fn parking_never_loses_a_wakeup() {
         loom::model(|| {
             let parking = Arc::new(Parking::new());
             let (mut sender, mut receiver) = crate::spsc::ring::<u32>(2);
-            let bringer = {
+            let producer = {
                 let parking = Arc::clone(&parking);
                 loom::thread::spawn(move || {
                     assert!(sender.push(7).is_ok());
@@ -81,13 +83,15 @@ mod model {
                     parking.must_wake()
                 })
             };
-            parking.announce();
-            let seen = receiver.has_more();
-            if seen {
-                parking.up();
+
+            parking.prepare_to_park();
+            let sees_work = receiver.has_more();
+            if sees_work {
+                parking.unpark();
             }
-            let rung = bringer.join().unwrap();
-            assert!(seen || rung, "asleep with work in the queue");
+
+            let is_woken = producer.join().unwrap();
+            assert!(sees_work || is_woken, "asleep with work in the queue");
         });
     }
 }

@@ -4,7 +4,7 @@ use std::io;
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::os::unix::net::UnixStream;
 
-use io_uring::{IoUring, Probe, cqueue, opcode, types};
+use io_uring::{IoUring, Probe, cqueue, opcode, squeue, types};
 
 use crate::config::Backend;
 use crate::counters::Counters;
@@ -28,6 +28,7 @@ pub fn probe(wanted: Backend) -> ProbeReport {
         let why = "epoll, as configured".to_owned();
         return ProbeReport { backend: Backend::Epoll, why, is_available: true };
     }
+
     match try_uring() {
         Ok(flags) => {
             let why = format!("io_uring ({flags})");
@@ -44,20 +45,41 @@ pub fn probe(wanted: Backend) -> ProbeReport {
     }
 }
 
-fn try_uring() -> Result<&'static str, String> {
-    let (mut io, flags) = build().map_err(|error| refusal(&error))?;
+/// Why io_uring cannot be used.
+#[derive(Debug, thiserror::Error)]
+enum Unusable {
+    #[error("{}", refusal(.0))]
+    Refused(#[from] io::Error),
+    #[error("the kernel is too old (it may drop completions)")]
+    OldKernel,
+    #[error("the kernel has no {0} operation")]
+    MissingOperation(&'static str),
+    #[error("no provided buffer rings: {}", refusal(.0))]
+    NoBufferRings(io::Error),
+    #[error(transparent)]
+    QueueFull(#[from] squeue::PushError),
+    #[error("multishot receive does not work: {}", refusal(.0))]
+    NoMultishot(io::Error),
+    #[error("multishot receive got {0} bytes of 1")]
+    WrongLength(usize),
+}
+
+/// Returns a description of the ring's flags if everything that the driver needs works.
+fn try_uring() -> Result<&'static str, Unusable> {
+    let (mut io, flags) = build()?;
     if !io.params().is_feature_nodrop() || !io.params().is_feature_ext_arg() {
-        return Err("the kernel is too old (it may drop completions)".to_owned());
+        return Err(Unusable::OldKernel);
     }
-    let mut known = Probe::new();
-    io.submitter().register_probe(&mut known).map_err(|error| refusal(&error))?;
+
+    let mut operations = Probe::new();
+    io.submitter().register_probe(&mut operations)?;
     for (name, code) in NEEDED {
-        if !known.is_supported(code) {
-            return Err(format!("the kernel has no {name} operation"));
+        if !operations.is_supported(code) {
+            return Err(Unusable::MissingOperation(name));
         }
     }
-    let mut buffers = ProvidedBuffers::new(&io, 2, 4096)
-        .map_err(|error| format!("no provided buffer rings: {}", refusal(&error)))?;
+
+    let mut buffers = ProvidedBuffers::new(&io, 2, 4096).map_err(Unusable::NoBufferRings)?;
     let received = try_multishot(&mut io, &mut buffers);
     // The ring must be closed before its buffers are freed.
     drop(io);
@@ -81,18 +103,20 @@ const NEEDED: [(&str, u8); 10] = [
 ];
 
 /// Receives one byte in the same way as the driver.
-fn try_multishot(io: &mut IoUring, buffers: &mut ProvidedBuffers) -> Result<(), String> {
+fn try_multishot(io: &mut IoUring, buffers: &mut ProvidedBuffers) -> Result<(), Unusable> {
     use std::io::Write as _;
-    let fail = |error: io::Error| refusal(&error);
-    let (mut near, far) = UnixStream::pair().map_err(fail)?;
-    near.write_all(b"?").map_err(fail)?;
+
+    let (mut near, far) = UnixStream::pair()?;
+    near.write_all(b"?")?;
     let far = OwnedFd::from(far);
+
     let receive = opcode::RecvMulti::new(types::Fd(far.as_raw_fd()), 0).build();
     // SAFETY: the entry points to no memory. `far` outlives the operation, because its last
     // completion is awaited below.
-    unsafe { io.submission().push(&receive) }.map_err(|error| error.to_string())?;
-    let mut got = 0;
-    io.submit_and_wait(1).map_err(fail)?;
+    unsafe { io.submission().push(&receive) }?;
+
+    let mut bytes = 0;
+    io.submit_and_wait(1)?;
     // Closing this end terminates the multishot receive.
     drop(near);
     loop {
@@ -100,19 +124,15 @@ fn try_multishot(io: &mut IoUring, buffers: &mut ProvidedBuffers) -> Result<(), 
         for entry in entries {
             let result = entry.result();
             if result < 0 {
-                let error = io::Error::from_raw_os_error(-result);
-                return Err(format!("multishot receive does not work: {}", refusal(&error)));
+                return Err(Unusable::NoMultishot(io::Error::from_raw_os_error(-result)));
             }
-            got += buffers.received(&entry, &Counters::default()).map_or(0, |data| data.len());
+
+            bytes += buffers.received(&entry, &Counters::default()).map_or(0, |data| data.len());
             if !cqueue::more(entry.flags()) {
-                return if got == 1 {
-                    Ok(())
-                } else {
-                    Err(format!("multishot receive got {got} bytes of 1"))
-                };
+                return if bytes == 1 { Ok(()) } else { Err(Unusable::WrongLength(bytes)) };
             }
         }
-        io.submit_and_wait(1).map_err(fail)?;
+        io.submit_and_wait(1)?;
     }
 }
 
@@ -134,13 +154,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn epoll_can_always_be_had() {
+    fn epoll_is_always_available() {
         let report = probe(Backend::Epoll);
         assert_eq!((report.backend, report.is_available), (Backend::Epoll, true));
     }
 
     #[test]
-    fn auto_always_finds_something() {
+    fn auto_always_selects_a_backend() {
         let report = probe(Backend::Auto);
         assert!(report.is_available);
         assert_ne!(report.backend, Backend::Auto);

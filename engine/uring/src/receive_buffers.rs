@@ -61,12 +61,16 @@ impl ReceiveBuffers {
         let Some(class) = smallest.filter(|class| class.bytes < buffer.capacity()) else {
             return Some(self.whole.deliver(buffer));
         };
+
         counters.copied_bytes.add(buffer.len() as u64);
-        let data = (!buffer.is_empty()).then(|| {
+        let data = if buffer.is_empty() {
+            None
+        } else {
             let mut copy = class.take();
             copy.extend_from_slice(&buffer);
-            class.deliver(copy)
-        });
+            Some(class.deliver(copy))
+        };
+
         buffer.clear();
         self.whole.keep(buffer);
         data
@@ -142,6 +146,7 @@ mod tests {
                 buffer.resize(length, byte);
                 buffers.deliver(buffer, &Counters::default()).expect("the data is not empty")
             };
+
             let held = receive(1);
             let address = receive(2).as_ptr();
             assert!(!held.is_unique());

@@ -35,9 +35,9 @@ pub(crate) struct Sending {
 pub(crate) enum Cork {
     /// The socket is not corked.
     #[default]
-    Out,
+    Off,
     /// The socket is corked.
-    In,
+    On,
     /// The socket uses kernel TLS, so it is never corked and sends use direct system calls. The
     /// kernel passes the last record to TCP only when there is space, which may be after the flush.
     Never,
@@ -88,18 +88,20 @@ impl Sending {
             is_joined = *cork != Cork::Never && self.join(joined, counters);
             self.set_cork(socket, cork, is_joined, counters);
         }
+
         loop {
-            self.settle(0);
+            self.consume(0);
             let Some(chunk) = self.chunks.get(self.index) else {
-                if *cork == Cork::In {
+                if *cork == Cork::On {
                     counters.other_calls.bump();
-                    sys::push(socket);
+                    sys::flush_corked(socket);
                 }
                 return SendStep::Done;
             };
             if share == 0 {
                 return SendStep::Yielded;
             }
+
             let sent = match chunk {
                 // Whatever the socket does not accept at once is sent from the chunks.
                 _ if std::mem::take(&mut is_joined) => {
@@ -112,18 +114,19 @@ impl Sending {
                     }
                     self.send_file(socket, share, counters)
                 }
-                Chunk::Tls(step) => self.send_step(socket, step, counters),
+                Chunk::Tls(step) => self.send_tls_step(socket, step, counters),
             };
+
             match sent {
                 Ok(count) => {
-                    self.settle(count);
+                    self.consume(count);
                     share = share.saturating_sub(count);
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     // The cork or `sendfile` itself may hold back a partial packet. That counts as
                     // unsent data, and can keep a limited socket blocked for the kernel's 200 ms.
                     counters.other_calls.bump();
-                    sys::push(socket);
+                    sys::flush_corked(socket);
                     return SendStep::Blocked;
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -139,6 +142,7 @@ impl Sending {
         if ranges == 0 || self.chunks.iter().map(Chunk::len).sum::<usize>() > bytes_max {
             return false;
         }
+
         joined.clear();
         joined.reserve(JOINED_BYTES_MAX);
         self.chunks.iter().all(|chunk| match chunk {
@@ -171,21 +175,22 @@ impl Sending {
         let wanted = if *cork == Cork::Never || self.chunks.iter().any(is_tls) {
             Cork::Never
         } else if is_joined || self.chunks.iter().all(|chunk| matches!(chunk, Chunk::Bytes(_))) {
-            Cork::Out
+            Cork::Off
         } else if self.chunks.windows(2).any(is_followed) {
-            Cork::In
+            Cork::On
         } else {
             *cork
         };
+
         if wanted != *cork {
             *cork = wanted;
             counters.other_calls.bump();
-            sys::set_cork(socket, wanted == Cork::In);
+            sys::set_cork(socket, wanted == Cork::On);
         }
     }
 
     /// Advances by `count` sent bytes and skips empty chunks.
-    pub(crate) fn settle(&mut self, count: usize) {
+    pub(crate) fn consume(&mut self, count: usize) {
         self.offset += count;
         while let Some(chunk) = self.chunks.get(self.index) {
             if self.offset < chunk.len() {
@@ -223,12 +228,13 @@ impl Sending {
         if let Some(only) = self.only_bytes() {
             return send(socket, &[IoSlice::new(only)], sys::More::Last, counters);
         }
+
         let mut parts = [IoSlice::new(&[]); PARTS_MAX];
         let (count, more) = self.gather(&mut parts);
         send(socket, &parts[..count], more, counters)
     }
 
-    fn send_step(
+    fn send_tls_step(
         &self,
         socket: BorrowedFd<'_>,
         step: &TlsStep,
@@ -254,12 +260,14 @@ impl Sending {
         };
         let position = position + self.offset as u64;
         let length = (*length as usize - self.offset).min(share);
+
         counters.sendfile_calls.bump();
         let start = clock::mono();
         let sent = sys::sendfile(socket, handle(file).as_fd(), position, length);
         if clock::mono().since(start) > SLOW_NS {
             counters.sendfile_slow.bump();
         }
+
         let sent = sent?;
         if sent == 0 {
             // The file is shorter than the length already announced to the client.

@@ -69,6 +69,7 @@ impl<M: Send> Mesh<M> {
         if !report.is_available {
             return Err(io::Error::other(report.why));
         }
+
         let mut config = config.clone();
         let inboxes: Arc<[Arc<Inbox>]> =
             (0..config.shards).map(|_| Inbox::new().map(Arc::new)).collect::<io::Result<_>>()?;
@@ -78,15 +79,18 @@ impl<M: Send> Mesh<M> {
         }
         // This starts a thread, so it must come after the signals are blocked.
         clock::calibrate_in_background();
+
         let pool = BufferPool::new(config.read_pool_class_bytes);
         let helpers = Arc::new(Helpers::start(&config, &pool)?);
         let file_pools =
             config.log_dirs.iter().map(|dir| Arc::clone(helpers.pool_at(dir))).collect();
+
         // `Auto` is kept when it selects io_uring, so that a shard whose own ring fails can still
         // fall back to epoll.
         if report.backend == Backend::Epoll {
             config.backend = Backend::Epoll;
         }
+
         let counters: Vec<Arc<Counters>> = (0..config.shards).map(|_| Arc::default()).collect();
         let ends = MeshEnd::connect(&inboxes, config.ring_capacity);
         let handoffs: Arc<[HandoffSlot<M>]> =
@@ -138,8 +142,10 @@ impl<M: Send> Seat<M> {
             // The shard runs unpinned if the CPU is not permitted.
             let _ = sys::pin_thread(cpu);
         }
+
         Driver::new(
-            (self.mesh, self.handoffs),
+            self.mesh,
+            self.handoffs,
             oversubscription,
             self.config,
             self.counters,
@@ -188,7 +194,7 @@ impl<R> Shards<R> {
     /// Returns the sum of the counters of all shards.
     pub fn counters_sum(&self) -> CounterValues {
         let values = self.counters.iter().map(|counters| counters.values());
-        values.fold(CounterValues::default(), |sum, one| sum.plus(&one))
+        values.fold(CounterValues::default(), |sum, shard| sum.plus(&shard))
     }
 
     /// Returns the selected backend and the reason for it.
@@ -226,6 +232,7 @@ where
         let thread = thread::Builder::new().name(format!("millrace-shard-{}", shard.0));
         threads.push(thread.spawn(move || seat.into_driver().map(body))?);
     }
+
     Ok(Shards {
         threads,
         stop: mesh.stop.clone(),

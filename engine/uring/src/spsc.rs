@@ -74,6 +74,7 @@ pub(crate) fn ring<T: Send>(capacity: usize) -> (Sender<T>, Receiver<T>) {
         starved: CachePadded::new(AtomicBool::new(false)),
         closed: AtomicBool::new(false),
     });
+
     let sender = Sender { ring: Arc::clone(&ring), tail: 0, published: 0, head_seen: 0 };
     let receiver = Receiver { ring, head: 0, released: 0, tail_seen: 0 };
     (sender, receiver)
@@ -92,6 +93,7 @@ impl<T: Send> Sender<T> {
                 return Err(item);
             }
         }
+
         let slot = &self.ring.slots[self.tail & (self.ring.slots.len() - 1)];
         slot.with_mut(|slot| {
             // SAFETY: the slot is free, because an acquire load saw `head` pass it. Only this
@@ -138,6 +140,7 @@ impl<T: Send> Receiver<T> {
         if self.head == self.tail_seen && !self.has_more() {
             return None;
         }
+
         let slot = &self.ring.slots[self.head & (self.ring.slots.len() - 1)];
         let item = slot.with_mut(|slot| {
             // SAFETY: the slot was filled before `tail` passed it (seen with acquire), and only
@@ -209,6 +212,7 @@ mod tests {
         assert_eq!(sender.push(1), Ok(()));
         assert_eq!(sender.push(2), Ok(()));
         assert_eq!(receiver.pop(), None);
+
         assert!(sender.publish());
         assert!(!sender.publish());
         assert_eq!(receiver.pop(), Some(1));
@@ -217,15 +221,17 @@ mod tests {
     }
 
     #[test]
-    fn a_full_ring_gives_the_item_back_and_the_consumer_learns_of_it() {
+    fn full_ring_returns_item_and_notifies_consumer() {
         let (mut sender, mut receiver) = ring(2);
         for item in 0..2 {
             assert_eq!(sender.push(item), Ok(()));
         }
         assert_eq!(sender.push(9), Err(9));
+
         sender.publish();
         assert_eq!(receiver.pop(), Some(0));
         assert_eq!(sender.push(9), Err(9), "popped, but not yet released");
+
         assert!(receiver.release());
         assert_eq!(sender.push(9), Ok(()));
         assert_eq!(receiver.pop(), Some(1));
@@ -233,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_popped_is_dropped_once() {
+    fn unpopped_items_are_dropped_once() {
         let item = std::sync::Arc::new(());
         let (mut sender, mut receiver) = ring(8);
         for _ in 0..5 {
@@ -241,6 +247,7 @@ mod tests {
         }
         sender.publish();
         assert!(sender.push(std::sync::Arc::clone(&item)).is_ok());
+
         drop(receiver.pop());
         drop(receiver);
         drop(sender);
@@ -262,6 +269,7 @@ mod tests {
             }
             sender.publish();
         });
+
         let mut next = 0_u32;
         while next < 1_000_000 {
             match receiver.pop() {
@@ -288,14 +296,15 @@ mod model {
             let producer = loom::thread::spawn(move || {
                 for item in 0..3 {
                     let mut item = Box::new(item);
-                    while let Err(back) = sender.push(item) {
+                    while let Err(rejected) = sender.push(item) {
                         sender.publish();
-                        item = back;
+                        item = rejected;
                         loom::thread::yield_now();
                     }
                 }
                 sender.publish();
             });
+
             let mut next = 0;
             while next < 3 {
                 match receiver.pop() {
@@ -312,15 +321,17 @@ mod model {
     }
 
     #[test]
-    fn a_producer_that_found_it_full_is_always_told_of_room() {
+    fn producer_of_full_ring_is_always_woken() {
         loom::model(|| {
             let (mut sender, mut receiver) = ring::<u32>(1);
             assert!(sender.push(0).is_ok());
             sender.publish();
+
             let consumer = loom::thread::spawn(move || {
                 assert_eq!(receiver.pop(), Some(0));
                 receiver.release()
             });
+
             let refused = sender.push(1).is_err();
             let reported = consumer.join().unwrap();
             assert!(!refused || reported, "the push failed and the producer is not woken");

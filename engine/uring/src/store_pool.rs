@@ -11,9 +11,9 @@ use std::{io, thread};
 use bytes::Bytes;
 use millrace_io::{FileRef, Op, StoreAction, StoreRequest, StoreResult, Token, Work};
 
-use crate::files::{self, Cursor, handle};
+use crate::files::{self, handle};
 use crate::sys;
-use crate::waker::{FileDone, Inbox, Outcome};
+use crate::waker::{Inbox, JobResult, Outcome};
 
 /// The nice value of the threads, which still lets uploads keep pace with a busy shard.
 const NICENESS: i32 = 5;
@@ -28,12 +28,17 @@ pub type StoreClient = Arc<dyn Fn(StoreRequest) -> StoreResult + Send + Sync>;
 
 enum Task {
     Store(Box<StoreRequest>),
-    Read(FileRef, u64, usize),
-    Write(FileRef, u64, Vec<Bytes>),
+    Read { file: FileRef, position: u64, length: usize },
+    Write { file: FileRef, position: u64, chunks: Vec<Bytes> },
     Compute(Work),
 }
 
-type Job = (Arc<Inbox>, Token, Task);
+/// A task and the destination of its result.
+struct Job {
+    inbox: Arc<Inbox>,
+    token: Token,
+    task: Task,
+}
 
 /// A handle to the threads. They exit when the last clone is dropped.
 #[derive(Clone, Debug)]
@@ -50,11 +55,13 @@ impl StorePool {
             let (sender, jobs) = channel();
             let jobs = Arc::new(Mutex::new(jobs));
             for _ in 0..count.max(1) {
-                let (client, jobs) = (Arc::clone(client), Arc::clone(&jobs));
+                let client = Arc::clone(client);
+                let jobs = Arc::clone(&jobs);
                 thread::Builder::new().name(name.to_owned()).spawn(move || run(&client, &jobs))?;
             }
             io::Result::Ok(sender)
         };
+
         Ok(Self {
             downloads: start("millrace-get", readers)?,
             uploads: start("millrace-put", writers)?,
@@ -71,35 +78,37 @@ impl StorePool {
             }
             Op::Store { token, request } => (&self.uploads, token, Task::Store(request)),
             Op::ReadBulk { token, file, position, length } => {
-                (&self.bulk, token, Task::Read(file, position, length as usize))
+                (&self.bulk, token, Task::Read { file, position, length: length as usize })
             }
             Op::WriteBulk { token, file, position, chunks } => {
-                (&self.bulk, token, Task::Write(file, position, chunks))
+                (&self.bulk, token, Task::Write { file, position, chunks })
             }
             Op::ComputeBulk { token, work } => (&self.bulk, token, Task::Compute(work)),
             _ => unreachable!("the operation is not one of tiered storage"),
         };
-        queue.send((Arc::clone(inbox), token, task)).expect("the threads outlive the pool");
+
+        let job = Job { inbox: Arc::clone(inbox), token, task };
+        queue.send(job).expect("the threads outlive the pool");
     }
 }
 
 fn run(client: &StoreClient, jobs: &Mutex<Receiver<Job>>) {
     // If the priority cannot be lowered, the thread runs at normal priority.
-    drop(sys::be_preemptible(NICENESS, SLICE_NS).or_else(|_| sys::be_nice(NICENESS)));
+    drop(sys::become_preemptible(NICENESS, SLICE_NS).or_else(|_| sys::set_niceness(NICENESS)));
     let next = || jobs.lock().unwrap_or_else(PoisonError::into_inner).recv();
-    while let Ok((inbox, token, task)) = next() {
+    while let Ok(Job { inbox, token, task }) = next() {
         let outcome = match task {
             Task::Store(request) => Outcome::Stored(Box::new(client(*request))),
-            Task::Read(file, position, length) => {
-                Outcome::Read(read(&file, position, length).map_err(|it| sys::io_error(&it)))
+            Task::Read { file, position, length } => {
+                Outcome::Read(read(&file, position, length).map_err(|error| sys::io_error(&error)))
             }
             Task::Compute(work) => Outcome::Computed(Ok(work.run())),
-            Task::Write(file, position, chunks) => {
+            Task::Write { file, position, chunks } => {
                 let result = write(&file, position, &chunks);
-                Outcome::Wrote(chunks, result.map_err(|it| sys::io_error(&it)))
+                Outcome::Wrote(chunks, result.map_err(|error| sys::io_error(&error)))
             }
         };
-        inbox.deliver(FileDone { token, outcome });
+        inbox.deliver(JobResult { token, outcome });
     }
 }
 
@@ -117,13 +126,7 @@ fn read(file: &FileRef, position: u64, length: usize) -> io::Result<Bytes> {
 fn write(file: &FileRef, mut position: u64, chunks: &[Bytes]) -> io::Result<()> {
     for chunk in chunks {
         for piece in chunk.chunks(PIECE_BYTES) {
-            files::write_all(
-                handle(file).as_fd(),
-                &[chunk.slice_ref(piece)],
-                Cursor::default(),
-                position,
-            )
-            .1?;
+            files::write_all(handle(file).as_fd(), &[chunk.slice_ref(piece)], position)?;
             position += piece.len() as u64;
         }
     }

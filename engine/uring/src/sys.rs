@@ -14,13 +14,15 @@ pub use process::{
     halt, ignore_broken_pipes, online_cpus, page_bytes, pin_thread, process_cpu_ns, resident_bytes,
     unblock_stop_signals, usage, wait_stop_signal,
 };
-pub(crate) use process::{ThreadClock, be_nice, be_preemptible, thread_blocks_read, thread_cpu_ns};
+pub(crate) use process::{
+    ThreadClock, become_preemptible, set_niceness, thread_blocks_read, thread_cpu_ns,
+};
 pub use socket::{
     More, accept, listen, no_delay_everywhere, receive_append, receive_discard, send_vectored,
     sendfile, socket_error,
 };
 pub(crate) use socket::{
-    addresses, limit_socket, push, receive_fill, set_cork, set_keepalive, set_low_mark,
+    addresses, flush_corked, limit_socket, receive_fill, set_cork, set_low_mark, tcp_socket,
 };
 pub use tls::probe_kernel_tls;
 pub(crate) use tls::{send_tls_record, set_tls_key};
@@ -34,13 +36,19 @@ use std::time::Duration;
 use millrace_io::{IoError, IoErrorKind, Mono, Now, WallMs};
 
 /// Converts the return value of a system call to a result.
-pub(crate) fn check(response: isize) -> io::Result<usize> {
-    usize::try_from(response).map_err(|_| io::Error::last_os_error())
+pub(crate) fn check(result: isize) -> io::Result<usize> {
+    usize::try_from(result).map_err(|_| io::Error::last_os_error())
 }
 
 /// Like [`check`], for calls that return an `int`.
-pub(crate) fn check_int(response: c_int) -> io::Result<usize> {
-    check(response as isize)
+pub(crate) fn check_int(result: c_int) -> io::Result<usize> {
+    check(result as isize)
+}
+
+/// Like [`check`], for `libc::syscall`.
+#[expect(clippy::cast_possible_truncation, reason = "a `long` is as wide as a pointer on Linux")]
+pub(crate) fn check_long(result: libc::c_long) -> io::Result<usize> {
+    check(result as isize)
 }
 
 /// Converts a file position to `off_t`. Positions beyond 2^63 cannot exist.
@@ -79,8 +87,8 @@ pub fn give_back_memory() {
 pub(crate) fn clock(id: libc::clockid_t) -> u64 {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: `time` is a valid timespec for the length of the call.
-    let response = unsafe { libc::clock_gettime(id, &raw mut time) };
-    assert_eq!(response, 0, "clock {id} cannot be read");
+    let result = unsafe { libc::clock_gettime(id, &raw mut time) };
+    assert_eq!(result, 0, "clock {id} cannot be read");
     time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
 }
 
@@ -89,6 +97,7 @@ pub fn io_error(error: &io::Error) -> IoError {
     // A timeout raised by a library has no errno.
     let unnumbered = if error.kind() == io::ErrorKind::TimedOut { libc::ETIMEDOUT } else { 0 };
     let errno = error.raw_os_error().unwrap_or(unnumbered);
+
     let kind = match errno {
         libc::ENOSPC | libc::EDQUOT => IoErrorKind::NoSpace,
         libc::ENOENT => IoErrorKind::NotFound,
@@ -125,12 +134,12 @@ pub fn read_append(
     length: usize,
     position: u64,
 ) -> io::Result<usize> {
-    let room = buffer.spare_capacity_mut();
-    let length = length.min(room.len());
-    // SAFETY: `room` is writable for `length` bytes and borrowed for the length of the call.
-    let response =
-        unsafe { libc::pread(fd.as_raw_fd(), room.as_mut_ptr().cast(), length, offset(position)) };
-    let count = check(response)?;
+    let spare = buffer.spare_capacity_mut();
+    let length = length.min(spare.len());
+    // SAFETY: `spare` is writable for `length` bytes and borrowed for the length of the call.
+    let result =
+        unsafe { libc::pread(fd.as_raw_fd(), spare.as_mut_ptr().cast(), length, offset(position)) };
+    let count = check(result)?;
     grow(buffer, count);
     Ok(count)
 }
@@ -143,14 +152,14 @@ pub fn read_append_cached(
     length: usize,
     position: u64,
 ) -> io::Result<usize> {
-    let room = buffer.spare_capacity_mut();
+    let spare = buffer.spare_capacity_mut();
     let vector =
-        libc::iovec { iov_base: room.as_mut_ptr().cast(), iov_len: length.min(room.len()) };
+        libc::iovec { iov_base: spare.as_mut_ptr().cast(), iov_len: length.min(spare.len()) };
     // SAFETY: the one vector points to writable memory borrowed for the length of the call.
-    let response = unsafe {
+    let result = unsafe {
         libc::preadv2(fd.as_raw_fd(), &raw const vector, 1, offset(position), libc::RWF_NOWAIT)
     };
-    let count = check(response)?;
+    let count = check(result)?;
     grow(buffer, count);
     Ok(count)
 }
@@ -174,9 +183,9 @@ pub fn write_vectored_at(
 ) -> io::Result<usize> {
     let count = c_int::try_from(parts.len().min(IOV_MAX)).unwrap_or(c_int::MAX);
     // SAFETY: `IoSlice` has the layout of `iovec`, and the slices live for the length of the call.
-    let response =
+    let result =
         unsafe { libc::pwritev(fd.as_raw_fd(), parts.as_ptr().cast(), count, offset(position)) };
-    check(response)
+    check(result)
 }
 
 /// The maximum number of vectors per system call.
@@ -203,7 +212,8 @@ pub fn sync_filesystem(fd: BorrowedFd<'_>) -> io::Result<()> {
 /// Preallocates blocks without changing the file's length. It fails with EOPNOTSUPP if the
 /// filesystem cannot.
 pub fn allocate(fd: BorrowedFd<'_>, position: u64, length: u64) -> io::Result<()> {
-    let (position, length) = (offset(position), offset(length));
+    let position = offset(position);
+    let length = offset(length);
     let mode = libc::FALLOC_FL_KEEP_SIZE;
     // SAFETY: no memory is passed; the descriptor is borrowed for the length of the call.
     check_int(unsafe { libc::fallocate(fd.as_raw_fd(), mode, position, length) }).map(drop)
@@ -218,7 +228,8 @@ pub fn truncate(fd: BorrowedFd<'_>, length: u64) -> io::Result<()> {
 /// Starts writeback of the dirty pages in a range, without waiting for it.
 pub fn start_writeback(fd: BorrowedFd<'_>, position: u64, length: u64) -> io::Result<()> {
     let flags = libc::SYNC_FILE_RANGE_WRITE;
-    let (position, length) = (offset(position), offset(length));
+    let position = offset(position);
+    let length = offset(length);
     // SAFETY: no memory is passed; the descriptor is borrowed for the length of the call.
     check_int(unsafe { libc::sync_file_range(fd.as_raw_fd(), position, length, flags) }).map(drop)
 }
@@ -268,8 +279,8 @@ pub fn try_lock(file: BorrowedFd<'_>) -> io::Result<bool> {
     let mut lock: libc::flock = unsafe { std::mem::zeroed() };
     lock.l_type = libc::c_short::try_from(libc::F_WRLCK).unwrap_or_default();
     // SAFETY: the pointer is to a live `flock`, which this command only reads.
-    let response = unsafe { libc::fcntl(file.as_raw_fd(), libc::F_OFD_SETLK, &raw const lock) };
-    match check_int(response) {
+    let result = unsafe { libc::fcntl(file.as_raw_fd(), libc::F_OFD_SETLK, &raw const lock) };
+    match check_int(result) {
         Ok(_) => Ok(true),
         Err(error) if matches!(error.raw_os_error(), Some(libc::EAGAIN | libc::EACCES)) => {
             Ok(false)
@@ -296,7 +307,8 @@ pub fn advise(fd: BorrowedFd<'_>, position: u64, length: u64, advice: Advice) ->
         Advice::WillNeed => libc::POSIX_FADV_WILLNEED,
         Advice::Random => libc::POSIX_FADV_RANDOM,
     };
-    let (position, length) = (offset(position), offset(length));
+    let position = offset(position);
+    let length = offset(length);
     // SAFETY: no memory is passed; the descriptor is borrowed for the length of the call.
     match unsafe { libc::posix_fadvise(fd.as_raw_fd(), position, length, advice) } {
         0 => Ok(()),
@@ -311,10 +323,10 @@ pub fn cached_pages(fd: BorrowedFd<'_>, position: u64, length: u64) -> io::Resul
     // The counts are of cached, dirty, writeback, evicted and recently evicted pages.
     let mut counts = [0_u64; 5];
     // SAFETY: both arrays have the layout the call documents (all fields u64) and outlive it.
-    let response = unsafe {
+    let result = unsafe {
         libc::syscall(SYS_CACHESTAT, fd.as_raw_fd(), range.as_ptr(), counts.as_mut_ptr(), 0)
     };
-    check(isize::try_from(response).unwrap_or(-1))?;
+    check_long(result)?;
     Ok(counts[0])
 }
 
@@ -358,6 +370,7 @@ pub fn fs_info(fd: BorrowedFd<'_>) -> io::Result<FsInfo> {
     check_int(unsafe { libc::fstatfs(fd.as_raw_fd(), info.as_mut_ptr()) })?;
     // SAFETY: the struct consists of integers, which were zeroed and then filled by the call.
     let info = unsafe { info.assume_init() };
+
     let kind = match info.f_type as u64 & 0xffff_ffff {
         0xef53 => FsKind::Ext4,
         0x5846_5342 => FsKind::Xfs,
@@ -398,12 +411,12 @@ pub fn event() -> io::Result<OwnedFd> {
 }
 
 /// Signals an eventfd.
-pub fn event_ring(fd: BorrowedFd<'_>) {
+pub fn signal_event(fd: BorrowedFd<'_>) {
     let one = 1_u64;
     // SAFETY: eight bytes are read from `one`, which outlives the call.
-    let response = unsafe { libc::write(fd.as_raw_fd(), (&raw const one).cast(), 8) };
+    let result = unsafe { libc::write(fd.as_raw_fd(), (&raw const one).cast(), 8) };
     // EAGAIN means that the counter is at its maximum, so the reader is being woken anyway.
-    debug_assert!(response == 8 || io::Error::last_os_error().raw_os_error() == Some(libc::EAGAIN));
+    debug_assert!(result == 8 || io::Error::last_os_error().raw_os_error() == Some(libc::EAGAIN));
 }
 
 /// Creates a timerfd on the monotonic clock.
@@ -474,7 +487,7 @@ pub(crate) fn epoll_remove(epoll: BorrowedFd<'_>, fd: BorrowedFd<'_>) -> io::Res
 /// Retries `attempt` for up to `timeout` while another process holds the resource, and returns the
 /// last result. The kernel cleans up a killed process asynchronously, and until then that process
 /// keeps its ports and locks.
-pub(crate) fn while_held<R>(
+pub(crate) fn retry_while_held<R>(
     timeout: Duration,
     mut attempt: impl FnMut() -> R,
     is_held: impl Fn(&R) -> bool,
@@ -498,18 +511,19 @@ pub(crate) fn epoll_wait(
     timeout_ns: Option<u64>,
 ) -> io::Result<()> {
     events.clear();
-    let room = c_int::try_from(events.capacity()).unwrap_or(c_int::MAX);
+    let capacity = c_int::try_from(events.capacity()).unwrap_or(c_int::MAX);
     // The timeout is rounded up, because waking early would only cause another wait.
     let timeout_ms = match timeout_ns {
         None => -1,
         Some(ns) => c_int::try_from(ns.div_ceil(1_000_000)).unwrap_or(c_int::MAX),
     };
-    // SAFETY: the spare capacity is writable for `room` events for the length of the call.
-    let response =
-        unsafe { libc::epoll_wait(epoll.as_raw_fd(), events.as_mut_ptr(), room, timeout_ms) };
-    match check_int(response) {
+
+    // SAFETY: the spare capacity is writable for `capacity` events for the length of the call.
+    let result =
+        unsafe { libc::epoll_wait(epoll.as_raw_fd(), events.as_mut_ptr(), capacity, timeout_ms) };
+    match check_int(result) {
         Ok(count) => {
-            // SAFETY: the kernel filled the first `count` of at most `room` events.
+            // SAFETY: the kernel filled the first `count` of at most `capacity` events.
             unsafe { events.set_len(count) };
             Ok(())
         }
@@ -538,10 +552,10 @@ unsafe impl Sync for Pages {}
 
 impl Pages {
     pub(crate) fn new(bytes: usize) -> io::Result<Self> {
-        let (security, flags) =
-            (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_PRIVATE | libc::MAP_ANONYMOUS);
+        let protection = libc::PROT_READ | libc::PROT_WRITE;
+        let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS;
         // SAFETY: a new anonymous mapping at an address of the kernel's choice touches nothing.
-        let address = unsafe { libc::mmap(std::ptr::null_mut(), bytes, security, flags, -1, 0) };
+        let address = unsafe { libc::mmap(std::ptr::null_mut(), bytes, protection, flags, -1, 0) };
         if address == libc::MAP_FAILED {
             return Err(io::Error::last_os_error());
         }
@@ -557,7 +571,7 @@ impl Drop for Pages {
     fn drop(&mut self) {
         // SAFETY: this value owns the mapping, and every holder of a pointer into it also holds the
         // `Pages`.
-        let response = unsafe { libc::munmap(self.address, self.bytes) };
-        debug_assert_eq!(response, 0, "a mapping of ours can be unmapped");
+        let result = unsafe { libc::munmap(self.address, self.bytes) };
+        debug_assert_eq!(result, 0, "a mapping of ours can be unmapped");
     }
 }

@@ -7,6 +7,19 @@ pub(crate) struct Key {
     pub(crate) generation: u32,
 }
 
+impl Key {
+    /// Packs the key into the user data of a kernel event.
+    #[inline]
+    pub(crate) const fn pack(self) -> u64 {
+        (self.generation as u64) << 32 | self.slot as u64
+    }
+
+    #[inline]
+    pub(crate) const fn unpack(data: u64) -> Self {
+        Self { slot: (data & 0xffff_ffff) as u32, generation: (data >> 32) as u32 }
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct Table<T> {
     entries: Vec<Entry<T>>,
@@ -30,6 +43,7 @@ impl<T> Table<T> {
             entry.value = Some(value);
             return Key { slot, generation: entry.generation };
         }
+
         let slot = u32::try_from(self.entries.len()).expect("fewer than 2^32 things are open");
         self.entries.push(Entry { generation: 0, value: Some(value) });
         Key { slot, generation: 0 }
@@ -45,6 +59,7 @@ impl<T> Table<T> {
         if entry.generation != key.generation {
             return None;
         }
+
         let value = entry.value.take()?;
         entry.generation = entry.generation.wrapping_add(1);
         self.free.push(key.slot);
@@ -61,10 +76,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_old_key_never_finds_the_slots_next_tenant() {
+    fn stale_key_does_not_resolve_after_slot_is_reused() {
         let mut table = Table::new();
         let old = table.insert('a');
         assert_eq!(table.remove(old), Some('a'));
+
         let new = table.insert('b');
         assert_eq!(new.slot, old.slot, "slots are reused");
         assert_eq!(table.get_mut(old), None);

@@ -13,6 +13,9 @@
 //! Received data goes to the connection's backlog. The ready queue makes at most one delivery per
 //! connection and turn, because the shard may respond with a bulk receive that must get the
 //! remaining data.
+//!
+//! Operations and completions may refer to a connection that has been closed since. Its key is then
+//! stale, and they are ignored.
 
 mod buffers;
 mod flight;
@@ -37,7 +40,7 @@ use millrace_io::{
 pub(crate) use self::buffers::ProvidedBuffers;
 use self::flight::{Flight, Writing};
 pub(crate) use self::ring::build;
-use self::ring::{Batching, Ring, key_of as flight_of};
+use self::ring::{Batching, Ring};
 use crate::alarm::Alarm;
 use crate::config::DriverConfig;
 use crate::connection::{ACCEPT_PAUSE_MS, Connection, Origin, Target, key_of, socket_id};
@@ -76,7 +79,7 @@ pub(crate) struct Uring {
     counters: Arc<Counters>,
     turn: u64,
     /// When the `paused` listeners, which ran out of file descriptors, resume accepting.
-    accept_again: Option<Mono>,
+    resume_accepting_at: Option<Mono>,
     paused: Vec<u16>,
 }
 
@@ -84,7 +87,7 @@ pub(crate) struct Uring {
 struct Socket {
     fd: Rc<OwnedFd>,
     origin: Origin,
-    receive: Want,
+    receive: ReceiveMode,
     low_mark: LowMark,
     armed: Option<Armed>,
     /// Data that was received but not yet delivered.
@@ -95,7 +98,7 @@ struct Socket {
     single_shots: u8,
     queued: bool,
     /// The last turn that delivered data.
-    delivered: u64,
+    delivered_in_turn: u64,
     send: SendState,
     cork: Cork,
     /// The number of operations in flight, which must be cancelled on close.
@@ -106,7 +109,7 @@ struct Socket {
 
 /// The receive mode that the shard has requested.
 #[derive(Debug)]
-enum Want {
+enum ReceiveMode {
     Stopped,
     Pooled,
     /// The target waits here until the armed receive has ended.
@@ -160,11 +163,13 @@ impl Uring {
         let mut ring = Ring::new(Arc::clone(&counters), batching)?;
         let buffer_bytes = config.receive_buffer_bytes as usize;
         let buffers = ProvidedBuffers::new(ring.io(), config.receive_buffer_count, buffer_bytes)?;
+
         ring.launch(Flight::Waker { fd: inbox.waker.event.as_raw_fd() });
         if let Some(fd) = alarm.fd() {
             ring.launch(Flight::Waker { fd: fd.as_raw_fd() });
         }
         inbox.waker.ring_fd.store(ring.fd(), Ordering::Release);
+
         Ok(Self {
             ring,
             buffers,
@@ -182,7 +187,7 @@ impl Uring {
             wakers,
             counters,
             turn: 0,
-            accept_again: None,
+            resume_accepting_at: None,
             paused: Vec::new(),
         })
     }
@@ -204,14 +209,14 @@ impl Uring {
         let key = self.sockets.insert(Socket {
             fd: Rc::new(fd),
             origin,
-            receive: Want::Stopped,
+            receive: ReceiveMode::Stopped,
             low_mark: self.low_mark,
             armed: None,
             backlog: VecDeque::new(),
             ended: None,
             single_shots: 0,
             queued: false,
-            delivered: 0,
+            delivered_in_turn: 0,
             send: SendState::Idle,
             cork: Cork::default(),
             flights: 0,
@@ -219,12 +224,8 @@ impl Uring {
             reported_error: false,
         });
         self.resize_buffers();
-        completions.push(Completion::Accepted {
-            socket: socket_id(key),
-            listener: origin.listener,
-            peer: origin.peer,
-            local: origin.local,
-        });
+
+        completions.push(origin.accepted(socket_id(key)));
     }
 
     /// Removes an unused connection so that another shard can adopt it. Returns `None` if it is
@@ -233,35 +234,37 @@ impl Uring {
         let key = key_of(socket);
         let flights = self.sockets.get_mut(key)?.flights;
         assert_eq!(flights, 0, "handed over after it was used");
+
         let Socket { fd, origin, .. } = self.sockets.remove(key)?;
         let fd = Rc::into_inner(fd).expect("no flight holds it");
         Some(Connection { fd, origin })
     }
 
     pub(crate) fn receive(&mut self, socket: SocketId) {
-        self.set_want(socket, Want::Pooled);
+        self.set_receive_mode(socket, ReceiveMode::Pooled);
     }
 
     pub(crate) fn receive_stop(&mut self, socket: SocketId) {
-        self.set_want(socket, Want::Stopped);
+        self.set_receive_mode(socket, ReceiveMode::Stopped);
     }
 
     pub(crate) fn receive_into(&mut self, socket: SocketId, target: Target) {
-        self.set_want(socket, Want::Into(target));
+        self.set_receive_mode(socket, ReceiveMode::Into(target));
     }
 
-    fn set_want(&mut self, socket: SocketId, want: Want) {
+    fn set_receive_mode(&mut self, socket: SocketId, mode: ReceiveMode) {
         let key = key_of(socket);
         let Some(socket) = self.sockets.get_mut(key) else { return };
         match socket.receive {
             // A bulk receive ends only when its buffer is filled or the connection closes.
-            Want::Into(_) | Want::IntoArmed => return,
-            Want::Stopped | Want::Pooled => {}
+            ReceiveMode::Into(_) | ReceiveMode::IntoArmed => return,
+            ReceiveMode::Stopped | ReceiveMode::Pooled => {}
         }
-        if matches!(want, Want::Into(_)) {
+
+        if matches!(mode, ReceiveMode::Into(_)) {
             socket.single_shots = SINGLE_SHOTS;
         }
-        socket.receive = want;
+        socket.receive = mode;
         self.enqueue(key);
     }
 
@@ -269,6 +272,7 @@ impl Uring {
         let key = key_of(socket);
         let Some(socket) = self.sockets.get_mut(key) else { return };
         assert!(matches!(socket.send, SendState::Idle), "one send per socket at a time");
+
         socket.send = SendState::Direct(Sending::new(chunks));
         self.sends += 1;
         self.enqueue(key);
@@ -284,13 +288,21 @@ impl Uring {
 
     pub(crate) fn close(&mut self, socket: SocketId) {
         let Some(socket) = self.sockets.remove(key_of(socket)) else { return };
+        if cfg!(debug_assertions) {
+            socket.check_invariants();
+        }
+
         self.counters.closed.bump();
         self.counters.other_calls.bump();
         if socket.flights > 0 {
             // The descriptor is closed when the last operation completes.
             self.ring.cancel_on(socket.fd.as_raw_fd());
         }
-        self.accept_again = self.accept_again.map(|_| Mono(0));
+
+        // A descriptor becomes free, so paused listeners resume at once.
+        if self.resume_accepting_at.is_some() {
+            self.resume_accepting_at = Some(Mono(0));
+        }
         self.resize_buffers();
     }
 
@@ -322,6 +334,7 @@ impl Uring {
         self.counters.write_ring.bump();
         let mut cursor = Cursor::default();
         cursor.advance(&chunks, 0);
+
         let vectors = self.spare_vectors.pop().unwrap_or_default();
         let writing = Writing { token, file, chunks, cursor, position, vectors };
         self.ring.launch(Flight::Write(writing));
@@ -344,7 +357,7 @@ impl Uring {
             self.ring.wake(ring_fd);
         } else {
             self.counters.other_calls.bump();
-            sys::event_ring(inbox.waker.event.as_fd());
+            sys::signal_event(inbox.waker.event.as_fd());
         }
     }
 
@@ -371,7 +384,7 @@ impl Uring {
 
     /// Returns the next time at which the backend itself has work.
     pub(crate) fn deadline(&self) -> Option<Mono> {
-        self.accept_again
+        self.resume_accepting_at
     }
 
     /// Submits and waits for at most `timeout_ns`. The caller must call [`Self::reap`] next.
@@ -392,13 +405,14 @@ impl Uring {
             // eventfds.
             for waker in self.wakers.iter() {
                 self.counters.other_calls.bump();
-                sys::event_ring(waker.waker.event.as_fd());
+                sys::signal_event(waker.waker.event.as_fd());
             }
         }
+
         for entry in &entries {
             self.on_completion(entry, connections, completions);
         }
-        self.ring.give_back(entries);
+        self.ring.recycle_reaped(entries);
         self.advance_ready(completions);
     }
 
@@ -408,31 +422,32 @@ impl Uring {
         connections: &mut Vec<Connection>,
         completions: &mut Vec<Completion<M>>,
     ) {
-        let key = flight_of(entry.user_data());
+        let key = Key::unpack(entry.user_data());
         let Some(launched) = self.ring.flights.get_mut(key) else {
-            debug_assert!(false, "a completion of nothing");
+            debug_assert!(false, "a completion arrived after the last one of its operation");
             return;
         };
-        let more = cqueue::more(entry.flags());
+
+        let has_more = cqueue::more(entry.flags());
         match &launched.flight {
             Flight::Waker { .. } => {
-                if !more {
+                if !has_more {
                     self.ring.launch_again(key);
                 }
             }
             Flight::Accept { listener, .. } => {
                 let listener = *listener;
                 self.on_accepted(listener, entry.result(), connections);
-                if !more {
+                if !has_more {
                     self.on_accept_ended(key, listener, entry.result());
                 }
             }
             Flight::ReceiveMany { socket, .. } | Flight::ReceiveOnce { socket, .. } => {
                 let socket = *socket;
-                if !more {
+                if !has_more {
                     self.ring.flights.remove(key);
                 }
-                self.on_received(socket, entry, more);
+                self.on_received(socket, entry, has_more);
             }
             Flight::ReceiveInto { .. }
             | Flight::Send { .. }
@@ -442,37 +457,29 @@ impl Uring {
             | Flight::Sync { .. } => {
                 let punted = self.ring.was_punted(key);
                 let launched = self.ring.flights.remove(key).expect("it was just found");
-                self.on_last(launched.flight, entry.result(), punted, completions);
+                self.on_single_shot(launched.flight, entry.result(), punted, completions);
             }
         }
     }
 
     /// Handles the completion of a single-shot operation.
-    fn on_last<M>(
+    fn on_single_shot<M>(
         &mut self,
         flight: Flight,
         result: i32,
         punted: bool,
         completions: &mut Vec<Completion<M>>,
     ) {
-        let response = usize::try_from(result).map_err(|_| sys::errno(-result));
+        let result = usize::try_from(result).map_err(|_| sys::errno(-result));
         match flight {
-            Flight::ReceiveInto { socket, target, .. } => self.on_filled(socket, target, response),
+            Flight::ReceiveInto { socket, target, .. } => self.on_filled(socket, target, result),
             Flight::Send { socket, sending, .. } => {
-                self.on_sent(socket, sending, response, completions);
+                self.on_sent(socket, sending, result, completions);
             }
-            Flight::Writable { socket, .. } => {
-                let Some(found) = self.sockets.get_mut(socket) else { return };
-                found.flights -= 1;
-                if let SendState::Blocked(sending) = mem::replace(&mut found.send, SendState::Idle)
-                {
-                    found.send = SendState::Direct(sending);
-                }
-                self.enqueue(socket);
-            }
+            Flight::Writable { socket, .. } => self.on_writable(socket),
             Flight::Read { token, file, position, length, mut buffer } => {
                 self.counters.punts.add(u64::from(punted));
-                let result = match response {
+                let result = match result {
                     Ok(count) => {
                         sys::grow(buffer.as_mut_vec(), count);
                         self.counters.read_bytes.add(count as u64);
@@ -489,11 +496,11 @@ impl Uring {
             }
             Flight::Write(writing) => {
                 self.counters.punts.add(u64::from(punted));
-                self.on_wrote(writing, response, completions);
+                self.on_wrote(writing, result, completions);
             }
             Flight::Sync { token, file } => {
                 crate::files::handle(&file).pool().count_sync();
-                let result = response.map(drop).map_err(|error| sys::io_error(&error));
+                let result = result.map(drop).map_err(|error| sys::io_error(&error));
                 completions.push(Completion::Done { token, result });
             }
             Flight::Waker { .. }
@@ -503,39 +510,50 @@ impl Uring {
         }
     }
 
+    /// Resumes a send that was waiting for space in the socket's buffer.
+    fn on_writable(&mut self, key: Key) {
+        let Some(socket) = self.sockets.get_mut(key) else { return };
+        socket.flights -= 1;
+        if let SendState::Blocked(sending) = mem::replace(&mut socket.send, SendState::Idle) {
+            socket.send = SendState::Direct(sending);
+        }
+        self.enqueue(key);
+    }
+
+    /// Completes a write, or continues it if it was short.
     fn on_wrote<M>(
         &mut self,
         mut writing: Writing,
-        response: io::Result<usize>,
+        result: io::Result<usize>,
         completions: &mut Vec<Completion<M>>,
     ) {
-        let result = match response {
+        let result = match result {
             Ok(count) => {
                 writing.cursor.advance(&writing.chunks, count);
                 writing.position += count as u64;
-                let rest = writing.cursor.chunk < writing.chunks.len();
-                if count > 0 && rest {
+                let is_short = writing.cursor.chunk < writing.chunks.len();
+                if count > 0 && is_short {
                     self.ring.launch(Flight::Write(writing));
                     return;
                 }
-                if rest { Err(sys::io_error(&io::ErrorKind::WriteZero.into())) } else { Ok(()) }
+                if is_short { Err(sys::io_error(&io::ErrorKind::WriteZero.into())) } else { Ok(()) }
             }
             Err(error) => Err(sys::io_error(&error)),
         };
+
         let Writing { token, chunks, vectors, .. } = writing;
         self.spare_vectors.push(vectors);
         completions.push(Completion::Wrote { token, chunks, result });
     }
 
     fn on_accepted(&mut self, listener: u16, result: i32, connections: &mut Vec<Connection>) {
+        // An error ends the multishot accept, and `on_accept_ended` handles it.
         let Ok(fd) = usize::try_from(result) else { return };
         let fd = sys::owned(fd);
         self.counters.accepted.bump();
         self.counters.other_calls.add(2);
-        // The peer may already have disconnected.
-        if let Ok((peer, local)) = sys::addresses(fd.as_fd()) {
-            let origin = Origin { listener: ListenerId(listener), peer, local };
-            connections.push(Connection { fd, origin });
+        if let Ok(connection) = Connection::new(fd, ListenerId(listener)) {
+            connections.push(connection);
         }
     }
 
@@ -545,33 +563,35 @@ impl Uring {
             self.ring.flights.remove(key);
             self.paused.push(listener);
             self.counters.accept_pauses.bump();
-            self.accept_again = Some(clock::mono().plus_ms(ACCEPT_PAUSE_MS));
+            self.resume_accepting_at = Some(clock::mono().plus_ms(ACCEPT_PAUSE_MS));
         } else {
             self.ring.launch_again(key);
         }
     }
 
     fn maybe_resume_accepting(&mut self) {
-        if self.accept_again.is_none_or(|at| clock::mono() < at) {
+        if self.resume_accepting_at.is_none_or(|at| clock::mono() < at) {
             return;
         }
-        self.accept_again = None;
+
+        self.resume_accepting_at = None;
         for listener in mem::take(&mut self.paused) {
             let fd = Rc::clone(&self.listeners[usize::from(listener)]);
             self.ring.launch(Flight::Accept { listener, fd });
         }
     }
 
-    /// Handles a receive into provided buffers. Unless `more` is set, this is its last completion.
-    fn on_received(&mut self, key: Key, entry: &cqueue::Entry, more: bool) {
+    /// Handles a receive into provided buffers. Without `has_more`, this is its last completion.
+    fn on_received(&mut self, key: Key, entry: &cqueue::Entry, has_more: bool) {
         let result = entry.result();
         // The buffer must be recycled even if the socket has been closed.
         let received = self.buffers.received(entry, &self.counters);
         let Some(socket) = self.sockets.get_mut(key) else { return };
-        if !more {
+        if !has_more {
             socket.armed = None;
             socket.flights -= 1;
         }
+
         match (received, result) {
             (Some(data), _) => {
                 socket.backlog.push_back(data);
@@ -613,20 +633,23 @@ impl Uring {
         let Some(socket) = self.sockets.get_mut(key) else { return };
         debug_assert!(socket.armed.is_none(), "armed twice");
         let flight = flight(key, Rc::clone(&socket.fd));
+
         let missing =
             if let Flight::ReceiveInto { target, .. } = &flight { target.missing() } else { 1 };
         socket.low_mark.limit(socket.fd.as_fd(), missing, &self.counters);
+
         let flight = self.ring.launch(flight);
         socket.armed = Some(Armed { flight, cancelled: false });
         socket.flights += 1;
     }
 
     /// Handles a receive into a dedicated buffer.
-    fn on_filled(&mut self, key: Key, mut target: Target, response: io::Result<usize>) {
+    fn on_filled(&mut self, key: Key, mut target: Target, result: io::Result<usize>) {
         let Some(socket) = self.sockets.get_mut(key) else { return };
         socket.armed = None;
         socket.flights -= 1;
-        match response {
+
+        match result {
             Ok(0) => socket.ended = Some(CloseReason::Eof),
             Ok(count) => {
                 self.counters.recv_bytes.add(count as u64);
@@ -640,7 +663,8 @@ impl Uring {
                 }
             }
         }
-        socket.receive = Want::Into(target);
+
+        socket.receive = ReceiveMode::Into(target);
         self.enqueue(key);
     }
 
@@ -648,16 +672,17 @@ impl Uring {
         &mut self,
         key: Key,
         mut sending: Sending,
-        response: io::Result<usize>,
+        result: io::Result<usize>,
         completions: &mut Vec<Completion<M>>,
     ) {
         let Some(socket) = self.sockets.get_mut(key) else { return };
         socket.flights -= 1;
         socket.send = SendState::Idle;
-        match response {
+
+        match result {
             Ok(count) => {
                 self.counters.send_bytes.add(count as u64);
-                sending.settle(count);
+                sending.consume(count);
                 if sending.only_bytes().is_none() {
                     completions.push(Completion::Sent { socket: socket_id(key) });
                 } else {
@@ -679,9 +704,10 @@ impl Uring {
             let Some(key) = self.ready.pop_front() else { return };
             let Some(socket) = self.sockets.get_mut(key) else { continue };
             socket.queued = false;
-            let again_receive = self.advance_receive(key, completions);
-            let again_send = self.advance_send(key, completions);
-            if again_receive || again_send {
+
+            let has_receive_work = self.advance_receive(key, completions);
+            let has_send_work = self.advance_send(key, completions);
+            if has_receive_work || has_send_work {
                 self.enqueue(key);
             }
         }
@@ -695,73 +721,78 @@ impl Uring {
         if socket.reported_eof || socket.reported_error {
             return false;
         }
-        let may_deliver = socket.delivered != turn;
+
+        let may_deliver = socket.delivered_in_turn != turn;
         match &mut socket.receive {
-            Want::IntoArmed => return false,
-            Want::Stopped => {
+            ReceiveMode::IntoArmed => return false,
+            ReceiveMode::Stopped => {
                 self.disarm(key);
                 return false;
             }
-            Want::Pooled => {
+            ReceiveMode::Pooled => {
                 if !socket.backlog.is_empty() {
                     if may_deliver && let Some(data) = socket.backlog.pop_front() {
-                        socket.delivered = turn;
+                        socket.delivered_in_turn = turn;
                         completions.push(Completion::Received { socket: socket_id(key), data });
                     }
-                    let again = !socket.backlog.is_empty()
+                    let has_work = !socket.backlog.is_empty()
                         || socket.ended.is_some()
                         || socket.single_shots > 0;
-                    if again || socket.armed.is_some() {
-                        return again;
+                    if has_work || socket.armed.is_some() {
+                        return has_work;
                     }
                 }
             }
-            Want::Into(target) => {
-                let copied = pour(&mut socket.backlog, target);
+            ReceiveMode::Into(target) => {
+                let copied = copy_backlog(&mut socket.backlog, target);
                 self.counters.copied_bytes.add(copied as u64);
                 if target.is_filled() {
                     if !may_deliver {
                         return true;
                     }
-                    socket.delivered = turn;
+                    socket.delivered_in_turn = turn;
                     socket.deliver_filled(socket_id(key), completions);
                     self.disarm(key);
                     return false;
                 }
             }
         }
-        self.arm_wanted(key, completions)
+
+        self.arm_next_receive(key, completions)
     }
 
     /// Reports the end of the stream or arms the next receive, once the backlog is empty. Returns
     /// whether work is left for the next turn.
-    fn arm_wanted<M>(&mut self, key: Key, completions: &mut Vec<Completion<M>>) -> bool {
+    fn arm_next_receive<M>(&mut self, key: Key, completions: &mut Vec<Completion<M>>) -> bool {
         let turn = self.turn;
         let Some(socket) = self.sockets.get_mut(key) else { return false };
         if let Some(reason) = socket.ended {
             socket.report_end(socket_id(key), reason, completions);
             return false;
         }
-        if matches!(socket.receive, Want::Into(_)) && socket.armed.is_some() {
-            self.disarm(key);
-            return false;
-        }
+
         if socket.armed.is_some() {
+            // A bulk receive starts once the receive into provided buffers has ended.
+            if matches!(socket.receive, ReceiveMode::Into(_)) {
+                self.disarm(key);
+            }
             return false;
         }
+
         let is_single_shot = socket.single_shots > 0 || !self.allows_multishot;
-        if is_single_shot && matches!(socket.receive, Want::Pooled) {
-            if socket.delivered == turn {
+        if is_single_shot && matches!(socket.receive, ReceiveMode::Pooled) {
+            if socket.delivered_in_turn == turn {
                 return true;
             }
             self.arm(key, |socket, fd| Flight::ReceiveOnce { socket, fd });
             return false;
         }
-        match mem::replace(&mut socket.receive, Want::IntoArmed) {
-            Want::Into(target) => {
+
+        match mem::replace(&mut socket.receive, ReceiveMode::IntoArmed) {
+            ReceiveMode::Into(target) => {
                 self.arm(key, |socket, fd| Flight::ReceiveInto { socket, fd, target });
             }
-            other @ (Want::Pooled | Want::Stopped | Want::IntoArmed) => {
+            other @ (ReceiveMode::Pooled | ReceiveMode::Stopped | ReceiveMode::IntoArmed) => {
                 socket.receive = other;
                 self.arm(key, |socket, fd| Flight::ReceiveMany { socket, fd });
             }
@@ -790,14 +821,16 @@ impl Uring {
                 return false;
             }
         };
+
         if self.sends >= RING_SENDS_MIN
-            && socket.cork == Cork::Out
+            && socket.cork == Cork::Off
             && sending.only_bytes().is_some()
         {
             self.counters.send_ring.bump();
             self.launch_send(key, sending);
             return false;
         }
+
         match sending.advance(socket.fd.as_fd(), &mut socket.cork, &mut self.joined, &self.counters)
         {
             SendStep::Done => {
@@ -824,12 +857,12 @@ impl Uring {
 }
 
 /// Copies as much of the backlog as fits into a bulk target, and returns the number of bytes.
-fn pour(backlog: &mut VecDeque<Bytes>, target: &mut Target) -> usize {
+fn copy_backlog(backlog: &mut VecDeque<Bytes>, target: &mut Target) -> usize {
     let mut copied = 0;
-    while target.room() > 0
+    while target.spare() > 0
         && let Some(data) = backlog.front_mut()
     {
-        let part = data.split_to(data.len().min(target.room()));
+        let part = data.split_to(data.len().min(target.spare()));
         target.buffer.as_mut_vec().extend_from_slice(&part);
         copied += part.len();
         if data.is_empty() {
@@ -840,12 +873,19 @@ fn pour(backlog: &mut VecDeque<Bytes>, target: &mut Target) -> usize {
 }
 
 impl Socket {
+    /// Asserts that `flights` counts exactly the receive and the send that the kernel has.
+    fn check_invariants(&self) {
+        let is_sending = matches!(self.send, SendState::InFlight | SendState::Blocked(_));
+        debug_assert_eq!(self.flights, u32::from(self.armed.is_some()) + u32::from(is_sending));
+        debug_assert!(self.armed.is_some() || !matches!(self.receive, ReceiveMode::IntoArmed));
+    }
+
     fn deliver_filled<M>(&mut self, id: SocketId, completions: &mut Vec<Completion<M>>) {
-        match mem::replace(&mut self.receive, Want::Stopped) {
-            Want::Into(target) => {
+        match mem::replace(&mut self.receive, ReceiveMode::Stopped) {
+            ReceiveMode::Into(target) => {
                 completions.push(Completion::Filled { socket: id, buffer: target.buffer });
             }
-            Want::Stopped | Want::Pooled | Want::IntoArmed => {
+            ReceiveMode::Stopped | ReceiveMode::Pooled | ReceiveMode::IntoArmed => {
                 unreachable!("the caller saw the target")
             }
         }
@@ -857,7 +897,7 @@ impl Socket {
         reason: CloseReason,
         completions: &mut Vec<Completion<M>>,
     ) {
-        self.receive = Want::Stopped;
+        self.receive = ReceiveMode::Stopped;
         match reason {
             CloseReason::Eof => {
                 self.reported_eof = true;
@@ -873,7 +913,7 @@ impl Socket {
         reason: CloseReason,
         completions: &mut Vec<Completion<M>>,
     ) {
-        self.receive = Want::Stopped;
+        self.receive = ReceiveMode::Stopped;
         if !self.reported_error {
             self.reported_error = true;
             completions.push(Completion::Closed { socket: id, reason });

@@ -25,7 +25,7 @@ pub(crate) struct Waker {
 #[derive(Debug)]
 pub(crate) struct Inbox {
     pub(crate) waker: Waker,
-    results: Mutex<Vec<FileDone>>,
+    results: Mutex<Vec<JobResult>>,
     stop: AtomicBool,
     /// Whether `results` is non-empty or `stop` is set.
     pending: AtomicBool,
@@ -46,7 +46,7 @@ impl Inbox {
     }
 
     /// Delivers a result and wakes the shard if it is asleep.
-    pub(crate) fn deliver(&self, done: FileDone) {
+    pub(crate) fn deliver(&self, done: JobResult) {
         self.results().push(done);
         self.pending.store(true, Ordering::Release);
         self.wake();
@@ -63,7 +63,7 @@ impl Inbox {
     pub(crate) fn wake(&self) -> bool {
         let asleep = self.waker.parking.must_wake();
         if asleep {
-            sys::event_ring(self.waker.event.as_fd());
+            sys::signal_event(self.waker.event.as_fd());
         }
         asleep
     }
@@ -81,18 +81,20 @@ impl Inbox {
         if !self.has_more() || !self.pending.swap(false, Ordering::AcqRel) {
             return;
         }
+
         for done in self.results().drain(..) {
             match done.into_completion() {
                 Ok(completion) => completions.push(completion),
                 Err(connection) => connected.push(connection),
             }
         }
+
         if self.stop.swap(false, Ordering::Relaxed) {
             completions.push(Completion::Stop);
         }
     }
 
-    fn results(&self) -> MutexGuard<'_, Vec<FileDone>> {
+    fn results(&self) -> MutexGuard<'_, Vec<JobResult>> {
         self.results.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -100,7 +102,7 @@ impl Inbox {
 /// The result of an operation on another thread. It is a [`Completion`] without the message type
 /// parameter.
 #[derive(Debug)]
-pub(crate) struct FileDone {
+pub(crate) struct JobResult {
     pub(crate) token: Token,
     pub(crate) outcome: Outcome,
 }
@@ -119,7 +121,7 @@ pub(crate) enum Outcome {
     Connected(Result<Connection, IoError>),
 }
 
-impl FileDone {
+impl JobResult {
     /// Returns the completion, or a connection that must be adopted first.
     fn into_completion<M>(self) -> Result<Completion<M>, (Token, Connection)> {
         let token = self.token;

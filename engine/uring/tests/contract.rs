@@ -2,7 +2,7 @@
 
 #![allow(
     clippy::wildcard_enum_match_arm,
-    reason = "a claim waits for one kind of completion, whatever others there are"
+    reason = "a test waits for one kind of completion and ignores the others"
 )]
 
 mod contract {
@@ -22,19 +22,19 @@ use millrace_uring::Backend;
 /// Generates one test per function and backend. If io_uring is unavailable, its tests print a note
 /// and pass.
 macro_rules! on_both_drivers {
-    ($($module:ident :: $claim:ident,)*) => {
+    ($($module:ident :: $test:ident,)*) => {
         mod epoll {
             $(#[test]
-            fn $claim() {
-                super::$module::$claim(super::Backend::Epoll);
+            fn $test() {
+                super::$module::$test(super::Backend::Epoll);
             })*
         }
         mod uring {
             $(#[test]
-            fn $claim() {
+            fn $test() {
                 let report = millrace_uring::probe(super::Backend::Uring);
                 if report.is_available {
-                    super::$module::$claim(super::Backend::Uring);
+                    super::$module::$test(super::Backend::Uring);
                 } else {
                     eprintln!("not run: {}", report.why);
                 }
@@ -45,17 +45,17 @@ macro_rules! on_both_drivers {
 
 on_both_drivers! {
     files::a_missing_file_is_not_found,
-    files::what_was_written_is_read,
+    files::reads_return_written_data,
     files::a_write_of_thousands_of_chunks_is_whole,
-    files::a_thousand_opens_all_response,
-    files::lengths_and_blocks_do_as_reported,
-    files::directories_do_as_reported,
+    files::a_thousand_opens_all_complete,
+    files::allocate_keeps_length_and_truncate_sets_it,
+    files::directories_are_created_listed_and_removed,
     files::small_files_are_read_and_replaced_whole,
     files::a_full_disk_is_no_space,
     files::cold_ranges_are_fetched,
     files::a_file_outlives_its_name,
-    files::what_is_read_behind_leaves_the_page_cache_as_it_was,
-    files::what_is_written_behind_is_read,
+    files::background_read_leaves_page_cache_unchanged,
+    files::background_write_is_readable,
     isolation::blocked_directory_delays_neither_metadata_nor_other_directories,
     isolation::handshakes_do_not_wait_for_requests,
     sockets::small_messages_echo,
@@ -71,22 +71,22 @@ on_both_drivers! {
     sockets::a_closing_peer_is_seen,
     sockets::a_resetting_peer_is_seen,
     sockets::a_half_closed_peer_gets_its_reply,
-    storm::a_storm_leaves_nothing_behind,
+    storm::connection_storm_leaks_no_socket,
     costs::steady_traffic_does_not_allocate,
     costs::small_file_ranges_leave_in_one_send,
     costs::a_flooding_connection_is_read_only_as_fast_as_it_is_delivered,
     costs::every_distant_deadline_ends_its_wait,
-    shards::messages_keeps_its_order,
-    shards::messages_to_oneself_arrives,
-    shards::messages_beyond_the_ring_arrives,
-    shards::messages_to_an_ended_shard_is_let_go,
+    shards::messages_keep_their_order,
+    shards::messages_to_own_shard_arrive,
+    shards::messages_beyond_ring_capacity_arrive,
+    shards::messages_to_stopped_shard_are_dropped,
     shards::a_sleeping_shard_is_woken_by_messages,
     shards::connections_are_handed_over,
     shards::a_deadline_ends_the_wait,
     shards::stop_reaches_every_shard,
     shards::a_parked_shard_makes_no_calls,
-    inline_turns::a_sleeper_sleeps_through_light_messages,
-    inline_turns::other_messages_wakes_it,
-    inline_turns::it_is_woken_for_what_a_inline_turn_cannot_do,
-    inline_turns::nothing_is_lost_where_all_request_all,
+    inline_turns::light_messages_do_not_wake_shard,
+    inline_turns::heavy_messages_never_run_inline,
+    inline_turns::shard_is_woken_for_work_left_by_inline_turn,
+    inline_turns::no_message_is_lost_between_all_pairs_of_shards,
 }

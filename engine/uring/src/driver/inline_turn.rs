@@ -2,7 +2,7 @@
 
 use millrace_io::{Completion, Mono, Op, ShardId};
 
-use super::{Driver, Shared, Sockets};
+use super::{ActiveBackend, Driver, Shared};
 use crate::clock;
 use crate::handoff::{InlineRunner, PendingWork};
 use crate::mesh::{Envelope, MeshEnd};
@@ -22,10 +22,11 @@ impl<M: Send> Driver<M> {
             if !self.mesh.has_unread(shard) {
                 continue;
             }
+
             // An oversubscribed shard may have yielded without going to sleep.
-            let may_be_away = self.oversubscription.is_some()
+            let may_have_handed_off = self.oversubscription.is_some()
                 || self.mesh.wakers[index].waker.parking.is_asleep();
-            if may_be_away
+            if may_have_handed_off
                 && !self.inline_turn(shard)
                 && self.mesh.wakers[index].waker.parking.must_wake()
             {
@@ -48,6 +49,7 @@ impl<M: Send> Driver<M> {
         // it.
         let is_waking = slot.deadline.is_some_and(|at| at <= now.mono);
         let Some(mesh) = slot.mesh.as_mut().filter(|_| !is_waking) else { return false };
+
         mesh.drain(&mut work.completions, &mut work.connections, &shared.counters);
         let mut deadline = slot.deadline;
         for step in 0..STEPS_MAX {
@@ -59,8 +61,9 @@ impl<M: Send> Driver<M> {
             }
             shared.counters.stand_in_turns.bump();
             deadline = (inline_turn.step)(shard, now, &mut work.completions, &mut work.ops);
-            perform_plain(work, mesh, shared, backend);
+            perform_immediate(work, mesh, shared, backend);
         }
+
         mesh.publish(|inbox| backend.wake(inbox, &shared.counters));
         let is_sooner = deadline.is_some_and(|at| slot.deadline.is_none_or(|set| at < set));
         if work.is_empty() && !is_sooner {
@@ -86,6 +89,7 @@ impl<M: Send> Driver<M> {
         if slot.pending.is_empty() {
             return slot.deadline;
         }
+
         let mut pending = std::mem::replace(&mut slot.pending, PendingWork::new());
         drop(slot);
         completions.append(&mut pending.completions);
@@ -98,17 +102,17 @@ impl<M: Send> Driver<M> {
 /// Performs the operations that any thread can complete immediately, and stops at the first other
 /// one.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the shard's own driver can do any operation")]
-fn perform_plain<M: Send>(
+fn perform_immediate<M: Send>(
     work: &mut PendingWork<M>,
     mesh: &mut MeshEnd<M>,
     shared: &Shared,
-    backend: &Sockets,
+    backend: &ActiveBackend,
 ) {
     let mut ops = work.ops.drain(..);
-    let other = ops.find_map(|op| {
+    let unsupported = ops.find_map(|op| {
         let completion = match op {
             Op::MessageBatch { to, message_batch } if to != mesh.shard => {
-                mesh.post(to, Envelope::MessageBatch(message_batch), &shared.counters);
+                mesh.send(to, Envelope::MessageBatch(message_batch), &shared.counters);
                 return None;
             }
             Op::Write { token, file, position, chunks } => {
@@ -130,13 +134,14 @@ fn perform_plain<M: Send>(
                 }
                 Completion::Done { token, result: Ok(()) }
             }
-            other => return Some(other),
+            unsupported => return Some(unsupported),
         };
         work.completions.push(completion);
         None
     });
-    if let Some(other) = other {
-        let rest = std::iter::once(other).chain(ops).collect();
+
+    if let Some(unsupported) = unsupported {
+        let rest = std::iter::once(unsupported).chain(ops).collect();
         work.ops = rest;
     }
 }

@@ -57,22 +57,23 @@ impl Poller {
     pub fn wait_exact(&mut self, timeout_ns: u64) -> io::Result<impl Iterator<Item = Ready>> {
         let timeout = super::timespec(timeout_ns);
         self.events.clear();
-        let room = libc::c_int::try_from(self.events.capacity()).unwrap_or(libc::c_int::MAX);
-        // SAFETY: the spare capacity is writable for `room` events and `timeout` valid for the length of the
-        // call; a null signal mask changes none.
-        let response = unsafe {
+        let capacity = libc::c_int::try_from(self.events.capacity()).unwrap_or(libc::c_int::MAX);
+        // SAFETY: the spare capacity is writable for `capacity` events, and `timeout` outlives the
+        // call. A null signal mask leaves the mask unchanged.
+        let result = unsafe {
             libc::syscall(
                 libc::SYS_epoll_pwait2,
                 self.epoll.as_raw_fd(),
                 self.events.as_mut_ptr(),
-                room,
+                capacity,
                 &raw const timeout,
                 std::ptr::null::<libc::sigset_t>(),
                 0_usize,
             )
         };
-        match usize::try_from(response).map_err(|_| io::Error::last_os_error()) {
-            // SAFETY: the kernel filled the first `count` of at most `room` events.
+
+        match super::check_long(result) {
+            // SAFETY: the kernel filled the first `count` of at most `capacity` events.
             Ok(count) => unsafe { self.events.set_len(count) },
             Err(error) if error.raw_os_error() == Some(libc::EINTR) => {}
             Err(error) if error.raw_os_error() == Some(libc::ENOSYS) => {

@@ -16,15 +16,17 @@ pub fn confine_thread(cpus: &[usize]) -> io::Result<()> {
     if cpus.iter().any(|cpu| *cpu >= libc::CPU_SETSIZE as usize) {
         return Err(errno(libc::EINVAL));
     }
+
     // SAFETY: an all-zero cpu_set_t is the empty set.
     let mut set = unsafe { std::mem::zeroed::<libc::cpu_set_t>() };
     for cpu in cpus {
         // SAFETY: `cpu` was checked against the set's size.
         unsafe { libc::CPU_SET(*cpu, &mut set) };
     }
+
     // SAFETY: `set` outlives the call and its size is the one passed; 0 is the calling thread.
-    let response = unsafe { libc::sched_setaffinity(0, size_of_val(&set), &raw const set) };
-    check_int(response).map(drop)
+    let result = unsafe { libc::sched_setaffinity(0, size_of_val(&set), &raw const set) };
+    check_int(result).map(drop)
 }
 
 /// Returns the CPUs that the calling thread may use, in ascending order, or none if the call fails.
@@ -32,10 +34,11 @@ pub fn allowed_cpus() -> Vec<usize> {
     // SAFETY: an all-zero cpu_set_t is the empty set.
     let mut set = unsafe { std::mem::zeroed::<libc::cpu_set_t>() };
     // SAFETY: `set` is valid for a write of the size that is passed; 0 is the calling thread.
-    let response = unsafe { libc::sched_getaffinity(0, size_of_val(&set), &raw mut set) };
-    if response < 0 {
+    let result = unsafe { libc::sched_getaffinity(0, size_of_val(&set), &raw mut set) };
+    if result < 0 {
         return Vec::new();
     }
+
     // SAFETY: every `cpu` lies below the set's size.
     (0..libc::CPU_SETSIZE as usize).filter(|cpu| unsafe { libc::CPU_ISSET(*cpu, &set) }).collect()
 }
@@ -52,17 +55,17 @@ pub fn online_cpus() -> usize {
 }
 
 /// Sets the nice value of the calling thread.
-pub(crate) fn be_nice(niceness: i32) -> io::Result<()> {
+pub(crate) fn set_niceness(niceness: i32) -> io::Result<()> {
     // SAFETY: no memory is passed. On Linux, 0 means only the calling thread.
     check_int(unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, niceness) }).map(drop)
 }
 
-/// Like [`be_nice`], and also requests a long time slice. A waking thread with a shorter slice then
-/// preempts this one immediately. The thread's CPU share does not change. Kernels before Linux 6.12
-/// ignore the slice.
+/// Like [`set_niceness`], and also requests a long time slice. A waking thread with a shorter slice
+/// then preempts this one immediately. The thread's CPU share does not change. Kernels before
+/// Linux 6.12 ignore the slice.
 ///
 /// See sched_setattr(2) and the kernel's Documentation/scheduler/sched-eevdf.rst.
-pub(crate) fn be_preemptible(niceness: i32, slice_ns: u64) -> io::Result<()> {
+pub(crate) fn become_preemptible(niceness: i32, slice_ns: u64) -> io::Result<()> {
     let attributes = libc::sched_attr {
         size: u32::try_from(size_of::<libc::sched_attr>()).expect("a few bytes"),
         sched_policy: libc::SCHED_OTHER.cast_unsigned(),
@@ -73,9 +76,9 @@ pub(crate) fn be_preemptible(niceness: i32, slice_ns: u64) -> io::Result<()> {
         sched_deadline: 0,
         sched_period: 0,
     };
-    // SAFETY: `attributes` is valid for the length of the call and says how long it is; 0 is the calling thread.
-    let response = unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw const attributes, 0) };
-    if response == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+    // SAFETY: `attributes` outlives the call and contains its own size; 0 is the calling thread.
+    let result = unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw const attributes, 0) };
+    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
 /// Gives the calling thread real-time priority (`SCHED_FIFO`), which requires privileges. Its
@@ -171,8 +174,8 @@ fn rusage(who: libc::c_int) -> libc::rusage {
     // SAFETY: an all-zero rusage is a valid value of its plain integers.
     let mut raw = unsafe { std::mem::zeroed::<libc::rusage>() };
     // SAFETY: `raw` is valid for a write of one rusage for the length of the call.
-    let response = unsafe { libc::getrusage(who, &raw mut raw) };
-    assert_eq!(response, 0, "getrusage accepts {who}");
+    let result = unsafe { libc::getrusage(who, &raw mut raw) };
+    assert_eq!(result, 0, "getrusage accepts {who}");
     raw
 }
 
@@ -250,8 +253,8 @@ pub fn unblock_stop_signals() -> io::Result<()> {
 fn mask_stop_signals(how: libc::c_int) -> io::Result<()> {
     let set = stop_signals();
     // SAFETY: `set` is valid for the length of the call; the old mask is not asked for.
-    let response = unsafe { libc::pthread_sigmask(how, &raw const set, std::ptr::null_mut()) };
-    if response == 0 { Ok(()) } else { Err(errno(response)) }
+    let result = unsafe { libc::pthread_sigmask(how, &raw const set, std::ptr::null_mut()) };
+    if result == 0 { Ok(()) } else { Err(errno(result)) }
 }
 
 /// Waits for SIGTERM or SIGINT and returns its number.
@@ -259,8 +262,8 @@ pub fn wait_stop_signal() -> io::Result<i32> {
     let set = stop_signals();
     let mut signal = 0;
     // SAFETY: both pointers are valid for the length of the call.
-    let response = unsafe { libc::sigwait(&raw const set, &raw mut signal) };
-    if response == 0 { Ok(signal) } else { Err(errno(response)) }
+    let result = unsafe { libc::sigwait(&raw const set, &raw mut signal) };
+    if result == 0 { Ok(signal) } else { Err(errno(result)) }
 }
 
 /// Ignores SIGPIPE, so that a write to a closed socket fails with EPIPE. `sendfile` has no

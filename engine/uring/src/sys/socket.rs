@@ -10,15 +10,35 @@ use bytes::BytesMut;
 use millrace_io::SocketLimit;
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 
-use super::{check, check_int, grow, offset, owned, while_held};
+use super::{check, check_int, grow, offset, owned, retry_while_held};
 
 /// How long `bind` retries an address that is in use. The rings of a killed process were measured
 /// to close within 0.1 s.
 const IN_USE_WAIT: Duration = Duration::from_secs(3);
 
+/// Creates a non-blocking socket for the family of `addr`, with TCP_NODELAY and keepalive.
+pub(crate) fn tcp_socket(
+    addr: SocketAddr,
+    send_buffer_bytes: Option<u32>,
+    receive_buffer_bytes: Option<u32>,
+) -> io::Result<Socket> {
+    let socket = Socket::new(Domain::for_address(addr), Type::STREAM, Some(Protocol::TCP))?;
+    socket.set_nonblocking(true)?;
+    socket.set_tcp_nodelay(true)?;
+    set_keepalive(&socket)?;
+
+    if let Some(bytes) = send_buffer_bytes {
+        socket.set_send_buffer_size(bytes as usize)?;
+    }
+    if let Some(bytes) = receive_buffer_bytes {
+        socket.set_recv_buffer_size(bytes as usize)?;
+    }
+    Ok(socket)
+}
+
 /// Turns TCP keepalive on, so that an idle connection to a host that vanished fails after two minutes.
 /// The system's default of two hours would also outlast the idle timeout of most NAT gateways.
-pub(crate) fn set_keepalive(socket: &Socket) -> io::Result<()> {
+fn set_keepalive(socket: &Socket) -> io::Result<()> {
     let keepalive = TcpKeepalive::new()
         .with_time(Duration::from_mins(1))
         .with_interval(Duration::from_secs(10))
@@ -37,21 +57,13 @@ pub fn listen(
     send_buffer_bytes: Option<u32>,
     receive_buffer_bytes: Option<u32>,
 ) -> io::Result<(OwnedFd, SocketAddr)> {
-    let socket = Socket::new(Domain::for_address(addr), Type::STREAM, Some(Protocol::TCP))?;
+    let socket = tcp_socket(addr, send_buffer_bytes, receive_buffer_bytes)?;
     socket.set_reuse_address(true)?;
-    socket.set_nonblocking(true)?;
-    socket.set_tcp_nodelay(true)?;
-    set_keepalive(&socket)?;
-    if let Some(bytes) = send_buffer_bytes {
-        socket.set_send_buffer_size(bytes as usize)?;
-    }
-    if let Some(bytes) = receive_buffer_bytes {
-        socket.set_recv_buffer_size(bytes as usize)?;
-    }
     if addr.is_ipv6() {
         // `[::]` serves IPv4 clients too, as Kafka's default listener does.
         socket.set_only_v6(false)?;
     }
+
     bind(&socket, addr)?;
     socket.listen(i32::from(backlog))?;
     let local = socket.local_addr()?.as_socket().unwrap_or(addr);
@@ -63,9 +75,10 @@ pub fn listen(
 /// The kernel closes the ring of a killed process asynchronously. Until then the ring's accept
 /// operation holds the listening socket, so an immediate restart would find its port in use.
 fn bind(socket: &Socket, addr: SocketAddr) -> io::Result<()> {
-    let is_in_use =
-        |done: &io::Result<()>| matches!(done, Err(e) if e.kind() == io::ErrorKind::AddrInUse);
-    while_held(IN_USE_WAIT, || socket.bind(&addr.into()), is_in_use)
+    let is_in_use = |result: &io::Result<()>| {
+        result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
+    };
+    retry_while_held(IN_USE_WAIT, || socket.bind(&addr.into()), is_in_use)
 }
 
 /// Accepts one connection. It fails with EAGAIN if none is pending.
@@ -73,9 +86,8 @@ pub fn accept(listener: BorrowedFd<'_>) -> io::Result<OwnedFd> {
     let flags = libc::SOCK_NONBLOCK | libc::SOCK_CLOEXEC;
     let none = std::ptr::null_mut();
     // SAFETY: null address and length ask for no address.
-    let response =
-        unsafe { libc::accept4(listener.as_raw_fd(), none, std::ptr::null_mut(), flags) };
-    check_int(response).map(owned)
+    let result = unsafe { libc::accept4(listener.as_raw_fd(), none, std::ptr::null_mut(), flags) };
+    check_int(result).map(owned)
 }
 
 /// Returns the peer and local addresses of a connection. IPv4-mapped IPv6 addresses are converted
@@ -101,9 +113,9 @@ pub fn receive_append(
     buffer: &mut Vec<u8>,
     length: usize,
 ) -> io::Result<usize> {
-    let room = buffer.spare_capacity_mut();
-    let length = length.min(room.len());
-    let count = receive(fd, &mut room[..length])?;
+    let spare = buffer.spare_capacity_mut();
+    let length = length.min(spare.len());
+    let count = receive(fd, &mut spare[..length])?;
     grow(buffer, count);
     Ok(count)
 }
@@ -116,10 +128,10 @@ pub(crate) fn receive_fill(fd: BorrowedFd<'_>, buffer: &mut BytesMut) -> io::Res
     Ok(count)
 }
 
-fn receive(fd: BorrowedFd<'_>, room: &mut [MaybeUninit<u8>]) -> io::Result<usize> {
+fn receive(fd: BorrowedFd<'_>, spare: &mut [MaybeUninit<u8>]) -> io::Result<usize> {
     let flags = libc::MSG_DONTWAIT;
-    // SAFETY: `room` is writable and borrowed for the length of the call.
-    check(unsafe { libc::recv(fd.as_raw_fd(), room.as_mut_ptr().cast(), room.len(), flags) })
+    // SAFETY: `spare` is writable and borrowed for the length of the call.
+    check(unsafe { libc::recv(fd.as_raw_fd(), spare.as_mut_ptr().cast(), spare.len(), flags) })
 }
 
 /// Receives and discards up to `length` bytes without copying them (MSG_TRUNC), for load
@@ -146,12 +158,13 @@ pub fn send_vectored(fd: BorrowedFd<'_>, parts: &[IoSlice<'_>], more: More) -> i
     if more == More::Follows {
         flags |= libc::MSG_MORE;
     }
+
     if let [only] = parts {
         // SAFETY: the slice is readable for its length for the length of the call.
-        let response =
-            unsafe { libc::send(fd.as_raw_fd(), only.as_ptr().cast(), only.len(), flags) };
-        return check(response);
+        let result = unsafe { libc::send(fd.as_raw_fd(), only.as_ptr().cast(), only.len(), flags) };
+        return check(result);
     }
+
     // SAFETY: an all-zero msghdr is a valid one that names no address, vectors or control data.
     let mut message = unsafe { std::mem::zeroed::<libc::msghdr>() };
     message.msg_iov = parts.as_ptr().cast_mut().cast();
@@ -163,8 +176,8 @@ pub fn send_vectored(fd: BorrowedFd<'_>, parts: &[IoSlice<'_>], more: More) -> i
 /// Sets or clears TCP_CORK. Clearing it flushes the pending data.
 ///
 /// Errors are ignored, because an uncorked socket still works correctly.
-pub(crate) fn set_cork(fd: BorrowedFd<'_>, is_in: bool) {
-    let _is_a_hint = SockRef::from(&fd).set_tcp_cork(is_in);
+pub(crate) fn set_cork(fd: BorrowedFd<'_>, is_corked: bool) {
+    let _is_a_hint = SockRef::from(&fd).set_tcp_cork(is_corked);
 }
 
 /// Sets `SO_RCVLOWAT`. The socket becomes readable when it holds `bytes` bytes, is full or has
@@ -172,7 +185,8 @@ pub(crate) fn set_cork(fd: BorrowedFd<'_>, is_in: bool) {
 /// enough bytes are already queued, a waiting thread is woken.
 pub(crate) fn set_low_mark(fd: BorrowedFd<'_>, bytes: usize) {
     let bytes = libc::c_int::try_from(bytes).unwrap_or(libc::c_int::MAX);
-    let (level, name) = (libc::SOL_SOCKET, libc::SO_RCVLOWAT);
+    let level = libc::SOL_SOCKET;
+    let name = libc::SO_RCVLOWAT;
     // SAFETY: the kernel reads the four bytes of `bytes`, which outlives the call. Errors can be
     // ignored: a socket that rejects one value rejects all, and stays readable from the first byte.
     unsafe { libc::setsockopt(fd.as_raw_fd(), level, name, (&raw const bytes).cast(), 4) };
@@ -191,7 +205,7 @@ pub(crate) fn limit_socket(fd: BorrowedFd<'_>, limit: SocketLimit) {
 }
 
 /// Flushes the pending data of a corked socket and leaves it corked.
-pub(crate) fn push(fd: BorrowedFd<'_>) {
+pub(crate) fn flush_corked(fd: BorrowedFd<'_>) {
     if SockRef::from(&fd).set_tcp_nodelay(true).is_err() {
         // Whatever caused the failure, uncorking also flushes the data.
         set_cork(fd, false);

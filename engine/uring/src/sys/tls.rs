@@ -29,14 +29,17 @@ pub(crate) fn set_tls_key(fd: BorrowedFd<'_>, key: &TlsKey) -> io::Result<()> {
         Err(error) if error.raw_os_error() != Some(libc::EEXIST) => return Err(error),
         Ok(()) | Err(_) => {}
     }
+
     let version = if key.is_tls13 { libc::TLS_1_3_VERSION } else { libc::TLS_1_2_VERSION };
     let cipher = match key.key.len() {
         16 => libc::TLS_CIPHER_AES_GCM_128,
         _ => libc::TLS_CIPHER_AES_GCM_256,
     };
+
     let (salt, iv) = key.iv.split_at(4);
     // This builds a `tls12_crypto_info_aes_gcm_*` struct, which has no padding.
-    let (version, cipher) = (version.to_ne_bytes(), cipher.to_ne_bytes());
+    let version = version.to_ne_bytes();
+    let cipher = cipher.to_ne_bytes();
     let info = [&version[..], &cipher, iv, &key.key, salt, &key.number.to_be_bytes()].concat();
     set_option(fd, libc::SOL_TLS, libc::TLS_TX, &info)
 }
@@ -45,8 +48,10 @@ pub(crate) fn set_tls_key(fd: BorrowedFd<'_>, key: &TlsKey) -> io::Result<()> {
 pub(crate) fn send_tls_record(fd: BorrowedFd<'_>, kind: u8, body: &[u8]) -> io::Result<usize> {
     // The control message is a `cmsghdr` in the kernel's layout, followed by one byte.
     let length = (size_of::<libc::cmsghdr>() + 1).to_ne_bytes();
-    let (level, name) = (libc::SOL_TLS.to_ne_bytes(), libc::TLS_SET_RECORD_TYPE.to_ne_bytes());
+    let level = libc::SOL_TLS.to_ne_bytes();
+    let name = libc::TLS_SET_RECORD_TYPE.to_ne_bytes();
     let control = [&length[..], &level, &name, &[kind]].concat();
+
     let parts = [IoSlice::new(body)];
     let message = MsgHdr::new().with_buffers(&parts).with_control(&control);
     SockRef::from(&fd).sendmsg(&message, libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL)
@@ -55,7 +60,7 @@ pub(crate) fn send_tls_record(fd: BorrowedFd<'_>, kind: u8, body: &[u8]) -> io::
 fn set_option(fd: BorrowedFd<'_>, level: i32, name: i32, value: &[u8]) -> io::Result<()> {
     let length = libc::socklen_t::try_from(value.len()).expect("a few bytes");
     // SAFETY: the kernel reads `length` bytes of `value`, which outlives the call.
-    let response =
+    let result =
         unsafe { libc::setsockopt(fd.as_raw_fd(), level, name, value.as_ptr().cast(), length) };
-    check_int(response).map(drop)
+    check_int(result).map(drop)
 }

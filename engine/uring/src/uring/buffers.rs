@@ -28,9 +28,9 @@ pub(crate) struct ProvidedBuffers {
     free: Vec<u16>,
     tail: u16,
     /// The number of buffers in the kernel's ring.
-    standing: u16,
+    in_ring: u16,
     /// The number of buffers to keep in the kernel's ring.
-    standing_target: u16,
+    in_ring_target: u16,
     /// The number of refills since the ring could last shrink, and the largest of them.
     refills: u16,
     refill_max: u16,
@@ -40,7 +40,7 @@ pub(crate) struct ProvidedBuffers {
 pub(crate) const GROUP: u16 = 0;
 
 /// The smallest number of buffers in the kernel's ring.
-const STANDING_MIN: u16 = 4;
+const IN_RING_MIN: u16 = 4;
 /// The ring shrinks if this many refills in a row have needed less than half of it.
 const SHRINK_REFILLS: u16 = 256;
 
@@ -56,6 +56,7 @@ impl ProvidedBuffers {
             let address = ring.address().addr() as u64;
             io.submitter().register_buf_ring_with_flags(address, count, GROUP, 0)?;
         }
+
         let mut buffers = Self {
             ring,
             count,
@@ -65,8 +66,8 @@ impl ProvidedBuffers {
             refill_max: 0,
             free: (0..count).rev().collect(),
             tail: 0,
-            standing: 0,
-            standing_target: STANDING_MIN.min(count),
+            in_ring: 0,
+            in_ring_target: IN_RING_MIN.min(count),
         };
         buffers.provide();
         Ok(buffers)
@@ -75,16 +76,19 @@ impl ProvidedBuffers {
     /// Reclaims released buffers and refills the kernel's ring.
     pub(crate) fn replenish(&mut self) {
         self.pool.reclaim();
-        if self.standing >= self.standing_target {
+        if self.in_ring >= self.in_ring_target {
             return;
         }
-        self.refill_max = self.refill_max.max(self.standing_target - self.standing);
+
+        self.refill_max = self.refill_max.max(self.in_ring_target - self.in_ring);
         self.refills += 1;
         if self.refills == SHRINK_REFILLS {
-            let needed = self.refill_max.saturating_mul(2).max(STANDING_MIN);
-            self.standing_target = self.standing_target.min(needed);
-            (self.refills, self.refill_max) = (0, 0);
+            let needed = self.refill_max.saturating_mul(2).max(IN_RING_MIN);
+            self.in_ring_target = self.in_ring_target.min(needed);
+            self.refills = 0;
+            self.refill_max = 0;
         }
+
         self.provide();
     }
 
@@ -95,29 +99,32 @@ impl ProvidedBuffers {
 
     /// Enlarges the kernel's ring after a receive has found it empty.
     pub(crate) fn on_starved(&mut self) {
-        self.standing_target = (self.standing_target + 1).min(self.count);
+        debug_assert_eq!(usize::from(self.in_ring) + self.free.len(), usize::from(self.count));
+        self.in_ring_target = (self.in_ring_target + 1).min(self.count);
     }
 
     fn provide(&mut self) {
         let mask = self.count - 1;
-        while self.standing < self.standing_target
+        while self.in_ring < self.in_ring_target
             && let Some(index) = self.free.pop()
         {
-            let at = usize::from(self.tail & mask);
-            // SAFETY: `at` is below the number of entries the mapping was made for.
-            let entry = unsafe { self.ring.address().cast::<BufRingEntry>().add(at) };
+            let position = usize::from(self.tail & mask);
+            // SAFETY: `position` is below the number of entries the mapping was made for.
+            let entry = unsafe { self.ring.address().cast::<BufRingEntry>().add(position) };
             // SAFETY: the entry is in this mapping, which holds zeroed integers, and only this
             // thread writes entries that it has not yet published. The fields are set individually,
             // because the last field of the first entry is the ring's tail.
             let entry = unsafe { &mut *entry };
-            let room =
+
+            let spare =
                 self.provided[usize::from(index)].insert(self.pool.take()).spare_capacity_mut();
-            entry.set_addr(room.as_mut_ptr().expose_provenance() as u64);
-            entry.set_len(u32::try_from(room.len()).unwrap_or(u32::MAX));
+            entry.set_addr(spare.as_mut_ptr().expose_provenance() as u64);
+            entry.set_len(u32::try_from(spare.len()).unwrap_or(u32::MAX));
             entry.set_bid(index);
             self.tail = self.tail.wrapping_add(1);
-            self.standing += 1;
+            self.in_ring += 1;
         }
+
         let base = self.ring.address().cast::<BufRingEntry>();
         // SAFETY: `base` is the first entry of the registered ring, whose reserved field is the
         // tail.
@@ -131,12 +138,15 @@ impl ProvidedBuffers {
     /// Returns the data of a completed receive, if there is any.
     pub(crate) fn received(&mut self, entry: &cqueue::Entry, counters: &Counters) -> Option<Bytes> {
         let index = cqueue::buffer_select(entry.flags())?;
+        // A failed receive may have consumed a buffer too, which is then empty.
         let length = usize::try_from(entry.result()).unwrap_or(0);
-        let buffer = self.provided[usize::from(index)].take().filter(|it| length <= it.capacity());
+        let buffer =
+            self.provided[usize::from(index)].take().filter(|buffer| length <= buffer.capacity());
         let mut buffer = buffer.expect("the kernel fills only buffers that were provided");
         // SAFETY: the kernel has initialized `length` bytes, which is within the capacity.
         unsafe { buffer.set_len(length) };
-        self.standing -= 1;
+
+        self.in_ring -= 1;
         self.free.push(index);
         self.pool.deliver(buffer, counters)
     }

@@ -72,9 +72,9 @@ impl Flight {
                     .flags(squeue::Flags::BUFFER_SELECT)
             }
             Self::ReceiveInto { fd, target, .. } => {
-                let room = u32::try_from(target.room()).unwrap_or(u32::MAX);
+                let spare = u32::try_from(target.spare()).unwrap_or(u32::MAX);
                 let address = target.buffer.as_mut_vec().spare_capacity_mut().as_mut_ptr();
-                opcode::Recv::new(types::Fd(fd.as_raw_fd()), address.cast(), room).build()
+                opcode::Recv::new(types::Fd(fd.as_raw_fd()), address.cast(), spare).build()
             }
             Self::Send { fd, sending, .. } => {
                 let rest = sending.only_bytes().expect("other sends use direct system calls");
@@ -111,6 +111,7 @@ impl Writing {
             self.vectors.push(vector(&chunk[offset..]));
             offset = 0;
         }
+
         let count = u32::try_from(self.vectors.len()).expect("at most IOV_MAX");
         opcode::Writev::new(fd, self.vectors.as_ptr(), count).offset(self.position).build()
     }

@@ -3,7 +3,7 @@
 use std::io;
 use std::os::fd::RawFd;
 
-use crate::sys::{check, timespec};
+use crate::sys::{check_long, timespec};
 
 /// The wait condition of one `io_uring_enter` call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -11,8 +11,8 @@ pub(crate) struct Wait {
     /// The timeout, or `None` to wait indefinitely.
     pub(crate) timeout_ns: Option<u64>,
     /// The number of completions to wait for. With 0, the call does not wait.
-    pub(crate) want: u32,
-    /// After this time, one completion ends the wait. With 0, only `want` completions do.
+    pub(crate) min_complete: u32,
+    /// After this time, one completion ends the wait. With 0, only `min_complete` completions do.
     pub(crate) min_wait_us: u32,
     /// Whether the wait counts as idle time (Linux 6.15). Otherwise an idle shard shows up as I/O
     /// wait and I/O pressure, because it always has operations in flight.
@@ -50,18 +50,20 @@ pub(crate) fn enter(
     wait: &Wait,
 ) -> io::Result<usize> {
     let mut flags = ENTER_GETEVENTS;
-    let mut number = i64::from(fd);
+    let mut ring = i64::from(fd);
     if let Some(index) = registered {
         flags |= ENTER_REGISTERED_RING;
-        number = i64::from(index);
+        ring = i64::from(index);
     }
-    if wait.want == 0 {
+
+    if wait.min_complete == 0 {
         let none = std::ptr::null::<GetEvents>();
         // SAFETY: without an argument the call touches only the ring's own memory.
-        let response =
-            unsafe { libc::syscall(libc::SYS_io_uring_enter, number, entries, 0, flags, none, 0) };
-        return check(isize::try_from(response).unwrap_or(-1));
+        let result =
+            unsafe { libc::syscall(libc::SYS_io_uring_enter, ring, entries, 0, flags, none, 0) };
+        return check_long(result);
     }
+
     if wait.no_iowait {
         flags |= ENTER_NO_IOWAIT;
     }
@@ -73,20 +75,21 @@ pub(crate) fn enter(
         min_wait_us: wait.min_wait_us,
         timespec: if wait.timeout_ns.is_some() { address } else { 0 },
     };
+
     // SAFETY: the argument and the timespec it points to have the kernel's layout and outlive the
     // call; nothing else is passed by address.
-    let response = unsafe {
+    let result = unsafe {
         libc::syscall(
             libc::SYS_io_uring_enter,
-            number,
+            ring,
             entries,
-            wait.want,
+            wait.min_complete,
             flags | ENTER_EXT_ARG,
             &raw const argument,
             size_of::<GetEvents>(),
         )
     };
-    check(isize::try_from(response).unwrap_or(-1))
+    check_long(result)
 }
 
 /// Registers a ring descriptor with the calling thread until that thread exits. Returns `None` if
@@ -96,7 +99,7 @@ pub(crate) fn register_ring(fd: RawFd) -> Option<u32> {
         ResourceUpdate { offset: u32::MAX, reserved: 0, data: u64::try_from(fd).ok()? };
     // SAFETY: `update` has the kernel's layout, is one element as the count says, and outlives the
     // call, which writes the index to it.
-    let response = unsafe {
+    let result = unsafe {
         libc::syscall(
             libc::SYS_io_uring_register,
             i64::from(fd),
@@ -105,14 +108,14 @@ pub(crate) fn register_ring(fd: RawFd) -> Option<u32> {
             1,
         )
     };
-    (response == 1).then_some(update.offset)
+    (result == 1).then_some(update.offset)
 }
 
 /// Undoes [`register_ring`].
 pub(crate) fn unregister_ring(fd: RawFd, index: u32) {
     let update = ResourceUpdate { offset: index, reserved: 0, data: 0 };
     // SAFETY: as in `register_ring`; the call only reads.
-    let response = unsafe {
+    let result = unsafe {
         libc::syscall(
             libc::SYS_io_uring_register,
             i64::from(fd),
@@ -121,7 +124,7 @@ pub(crate) fn unregister_ring(fd: RawFd, index: u32) {
             1,
         )
     };
-    debug_assert_eq!(response, 1, "what was registered can be unregistered");
+    debug_assert_eq!(result, 1, "what was registered can be unregistered");
 }
 
 const UNREGISTER_RING_FDS: libc::c_long = 21;

@@ -51,7 +51,7 @@ const COMPLETIONS: u32 = 8192;
 /// The user data of a wake-up on the receiving ring.
 const WAKE: u64 = u64::MAX;
 /// The user data of cancellations. Finding nothing to cancel is not an error.
-const UNANSWERED: u64 = u64::MAX - 1;
+const CANCELLATION: u64 = u64::MAX - 1;
 /// The user data of a wake-up on the sending ring, where only failures produce a completion.
 const WAKE_FAILED: u64 = u64::MAX - 2;
 
@@ -60,6 +60,7 @@ const WAKE_FAILED: u64 = u64::MAX - 2;
 pub(crate) fn build() -> io::Result<(IoUring, &'static str)> {
     let mut builder = IoUring::builder();
     builder.setup_cqsize(COMPLETIONS).setup_clamp().dontfork();
+
     let best = builder
         .clone()
         .setup_single_issuer()
@@ -68,14 +69,15 @@ pub(crate) fn build() -> io::Result<(IoUring, &'static str)> {
         .setup_taskrun_flag()
         .setup_no_sqarray()
         .build(ENTRIES);
-    let refused = match best {
+    let error = match best {
         Ok(io) => return Ok((io, "single issuer, deferred task work, no SQ array")),
         Err(error) => error,
     };
     // An unknown flag gives EINVAL. Any other error means that io_uring is unavailable.
-    if refused.raw_os_error() != Some(libc::EINVAL) {
-        return Err(refused);
+    if error.raw_os_error() != Some(libc::EINVAL) {
+        return Err(error);
     }
+
     let deferred = builder
         .clone()
         .setup_single_issuer()
@@ -103,7 +105,7 @@ impl Ring {
             reaped: Vec::new(),
             enters: 0,
             pushed: 0,
-            batching: batching.filter(|_| has_min_wait),
+            batching: if has_min_wait { batching } else { None },
             wake_failed: false,
             registered,
         })
@@ -128,7 +130,7 @@ impl Ring {
     pub(crate) fn launch_again(&mut self, key: Key) {
         let launched = self.flights.get_mut(key).expect("the flight is in the table");
         launched.enter = self.enters;
-        let entry = launched.flight.entry().user_data(user_data(key));
+        let entry = launched.flight.entry().user_data(key.pack());
         // SAFETY: the entry points to descriptors that the flight keeps open and to heap memory
         // that it owns. No buffer, vector or header is stored inline in the enum. The flight stays
         // in the table, unmodified, until its last completion removes it.
@@ -137,14 +139,14 @@ impl Ring {
 
     /// Cancels an operation. It still completes, with its result or with ECANCELED.
     pub(crate) fn cancel(&mut self, key: Key) {
-        let entry = opcode::AsyncCancel::new(user_data(key)).build();
-        self.push_unanswered(entry);
+        let entry = opcode::AsyncCancel::new(key.pack()).build();
+        self.push_cancellation(entry);
     }
 
     /// Cancels all operations on a descriptor.
     pub(crate) fn cancel_on(&mut self, fd: RawFd) {
         let all = types::CancelBuilder::fd(types::Fd(fd)).all();
-        self.push_unanswered(opcode::AsyncCancel2::new(all).build());
+        self.push_cancellation(opcode::AsyncCancel2::new(all).build());
     }
 
     /// Wakes the shard that is waiting on the ring `fd`.
@@ -158,10 +160,11 @@ impl Ring {
         std::mem::replace(&mut self.wake_failed, false)
     }
 
-    fn push_unanswered(&mut self, entry: squeue::Entry) {
-        self.push_silent(entry, UNANSWERED);
+    fn push_cancellation(&mut self, entry: squeue::Entry) {
+        self.push_silent(entry, CANCELLATION);
     }
 
+    /// Queues an entry that has a completion only if it fails.
     fn push_silent(&mut self, entry: squeue::Entry, user_data: u64) {
         let entry = entry.user_data(user_data).flags(squeue::Flags::SKIP_SUCCESS);
         // SAFETY: the callers' entries point to no memory.
@@ -180,6 +183,7 @@ impl Ring {
         if unsafe { self.io.submission().push(entry) }.is_ok() {
             return;
         }
+
         self.counters.enters.bump();
         self.enters += 1;
         // After EBUSY (completion queue overflow), reading the completions lets the next submit
@@ -199,6 +203,7 @@ impl Ring {
         if self.pushed == 0 {
             return;
         }
+
         self.counters.enters.bump();
         self.enters += 1;
         let _ = self.io.submit();
@@ -219,20 +224,24 @@ impl Ring {
                 return Ok(());
             }
         }
+
         self.counters.enters.bump();
         self.enters += 1;
         self.pushed = 0;
+
         let no_iowait = self.io.params().is_feature_no_iowait();
-        let mut wait = Wait { timeout_ns, want: 1, min_wait_us: 0, no_iowait };
+        let mut wait = Wait { timeout_ns, min_complete: 1, min_wait_us: 0, no_iowait };
         if timeout_ns == Some(0) {
-            wait.want = 0;
+            wait.min_complete = 0;
         } else if let Some(batching) = self.batching {
-            wait.want = u32::from(batching.completions);
+            wait.min_complete = u32::from(batching.completions);
             wait.min_wait_us = batching.wait_us;
         }
+
         let entries = u32::try_from(self.io.submission().len()).unwrap_or(u32::MAX);
         let result = raw::enter(self.io.as_raw_fd(), self.registered, entries, &wait);
         self.reap();
+
         match result {
             Ok(_) => Ok(()),
             Err(error)
@@ -263,7 +272,7 @@ impl Ring {
     }
 
     /// Takes back the vector of [`Self::take_reaped`] for reuse.
-    pub(crate) fn give_back(&mut self, mut entries: Vec<cqueue::Entry>) {
+    pub(crate) fn recycle_reaped(&mut self, mut entries: Vec<cqueue::Entry>) {
         entries.clear();
         if self.reaped.is_empty() {
             self.reaped = entries;
@@ -282,18 +291,19 @@ impl Ring {
         let deadline = crate::sys::mono().plus_ms(SHUT_DOWN_MS);
         while self.flights.len() > 0 {
             let any = opcode::AsyncCancel2::new(types::CancelBuilder::any()).build();
-            self.push_unanswered(any);
+            self.push_cancellation(any);
             if self.enter(Some(SHUT_DOWN_STEP_NS)).is_err() || crate::sys::mono() > deadline {
                 std::mem::forget(std::mem::replace(&mut self.flights, Table::new()));
                 return;
             }
+
             for entry in self.take_reaped() {
-                let key = key_of(entry.user_data());
-                let accepted = self
+                let key = Key::unpack(entry.user_data());
+                let is_accept = self
                     .flights
                     .get_mut(key)
                     .is_some_and(|launched| matches!(launched.flight, Flight::Accept { .. }));
-                if accepted {
+                if is_accept {
                     on_accepted(entry.result());
                 }
                 if !cqueue::more(entry.flags()) {
@@ -307,14 +317,6 @@ impl Ring {
 /// How long a closing ring waits for its operations. An fsync on a slow disk can take this long.
 const SHUT_DOWN_MS: u64 = 5_000;
 const SHUT_DOWN_STEP_NS: u64 = 50_000_000;
-
-fn user_data(key: Key) -> u64 {
-    u64::from(key.generation) << 32 | u64::from(key.slot)
-}
-
-pub(crate) const fn key_of(user_data: u64) -> Key {
-    Key { slot: (user_data & 0xffff_ffff) as u32, generation: (user_data >> 32) as u32 }
-}
 
 impl Drop for Ring {
     fn drop(&mut self) {

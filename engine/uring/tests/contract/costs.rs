@@ -39,13 +39,16 @@ pub(crate) fn steady_traffic_does_not_allocate(backend: Backend) {
         let addr = rig.listen();
         let mut clients: Vec<_> = (0..connections).map(|_| rig.connect(addr)).collect();
         rig.ops.extend(clients.iter().map(|(_, socket)| Op::Receive { socket: *socket }));
-        let (mut message, mut completions) = (vec![0; length], Vec::new());
+
+        let mut message = vec![0; length];
+        let mut completions = Vec::new();
         let deadline = sys::mono().plus_ms(TIMEOUT_MS);
         let mut allocations = 0;
         for _ in 0..1000 {
             for (client, _) in &mut clients {
                 client.write_all(&message).expect("sends");
             }
+
             let mut sent = 0;
             while sent < connections {
                 let before = ALLOCATIONS.get();
@@ -61,10 +64,12 @@ pub(crate) fn steady_traffic_does_not_allocate(backend: Backend) {
                     }
                 }
             }
+
             for (client, _) in &mut clients {
                 client.read_exact(&mut message).expect("reads");
             }
         }
+
         assert!(allocations < 50, "{allocations} allocations are too many for the first buffers");
     }
 }
@@ -75,15 +80,18 @@ pub(crate) fn small_file_ranges_leave_in_one_send(backend: Backend) {
     let (file, _) = rig.open(dir.path().join("log"), OpenMode::Create);
     let content = Bytes::from(pattern(120_000, 1));
     assert_eq!(rig.write(&file, 0, vec![content.clone()]), Ok(()));
+
     let addr = rig.listen();
     let (mut client, socket) = rig.connect(addr);
     let expected = [&content[..1200], &content[..]].concat();
-    let mut got = vec![0; expected.len()];
-    let reader = std::thread::spawn(move || client.read_exact(&mut got).map(|()| got));
+    let mut received = vec![0; expected.len()];
+    let reader = std::thread::spawn(move || client.read_exact(&mut received).map(|()| received));
+
     let mut send = |step: u32| {
         let part = |index: u32| {
             let end = ((index + 1) * step) as usize;
-            let (file, position) = (file.clone(), u64::from(index * step));
+            let file = file.clone();
+            let position = u64::from(index * step);
             [
                 Chunk::File { file, position, length: step - 3 },
                 Chunk::Bytes(content.slice(end - 3..end)),
@@ -93,8 +101,10 @@ pub(crate) fn small_file_ranges_leave_in_one_send(backend: Backend) {
         rig.sent(socket);
         rig.driver.counters().values()
     };
-    let counted = send(100);
-    assert_eq!((counted.send_calls, counted.sendfile_calls), (1, 0));
+
+    let counters = send(100);
+    assert_eq!((counters.send_calls, counters.sendfile_calls), (1, 0));
+
     // This exceeds the socket's buffer, so the send resumes in the middle of a range.
     send(10_000);
     assert!(reader.join().expect("the reader does not panic").expect("reads") == expected);
@@ -110,7 +120,9 @@ pub(crate) fn a_flooding_connection_is_read_only_as_fast_as_it_is_delivered(back
     let (mut client, socket) = rig.connect(addr);
     client.set_nonblocking(true).expect("a socket");
     rig.ops.push(Op::Receive { socket });
-    let (flood, mut delivered) = (vec![0; 1 << 16], 0);
+
+    let flood = vec![0; 1 << 16];
+    let mut delivered = 0;
     for _ in 0..500 {
         while client.write(&flood).is_ok() {}
         let Completion::Received { data, .. } = rig.next() else { panic!("data was expected") };

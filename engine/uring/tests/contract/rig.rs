@@ -55,18 +55,19 @@ impl Rig {
     /// Runs turns until `pick` accepts a completion. Other completions stay in the inbox.
     pub(crate) fn until<T>(
         &mut self,
-        what: &str,
+        description: &str,
         mut pick: impl FnMut(&Completion<u64>) -> Option<T>,
     ) -> T {
-        let end = sys::mono().plus_ms(TIMEOUT_MS);
+        let deadline = sys::mono().plus_ms(TIMEOUT_MS);
         loop {
             for index in 0..self.inbox.len() {
-                if let Some(found) = pick(&self.inbox[index]) {
+                if let Some(value) = pick(&self.inbox[index]) {
                     self.inbox.remove(index);
-                    return found;
+                    return value;
                 }
             }
-            assert!(sys::mono() < end, "no {what}; there is {:?}", self.inbox);
+
+            assert!(sys::mono() < deadline, "no {description}; there is {:?}", self.inbox);
             self.turn(TIMEOUT_MS);
         }
     }
@@ -88,7 +89,9 @@ impl Rig {
         let token = self.token();
         self.ops.push(Op::Open { token, path, mode });
         self.until("Opened", |completion| match completion {
-            Completion::Opened { token: t, result } if *t == token => Some(result.clone()),
+            Completion::Opened { token: completed, result } if *completed == token => {
+                Some(result.clone())
+            }
             _ => None,
         })
         .expect("opens")
@@ -96,7 +99,7 @@ impl Rig {
 
     pub(crate) fn done(&mut self, token: Token) -> Result<(), millrace_io::IoError> {
         self.until("Done", |completion| match completion {
-            Completion::Done { token: t, result } if *t == token => Some(*result),
+            Completion::Done { token: completed, result } if *completed == token => Some(*result),
             _ => None,
         })
     }
@@ -117,7 +120,9 @@ impl Rig {
         token: Token,
     ) -> Result<bytes::Bytes, millrace_io::IoError> {
         self.until("Read", |completion| match completion {
-            Completion::Read { token: t, result } if *t == token => Some(result.clone()),
+            Completion::Read { token: completed, result } if *completed == token => {
+                Some(result.clone())
+            }
             _ => None,
         })
     }
@@ -132,7 +137,7 @@ impl Rig {
         let count = chunks.len();
         self.ops.push(Op::Write { token, file: file.clone(), position, chunks });
         self.until("Wrote", |completion| match completion {
-            Completion::Wrote { token: t, chunks, result } if *t == token => {
+            Completion::Wrote { token: completed, chunks, result } if *completed == token => {
                 assert_eq!(chunks.len(), count, "the chunks come back");
                 Some(*result)
             }
@@ -152,9 +157,10 @@ impl Rig {
         let timeout = Some(Duration::from_millis(TIMEOUT_MS));
         client.set_read_timeout(timeout).expect("not zero");
         client.set_write_timeout(timeout).expect("not zero");
-        let own = client.local_addr().expect("bound");
+
+        let client_addr = client.local_addr().expect("bound");
         let socket = self.until("Accepted", |completion| match completion {
-            Completion::Accepted { socket, peer, local, .. } if *peer == own => {
+            Completion::Accepted { socket, peer, local, .. } if *peer == client_addr => {
                 assert_eq!(*local, addr);
                 Some(*socket)
             }
@@ -165,7 +171,7 @@ impl Rig {
 
     pub(crate) fn sent(&mut self, socket: SocketId) {
         self.until("Sent", |completion| match completion {
-            Completion::Sent { socket: s } if *s == socket => Some(()),
+            Completion::Sent { socket: id } if *id == socket => Some(()),
             _ => None,
         });
     }

@@ -11,7 +11,7 @@ use millrace_uring::{Backend, Driver, DriverConfig, Shards, start_shards, sys};
 use super::rig::{Rig, TIMEOUT_MS, config};
 
 /// Starts shards that call `step` for each completion until it returns `Some`.
-#[allow(clippy::type_complexity, reason = "a step is what it is")]
+#[allow(clippy::type_complexity, reason = "an alias would hide the parameters of a step")]
 fn run<S: Send + 'static, R: Send + 'static>(
     config: &DriverConfig,
     begin: fn(&mut Driver<u64>, &mut Vec<Op<u64>>) -> S,
@@ -22,9 +22,10 @@ fn run<S: Send + 'static, R: Send + 'static>(
             let mut ops = Vec::new();
             let mut completions = Vec::new();
             let mut state = begin(&mut driver, &mut ops);
-            let end = sys::mono().plus_ms(TIMEOUT_MS);
+            let timeout_at = sys::mono().plus_ms(TIMEOUT_MS);
+
             loop {
-                let now = driver.turn(&mut ops, Some(end), &mut completions);
+                let now = driver.turn(&mut ops, Some(timeout_at), &mut completions);
                 for completion in completions.drain(..) {
                     if let Some(result) = step(&mut state, driver.shard(), completion, &mut ops) {
                         // The last messages must still be published.
@@ -32,14 +33,14 @@ fn run<S: Send + 'static, R: Send + 'static>(
                         return result;
                     }
                 }
-                assert!(now.mono < end, "shard {} waits in vain", driver.shard().0);
+                assert!(now.mono < timeout_at, "shard {} waits in vain", driver.shard().0);
             }
         }
     })
     .expect("starts")
 }
 
-pub(crate) fn messages_keeps_its_order(backend: Backend) {
+pub(crate) fn messages_keep_their_order(backend: Backend) {
     for shards in 2..=4_u16 {
         let config = DriverConfig { shards, ring_capacity: 64, ..config(backend) };
         exchange(&config, 20_000);
@@ -52,22 +53,27 @@ fn exchange(config: &DriverConfig, count: u64) {
     let running = start_shards(config, |_| {
         move |mut driver: Driver<u64>| {
             let own = driver.shard();
-            let peers: Vec<ShardId> = (0..shards).map(ShardId).filter(|s| *s != own).collect();
+            let peers: Vec<ShardId> =
+                (0..shards).map(ShardId).filter(|peer| *peer != own).collect();
             let mut next = vec![0; usize::from(shards)];
-            let mut posted = 0;
-            let (mut ops, mut completions) = (Vec::new(), Vec::new());
-            let end = sys::mono().plus_ms(TIMEOUT_MS);
-            while posted < count || peers.iter().any(|peer| next[usize::from(peer.0)] < count) {
-                for _ in 0..(count - posted).min(37) {
+            let mut sent = 0;
+            let mut ops = Vec::new();
+            let mut completions = Vec::new();
+            let timeout_at = sys::mono().plus_ms(TIMEOUT_MS);
+
+            while sent < count || peers.iter().any(|peer| next[usize::from(peer.0)] < count) {
+                for _ in 0..(count - sent).min(37) {
                     ops.extend(
-                        peers.iter().map(|&to| Op::MessageBatch { to, message_batch: posted }),
+                        peers.iter().map(|&to| Op::MessageBatch { to, message_batch: sent }),
                     );
-                    posted += 1;
+                    sent += 1;
                 }
+
                 // A turn that sends must not wait, because everything may have been received already.
-                let deadline = if ops.is_empty() { end } else { sys::mono() };
+                let deadline = if ops.is_empty() { timeout_at } else { sys::mono() };
                 let now = driver.turn(&mut ops, Some(deadline), &mut completions);
-                assert!(now.mono < end, "shard {} has {next:?}", own.0);
+                assert!(now.mono < timeout_at, "shard {} has {next:?}", own.0);
+
                 for completion in completions.drain(..) {
                     let Completion::MessageBatch { from, message_batch } = completion else {
                         panic!("unexpected {completion:?}");
@@ -81,25 +87,28 @@ fn exchange(config: &DriverConfig, count: u64) {
                     next[usize::from(from.0)] += 1;
                 }
             }
+
             // Peers may still be waiting for messages that did not fit in their ring.
             while driver.has_unsent_messages() {
                 driver.turn(&mut ops, Some(sys::mono().plus_ms(1)), &mut completions);
                 assert!(completions.is_empty(), "all was received");
-                assert!(sys::mono() < end, "shard {} cannot send", own.0);
+                assert!(sys::mono() < timeout_at, "shard {} cannot send", own.0);
             }
         }
     })
     .expect("starts");
-    let sum = running.counters().to_vec();
+
+    let all_counters = running.counters().to_vec();
     running.join().expect("all end");
-    let received: u64 = sum.iter().map(|counters| counters.values().mail_received).sum();
+    let received: u64 = all_counters.iter().map(|counters| counters.values().mail_received).sum();
     assert_eq!(received, count * u64::from(shards) * u64::from(shards - 1));
 }
 
-pub(crate) fn messages_to_oneself_arrives(backend: Backend) {
+pub(crate) fn messages_to_own_shard_arrive(backend: Backend) {
     let mut rig = Rig::new(backend);
     rig.ops.push(Op::MessageBatch { to: ShardId(0), message_batch: 1 });
     rig.ops.push(Op::MessageBatch { to: ShardId(0), message_batch: 2 });
+
     for expected in [1, 2] {
         let Completion::MessageBatch { from, message_batch } = rig.next() else {
             panic!("something else");
@@ -108,25 +117,26 @@ pub(crate) fn messages_to_oneself_arrives(backend: Backend) {
     }
 }
 
-pub(crate) fn messages_beyond_the_ring_arrives(backend: Backend) {
+pub(crate) fn messages_beyond_ring_capacity_arrive(backend: Backend) {
     let config = DriverConfig { shards: 2, ring_capacity: 2, ..config(backend) };
     exchange(&config, 5_000);
 }
 
-pub(crate) fn messages_to_an_ended_shard_is_let_go(backend: Backend) {
+pub(crate) fn messages_to_stopped_shard_are_dropped(backend: Backend) {
     let config = DriverConfig { shards: 2, ring_capacity: 2, ..config(backend) };
     let running = start_shards(&config, |shard| {
         move |mut driver: Driver<u64>| {
             if shard == ShardId(1) {
                 return;
             }
+
             let mut ops: Vec<_> = (0..10)
                 .map(|message_batch| Op::MessageBatch { to: ShardId(1), message_batch })
                 .collect();
-            let end = sys::mono().plus_ms(TIMEOUT_MS);
+            let timeout_at = sys::mono().plus_ms(TIMEOUT_MS);
             driver.turn(&mut ops, Some(sys::mono()), &mut Vec::new());
             while driver.has_unsent_messages() {
-                assert!(sys::mono() < end, "a shard that ended holds up another");
+                assert!(sys::mono() < timeout_at, "a shard that ended holds up another");
                 driver.turn(&mut ops, Some(sys::mono()), &mut Vec::new());
             }
         }
@@ -156,21 +166,24 @@ pub(crate) fn a_sleeping_shard_is_woken_by_messages(backend: Backend) {
             (message_batch >= 9_998).then_some(*count)
         },
     );
+
     assert_eq!(running.join().expect("both end"), [5_000, 5_000]);
 }
 
 pub(crate) fn connections_are_handed_over(backend: Backend) {
-    let (report, addr) = mpsc::channel::<SocketAddr>();
+    let (addr_sender, addr) = mpsc::channel::<SocketAddr>();
     let config = DriverConfig { shards: 2, ..config(backend) };
     let running = start_shards(&config, |shard| {
-        let report = report.clone();
+        let addr_sender = addr_sender.clone();
         move |mut driver: Driver<u64>| {
-            let (mut ops, mut completions) = (Vec::new(), Vec::new());
+            let mut ops = Vec::new();
+            let mut completions = Vec::new();
             if shard == ShardId(0) {
                 let any = SocketAddr::from(([127, 0, 0, 1], 0));
                 let (_, addr) = driver.listen(any).expect("listens");
-                report.send(addr).expect("the test listens");
+                addr_sender.send(addr).expect("the test listens");
             }
+
             let mut served = 0;
             let mut accepted = 0;
             loop {
@@ -201,6 +214,7 @@ pub(crate) fn connections_are_handed_over(backend: Backend) {
         }
     })
     .expect("starts");
+
     let addr = addr.recv().expect("shard 0 listens");
     for round in 0..10 {
         let mut client = TcpStream::connect(addr).expect("connects");
@@ -209,6 +223,7 @@ pub(crate) fn connections_are_handed_over(backend: Backend) {
         client.read_exact(&mut name).expect("answers");
         assert_eq!(name[0], round % 2);
     }
+
     running.stop_handle().stop();
     assert_eq!(running.join().expect("both end"), [5, 5]);
 }
@@ -220,6 +235,7 @@ pub(crate) fn a_deadline_ends_the_wait(backend: Backend) {
         let deadline = start.plus_ms(ms);
         let mut completions = Vec::new();
         let now = rig.driver.turn(&mut rig.ops, Some(deadline), &mut completions);
+
         assert!(completions.is_empty());
         assert!(now.mono >= deadline, "{ms} ms ended after {} ns", now.mono.since(start));
         assert!(now.wall.0 > 1_600_000_000_000);
@@ -243,9 +259,11 @@ pub(crate) fn a_parked_shard_makes_no_calls(backend: Backend) {
     let (_client, socket) = rig.connect(addr);
     rig.ops.push(Op::Receive { socket });
     rig.turn(10);
+
     let before = rig.driver.counters().values();
     rig.turn(300);
     let spent = rig.driver.counters().values().since(&before);
+
     assert_eq!(spent.turns, 1);
     assert!(spent.syscalls() <= 2, "{} calls while nothing happened", spent.syscalls());
 }

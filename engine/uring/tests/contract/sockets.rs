@@ -17,25 +17,27 @@ pub(crate) fn small_messages_echo(backend: Backend) {
     let addr = rig.listen();
     let (mut client, socket) = rig.connect(addr);
     rig.ops.push(Op::Receive { socket });
+
     for round in 0..200_u32 {
         let message = round.to_be_bytes();
         client.write_all(&message).expect("sends");
-        let mut got = Vec::new();
-        while got.len() < 4 {
-            got.extend_from_slice(&received(&mut rig, socket));
+        let mut actual = Vec::new();
+        while actual.len() < 4 {
+            actual.extend_from_slice(&received(&mut rig, socket));
         }
-        assert_eq!(got, message);
-        rig.ops.push(Op::Send { socket, chunks: vec![Chunk::Bytes(got.into())] });
+        assert_eq!(actual, message);
+
+        rig.ops.push(Op::Send { socket, chunks: vec![Chunk::Bytes(actual.into())] });
         rig.sent(socket);
-        let mut back = [0; 4];
-        client.read_exact(&mut back).expect("answers");
-        assert_eq!(back, message);
+        let mut echoed = [0; 4];
+        client.read_exact(&mut echoed).expect("answers");
+        assert_eq!(echoed, message);
     }
 }
 
 fn received(rig: &mut Rig, socket: SocketId) -> Bytes {
     rig.until("Received", |completion| match completion {
-        Completion::Received { socket: s, data } if *s == socket => Some(data.clone()),
+        Completion::Received { socket: id, data } if *id == socket => Some(data.clone()),
         _ => None,
     })
 }
@@ -47,10 +49,12 @@ pub(crate) fn many_connections_echo(backend: Backend) {
     for (_, socket) in &clients {
         rig.ops.push(Op::Receive { socket: *socket });
     }
+
     for round in 0..20_u8 {
         for (client, _) in &mut clients {
             client.write_all(&[round; 100]).expect("sends");
         }
+
         let mut bytes = 0;
         let mut sent = 0;
         let mut sending = std::collections::BTreeMap::<SocketId, usize>::new();
@@ -68,10 +72,11 @@ pub(crate) fn many_connections_echo(backend: Backend) {
                 other => panic!("unexpected {other:?}"),
             }
         }
+
         for (client, _) in &mut clients {
-            let mut back = [0; 100];
-            client.read_exact(&mut back).expect("answers");
-            assert_eq!(back, [round; 100]);
+            let mut echoed = [0; 100];
+            client.read_exact(&mut echoed).expect("answers");
+            assert_eq!(echoed, [round; 100]);
         }
     }
 }
@@ -99,7 +104,7 @@ impl Framer {
         }
     }
 
-    pub(crate) fn on(&mut self, completion: Completion<u64>) -> Option<Op<u64>> {
+    pub(crate) fn on_completion(&mut self, completion: Completion<u64>) -> Option<Op<u64>> {
         match completion {
             Completion::Received { socket, data } => {
                 assert_eq!(socket, self.socket);
@@ -162,6 +167,7 @@ pub(crate) fn frames_arrive_exactly_at_every_split(backend: Backend) {
     let frames: Vec<Vec<u8>> =
         [3, 20, 0, 33, 40, 1].iter().map(|&length| pattern(length, length as u64)).collect();
     let stream = framed(&frames);
+
     // Frames above 16 bytes use a bulk receive. The stream is split at every position.
     for split in 0..=stream.len() {
         let (mut client, socket) = rig.connect(addr);
@@ -172,16 +178,18 @@ pub(crate) fn frames_arrive_exactly_at_every_split(backend: Backend) {
         for _ in 0..split % 5 {
             rig.turn(0);
             while let Some(completion) = rig.inbox.pop_front() {
-                let op = framer.on(completion);
+                let op = framer.on_completion(completion);
                 rig.ops.extend(op);
             }
         }
+
         client.write_all(&stream[split..]).expect("sends");
         while framer.frames.len() < frames.len() {
             let completion = rig.next();
-            let op = framer.on(completion);
+            let op = framer.on_completion(completion);
             rig.ops.extend(op);
         }
+
         assert_eq!(framer.frames, frames, "cut at {split}");
         rig.ops.push(Op::Close { socket });
     }
@@ -194,15 +202,18 @@ pub(crate) fn bulk_frames_arrive_exactly(backend: Backend) {
     let frames: Vec<Vec<u8>> =
         (0..30).map(|index| pattern(lengths[index % lengths.len()], index as u64)).collect();
     let stream = framed(&frames);
+
     let (mut client, socket) = rig.connect(addr);
     let writer = thread::spawn(move || client.write_all(&stream).map(|()| client));
+
     let mut framer = Framer::new(socket, 32_768);
     rig.ops.push(Op::Receive { socket });
     while framer.frames.len() < frames.len() {
         let completion = rig.next();
-        let op = framer.on(completion);
+        let op = framer.on_completion(completion);
         rig.ops.extend(op);
     }
+
     assert!(framer.frames == frames, "the frames differ");
     drop(writer.join().expect("the writer does not panic").expect("sends"));
 }
@@ -219,39 +230,45 @@ pub(crate) fn stopped_sockets_deliver_nothing_and_resume(backend: Backend) {
     let (mut client, socket) = rig.connect(addr);
     let stream = content.clone();
     let writer = thread::spawn(move || client.write_all(&stream).map(|()| client));
-    let mut got = Vec::new();
+
+    let mut actual = Vec::new();
     let mut held = Vec::new();
-    while got.len() < content.len() {
+    while actual.len() < content.len() {
         rig.ops.push(Op::Receive { socket });
         let data = received(&mut rig, socket);
-        got.extend_from_slice(&data);
+        actual.extend_from_slice(&data);
         // The data is held for a while, as by a slow disk, so its buffers cannot be refilled.
         held.push(data);
         if held.len() == 3 {
             held.clear();
         }
+
         rig.ops.push(Op::ReceiveStop { socket });
         rig.turn(0);
         while let Some(completion) = rig.inbox.pop_front() {
             let Completion::Received { data, .. } = completion else {
                 panic!("unexpected {completion:?}");
             };
-            got.extend_from_slice(&data);
+            actual.extend_from_slice(&data);
         }
     }
-    assert!(got == content, "the bytes differ");
+
+    assert!(actual == content, "the bytes differ");
     drop(held);
     drop(writer.join().expect("the writer does not panic").expect("sends"));
+
     // After a final stop, only data that was already received may be delivered.
     let (mut client, socket) = rig.connect(addr);
     rig.ops.push(Op::Receive { socket });
     client.write_all(&[1; 10]).expect("sends");
     assert_eq!(received(&mut rig, socket).len(), 10);
+
     rig.ops.push(Op::ReceiveStop { socket });
     rig.turn(0);
     client.write_all(&[2; 10]).expect("sends");
     rig.turn(50);
     assert!(rig.inbox.is_empty(), "stopped, and yet {:?}", rig.inbox);
+
     rig.ops.push(Op::Receive { socket });
     assert_eq!(received(&mut rig, socket), &[2; 10][..]);
 }
@@ -265,6 +282,7 @@ pub(crate) fn held_buffers_do_not_stop_the_rest(backend: Backend) {
     let addr = rig.listen();
     let (mut client, socket) = rig.connect(addr);
     rig.ops.push(Op::Receive { socket });
+
     let mut held = Vec::new();
     let content = pattern(300_000, 11);
     for part in content.chunks(8192) {
@@ -277,6 +295,7 @@ pub(crate) fn held_buffers_do_not_stop_the_rest(backend: Backend) {
             held.push(data);
         }
     }
+
     assert!(held.concat() == content, "the bytes differ");
 }
 
@@ -289,8 +308,10 @@ pub(crate) fn files_are_sent_past_full_buffers(backend: Backend) {
     let (file, _) = rig.open(dir.path().join("log"), OpenMode::Create);
     let content = Bytes::from(pattern(6_000_000, 4));
     assert_eq!(rig.write(&file, 0, vec![content.clone()]), Ok(()));
+
     let addr = rig.listen();
     let (mut client, socket) = rig.connect(addr);
+
     let chunks = vec![
         Chunk::Bytes(Bytes::from_static(b"head")),
         Chunk::File { file: file.clone(), position: 1000, length: 5_000_000 },
@@ -301,16 +322,18 @@ pub(crate) fn files_are_sent_past_full_buffers(backend: Backend) {
         Chunk::Bytes(content.slice(..300_000)),
     ];
     let total: usize = chunks.iter().map(Chunk::len).sum();
+
     rig.ops.push(Op::Send { socket, chunks });
     let reader = thread::spawn(move || {
-        let mut got = vec![0; total];
-        client.read_exact(&mut got).map(|()| got)
+        let mut actual = vec![0; total];
+        client.read_exact(&mut actual).map(|()| actual)
     });
     rig.sent(socket);
-    let got = reader.join().expect("the reader does not panic").expect("reads");
+    let actual = reader.join().expect("the reader does not panic").expect("reads");
+
     let expected =
         [b"head", &content[1000..5_001_000], b"mid", &content[7..20], &content[..300_000]].concat();
-    assert!(got == expected, "the bytes differ");
+    assert!(actual == expected, "the bytes differ");
 }
 
 pub(crate) fn a_file_that_is_too_short_breaks_the_connection(backend: Backend) {
@@ -320,6 +343,7 @@ pub(crate) fn a_file_that_is_too_short_breaks_the_connection(backend: Backend) {
     assert_eq!(rig.write(&file, 0, vec![Bytes::from_static(b"0123456789")]), Ok(()));
     let addr = rig.listen();
     let (_client, socket) = rig.connect(addr);
+
     let chunks = vec![Chunk::File { file, position: 5, length: 50 }];
     rig.ops.push(Op::Send { socket, chunks });
     let reason = closed(&mut rig, socket);
@@ -328,7 +352,7 @@ pub(crate) fn a_file_that_is_too_short_breaks_the_connection(backend: Backend) {
 
 fn closed(rig: &mut Rig, socket: SocketId) -> CloseReason {
     rig.until("Closed", |completion| match completion {
-        Completion::Closed { socket: s, reason } if *s == socket => Some(*reason),
+        Completion::Closed { socket: id, reason } if *id == socket => Some(*reason),
         _ => None,
     })
 }
@@ -338,31 +362,36 @@ pub(crate) fn sends_of_many_chunks_are_whole(backend: Backend) {
     let addr = rig.listen();
     let (mut client, socket) = rig.connect(addr);
     let content = Bytes::from(pattern(9_000_000, 5));
+
     let reader = thread::spawn(move || {
-        let mut got = vec![0; 9_000_000];
-        client.read_exact(&mut got).map(|()| got)
+        let mut actual = vec![0; 9_000_000];
+        client.read_exact(&mut actual).map(|()| actual)
     });
+
     for third in content.chunks(3_000_000) {
         let third = content.slice_ref(third);
         let chunks = third.chunks(1000).map(|part| Chunk::Bytes(content.slice_ref(part))).collect();
         rig.ops.push(Op::Send { socket, chunks });
         rig.sent(socket);
     }
-    let got = reader.join().expect("the reader does not panic").expect("reads");
-    assert!(got == content, "the bytes differ");
+
+    let actual = reader.join().expect("the reader does not panic").expect("reads");
+    assert!(actual == content, "the bytes differ");
 }
 
 pub(crate) fn closed_sockets_are_silent(backend: Backend) {
     let mut rig = Rig::new(backend);
     let addr = rig.listen();
+
     // The socket is closed in each receive mode and during a blocked send.
-    for way in 0..3 {
+    for state in 0..3 {
         let (mut client, socket) = rig.connect(addr);
-        match way {
+        match state {
             0 => rig.ops.push(Op::Receive { socket }),
             1 => {
                 let buffer = BufferPool::new(0).take(1 << 20);
-                let (bytes_min, bytes_max) = (1 << 20, 1 << 20);
+                let bytes_min = 1 << 20;
+                let bytes_max = 1 << 20;
                 rig.ops.push(Op::ReceiveInto { socket, buffer, bytes_min, bytes_max });
             }
             _ => {
@@ -372,19 +401,23 @@ pub(crate) fn closed_sockets_are_silent(backend: Backend) {
         }
         rig.turn(0);
         rig.turn(0);
+
         client.write_all(b"too late").expect("sends");
         rig.ops.push(Op::Close { socket });
+
         // A second close and operations on a closed socket have no effect.
         rig.turn(0);
         rig.ops.push(Op::Close { socket });
         rig.ops.push(Op::Receive { socket });
         rig.turn(20);
         assert!(rig.inbox.is_empty(), "closed, and yet {:?}", rig.inbox);
+
         let mut rest = Vec::new();
         // The client sees the end of the stream, or a reset if it had sent unread data.
         let _ = client.read_to_end(&mut rest);
         assert!(rest.len() < 50_000_000);
     }
+
     rig.turn(0);
     assert_eq!(rig.driver.socket_count(), 0, "all given back");
 }
@@ -395,17 +428,20 @@ pub(crate) fn a_closing_peer_is_seen(backend: Backend) {
     let (client, socket) = rig.connect(addr);
     rig.ops.push(Op::Receive { socket });
     rig.turn(0);
+
     drop(client);
     assert_eq!(closed(&mut rig, socket), CloseReason::Eof);
+
     // The same holds in the middle of a bulk receive.
     let (mut client, socket) = rig.connect(addr);
     let buffer = BufferPool::new(0).take(1000);
     rig.ops.push(Op::ReceiveInto { socket, buffer, bytes_min: 1000, bytes_max: 1000 });
     client.write_all(&[1; 500]).expect("sends");
     rig.turn(0);
+
     drop(client);
     assert_eq!(closed(&mut rig, socket), CloseReason::Eof);
-    assert!(rig.inbox.is_empty(), "told once, but {:?}", rig.inbox);
+    assert!(rig.inbox.is_empty(), "the end is reported again: {:?}", rig.inbox);
 }
 
 pub(crate) fn a_resetting_peer_is_seen(backend: Backend) {
@@ -414,6 +450,7 @@ pub(crate) fn a_resetting_peer_is_seen(backend: Backend) {
     let (client, socket) = rig.connect(addr);
     rig.ops.push(Op::Receive { socket });
     rig.turn(0);
+
     socket2::SockRef::from(&client).set_linger(Some(std::time::Duration::ZERO)).expect("sets");
     drop(client);
     match closed(&mut rig, socket) {
@@ -427,15 +464,18 @@ pub(crate) fn a_half_closed_peer_gets_its_reply(backend: Backend) {
     let addr = rig.listen();
     let (mut client, socket) = rig.connect(addr);
     rig.ops.push(Op::Receive { socket });
+
     client.write_all(b"last words").expect("sends");
     client.shutdown(Shutdown::Write).expect("shuts down");
     assert_eq!(received(&mut rig, socket), &b"last words"[..]);
     assert_eq!(closed(&mut rig, socket), CloseReason::Eof);
+
     rig.ops.push(Op::Send { socket, chunks: vec![Chunk::Bytes(Bytes::from_static(b"bye"))] });
     rig.sent(socket);
     rig.ops.push(Op::Close { socket });
     rig.turn(0);
-    let mut back = Vec::new();
-    client.read_to_end(&mut back).expect("reads");
-    assert_eq!(back, b"bye");
+
+    let mut echoed = Vec::new();
+    client.read_to_end(&mut echoed).expect("reads");
+    assert_eq!(echoed, b"bye");
 }

@@ -25,10 +25,10 @@ fn content() -> &'static [u8] {
     CONTENT.get_or_init(|| pattern(FILE_BYTES, 42))
 }
 
-struct Dice(u64);
+struct Rng(u64);
 
-impl Dice {
-    fn roll(&mut self, below: u64) -> u64 {
+impl Rng {
+    fn next_below(&mut self, below: u64) -> u64 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
         self.0 ^= self.0 << 17;
@@ -38,10 +38,11 @@ impl Dice {
 
 /// Returns a request and its expected response. Nine bytes that start with 1 request a file range,
 /// and anything else is echoed.
-fn request(dice: &mut Dice) -> (Vec<u8>, Vec<u8>) {
-    let length = [0, 1, 100, 3_000, 20_000, 150_000][usize::try_from(dice.roll(6)).expect("small")];
-    if dice.roll(3) == 0 {
-        let position = u32::try_from(dice.roll(200_000)).expect("small");
+fn request(rng: &mut Rng) -> (Vec<u8>, Vec<u8>) {
+    let length =
+        [0, 1, 100, 3_000, 20_000, 150_000][usize::try_from(rng.next_below(6)).expect("small")];
+    if rng.next_below(3) == 0 {
+        let position = u32::try_from(rng.next_below(200_000)).expect("small");
         let length = u32::try_from(length * 3).expect("small");
         let mut request = vec![1];
         request.extend_from_slice(&position.to_be_bytes());
@@ -50,43 +51,47 @@ fn request(dice: &mut Dice) -> (Vec<u8>, Vec<u8>) {
         let response = content()[range].to_vec();
         return (request, response);
     }
-    let mut echo = pattern(length, dice.roll(1000) + 1);
+
+    let mut echo = pattern(length, rng.next_below(1000) + 1);
     echo.insert(0, 0);
     (echo.clone(), echo)
 }
 
 /// Returns whether the client stayed connected to the end with correct responses.
 fn client(addr: SocketAddr, seed: u64) -> bool {
-    let mut dice = Dice(seed | 1);
-    let leaves = dice.roll(3) == 0;
+    let mut rng = Rng(seed | 1);
+    let leaves = rng.next_below(3) == 0;
     let mut stream = TcpStream::connect(addr).expect("connects");
     stream.set_nodelay(true).expect("a TCP socket");
     stream.set_read_timeout(Some(Duration::from_millis(TIMEOUT_MS))).expect("not zero");
-    let rounds = 4 + dice.roll(12);
+
+    let rounds = 4 + rng.next_below(12);
     for round in 0..rounds {
-        let requests: Vec<_> = (0..=dice.roll(4)).map(|_| request(&mut dice)).collect();
+        let requests: Vec<_> = (0..=rng.next_below(4)).map(|_| request(&mut rng)).collect();
         let wire = framed(&requests.iter().map(|(query, _)| query.clone()).collect::<Vec<_>>());
         let mut rest = &wire[..];
         let mut reader = stream.try_clone().expect("clones");
         let responses: Vec<_> = requests.into_iter().map(|(_, response)| response).collect();
+
         let read = thread::spawn(move || {
             for response in framed(&responses).chunks(50_000) {
-                let mut got = vec![0; response.len()];
-                if reader.read_exact(&mut got).is_err() {
+                let mut actual = vec![0; response.len()];
+                if reader.read_exact(&mut actual).is_err() {
                     return false;
                 }
-                assert!(got == response, "wrong bytes");
+                assert!(actual == response, "wrong bytes");
             }
             true
         });
+
         while !rest.is_empty() {
-            let cut = usize::try_from(1 + dice.roll(rest.len() as u64)).expect("small");
-            if stream.write_all(&rest[..cut]).is_err() {
+            let length = usize::try_from(1 + rng.next_below(rest.len() as u64)).expect("small");
+            if stream.write_all(&rest[..length]).is_err() {
                 break;
             }
-            rest = &rest[cut..];
-            if leaves && round > 2 && dice.roll(4) == 0 {
-                if dice.roll(2) == 0 {
+            rest = &rest[length..];
+            if leaves && round > 2 && rng.next_below(4) == 0 {
+                if rng.next_below(2) == 0 {
                     let linger = Some(Duration::ZERO);
                     socket2::SockRef::from(&stream).set_linger(linger).expect("sets");
                 }
@@ -95,6 +100,7 @@ fn client(addr: SocketAddr, seed: u64) -> bool {
                 return false;
             }
         }
+
         if !read.join().expect("right bytes") {
             return false;
         }
@@ -111,14 +117,15 @@ struct Conn {
 }
 
 impl Conn {
-    fn response(&mut self, file: &FileRef) {
+    fn respond(&mut self, file: &FileRef) {
         for frame in std::mem::take(&mut self.framer.frames) {
             self.frames_max = self.frames_max.saturating_sub(1);
             if frame.first() == Some(&1) {
                 let field = |at: usize| {
                     u32::from_be_bytes(frame[at..at + 4].try_into().expect("four bytes"))
                 };
-                let (position, length) = (u64::from(field(1)), field(5));
+                let position = u64::from(field(1));
+                let length = field(5);
                 self.outbox.push(Chunk::Bytes(Bytes::copy_from_slice(&length.to_be_bytes())));
                 self.outbox.push(Chunk::File { file: file.clone(), position, length });
             } else {
@@ -128,7 +135,7 @@ impl Conn {
     }
 }
 
-pub(crate) fn a_storm_leaves_nothing_behind(backend: Backend) {
+pub(crate) fn connection_storm_leaks_no_socket(backend: Backend) {
     for seed in 1..=4 {
         storm(backend, seed);
     }
@@ -144,20 +151,24 @@ fn storm(backend: Backend, seed: u64) {
     });
     let (file, _) = rig.open(dir.path().join("log"), OpenMode::Create);
     assert_eq!(rig.write(&file, 0, vec![Bytes::from_static(content())]), Ok(()));
+
     let addr = rig.listen();
-    let clients: Vec<_> =
-        (0..CLIENTS).map(|i| thread::spawn(move || client(addr, seed * 1000 + i * 7919))).collect();
-    let mut dice = Dice(seed);
+    let clients: Vec<_> = (0..CLIENTS)
+        .map(|index| thread::spawn(move || client(addr, seed * 1000 + index * 7919)))
+        .collect();
+
+    let mut rng = Rng(seed);
     let mut conns: BTreeMap<SocketId, Conn> = BTreeMap::new();
     let mut paused: Vec<SocketId> = Vec::new();
-    let (mut ended, mut cut_off) = (0, 0);
+    let mut ended = 0;
+    let mut closed_by_server = 0;
     while ended < CLIENTS {
         for socket in paused.drain(..) {
             rig.ops.push(Op::Receive { socket });
         }
         match rig.next() {
             Completion::Accepted { socket, .. } => {
-                let frames_max = if dice.roll(6) == 0 { 5 } else { usize::MAX };
+                let frames_max = if rng.next_below(6) == 0 { 5 } else { usize::MAX };
                 let framer = Framer::new(socket, 4000);
                 let conn = Conn { framer, sending: false, outbox: Vec::new(), frames_max };
                 conns.insert(socket, conn);
@@ -177,20 +188,21 @@ fn storm(backend: Backend, seed: u64) {
             completion @ (Completion::Received { socket, .. }
             | Completion::Filled { socket, .. }) => {
                 let conn = conns.get_mut(&socket).expect("not after Close");
-                let op = conn.framer.on(completion);
-                if op.is_none() && dice.roll(4) == 0 {
+                let op = conn.framer.on_completion(completion);
+                if op.is_none() && rng.next_below(4) == 0 {
                     rig.ops.push(Op::ReceiveStop { socket });
                     paused.push(socket);
                 }
                 rig.ops.extend(op);
-                conn.response(&file);
+
+                conn.respond(&file);
                 if conn.frames_max == 0 {
                     conns.remove(&socket);
                     rig.ops.push(Op::Close { socket });
                     // Completions from the current turn may still refer to the socket.
                     rig.inbox.retain(|other| socket_of(other) != Some(socket));
                     ended += 1;
-                    cut_off += 1;
+                    closed_by_server += 1;
                     continue;
                 }
                 send(&mut rig, &mut conns, socket);
@@ -198,9 +210,15 @@ fn storm(backend: Backend, seed: u64) {
             other => panic!("unexpected {other:?}"),
         }
     }
-    let stayed = clients.into_iter().map(|it| it.join().expect("right bytes")).filter(|ok| *ok);
+
+    let stayed =
+        clients.into_iter().map(|client| client.join().expect("right bytes")).filter(|ok| *ok);
     let stayed = stayed.count() as u64;
-    assert!(stayed > 0 && stayed + cut_off <= CLIENTS, "{stayed} stayed, {cut_off} cut off");
+    assert!(
+        stayed > 0 && stayed + closed_by_server <= CLIENTS,
+        "{stayed} stayed, {closed_by_server} cut off"
+    );
+
     rig.turn(0);
     rig.turn(0);
     assert_eq!(rig.driver.socket_count(), 0);

@@ -3,7 +3,7 @@
 //! The standard harness cannot run them, so each runs on the main thread of a child process. This program
 //! understands the arguments with which cargo and nextest list and select tests.
 
-mod deaths;
+mod panics;
 mod refused;
 mod signals;
 
@@ -17,14 +17,14 @@ macro_rules! by_name {
 }
 
 const TESTS: &[(&str, fn())] = by_name![
-    deaths::a_panic_fails_only_its_own_computation,
-    deaths::too_many_panics_abort_the_process,
+    panics::a_panic_fails_only_its_own_computation,
+    panics::too_many_panics_abort_the_process,
     refused::epoll_serves_when_io_uring_is_forbidden,
     refused::epoll_serves_when_io_uring_is_missing,
     signals::sigterm_stops_every_shard,
 ];
 /// Functions that a test runs in a further child process.
-const HELPERS: &[(&str, fn())] = by_name![deaths::panic_repeatedly];
+const HELPERS: &[(&str, fn())] = by_name![panics::panic_repeatedly];
 
 fn child(function: &str) -> Command {
     let mut command = Command::new(std::env::current_exe().expect("a path"));
@@ -34,17 +34,23 @@ fn child(function: &str) -> Command {
 
 fn main() {
     if let Ok(wanted) = std::env::var(CHILD) {
-        let found = TESTS.iter().chain(HELPERS).find(|(name, _)| *name == wanted);
-        return found.expect("a known function").1();
+        let mut functions = TESTS.iter().chain(HELPERS);
+        let (_, function) = functions.find(|(name, _)| *name == wanted).expect("a known function");
+        return function();
     }
+
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let has = |flag: &str| arguments.iter().any(|it| it == flag);
+    let has = |flag: &str| arguments.iter().any(|argument| argument == flag);
     if has("--ignored") {
         return;
     }
+
     // `terse` is the value of `--format`.
-    let filter = arguments.iter().find(|it| !it.starts_with('-') && *it != "terse");
-    for (name, _) in TESTS.iter().filter(|(name, _)| filter.is_none_or(|it| name.contains(it))) {
+    let filter =
+        arguments.iter().find(|argument| !argument.starts_with('-') && *argument != "terse");
+    for (name, _) in
+        TESTS.iter().filter(|(name, _)| filter.is_none_or(|filter| name.contains(filter)))
+    {
         if has("--list") {
             println!("{name}: test");
         } else {

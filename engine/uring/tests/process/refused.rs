@@ -28,13 +28,14 @@ fn forbid_rings(errno: i32) {
         instruction(libc::BPF_RET | libc::BPF_K, 0, 0, libc::SECCOMP_RET_ALLOW),
     ];
     let program = libc::sock_fprog { len: 4, filter: filter.as_mut_ptr() };
+
     // SAFETY: no memory is passed.
-    let response = unsafe { libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) };
-    assert_eq!(response, 0, "no new privileges");
+    let result = unsafe { libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) };
+    assert_eq!(result, 0, "no new privileges");
     // SAFETY: the program and its instructions outlive the call, which copies them.
-    let response =
+    let result =
         unsafe { libc::prctl(libc::PR_SET_SECCOMP, libc::SECCOMP_MODE_FILTER, &raw const program) };
-    assert_eq!(response, 0, "the filter is in force");
+    assert_eq!(result, 0, "the filter is in force");
 }
 
 pub(crate) fn epoll_serves_when_io_uring_is_missing() {
@@ -47,28 +48,32 @@ pub(crate) fn epoll_serves_when_io_uring_is_forbidden() {
     serves("EPERM");
 }
 
-fn serves(word: &str) {
+fn serves(errno_name: &str) {
     let report = probe(Backend::Auto);
     assert_eq!(report.backend, Backend::Epoll);
-    assert!(report.is_available && report.why.contains(word), "{}", report.why);
+    assert!(report.is_available && report.why.contains(errno_name), "{}", report.why);
+
     let forced = probe(Backend::Uring);
-    assert!(!forced.is_available && forced.why.contains(word), "{}", forced.why);
+    assert!(!forced.is_available && forced.why.contains(errno_name), "{}", forced.why);
     let config = DriverConfig { backend: Backend::Uring, ..DriverConfig::default() };
     assert!(Mesh::<()>::new(&config).is_err(), "what was asked for by name is not replaced");
 
     let mut mesh = Mesh::<()>::new(&DriverConfig::default()).expect("a mesh");
     let mut driver: Driver<()> = mesh.take_seats().remove(0).into_driver().expect("a driver");
     assert_eq!(driver.backend_name(), "epoll");
+
     let any = SocketAddr::from(([127, 0, 0, 1], 0));
     let (_, addr) = driver.listen(any).expect("listens");
     let client = thread::spawn(move || {
         let mut client = TcpStream::connect(addr).expect("connects");
         client.write_all(b"hello").expect("sends");
-        let mut back = [0; 5];
-        client.read_exact(&mut back).expect("is answered");
-        assert_eq!(&back, b"hello");
+        let mut echoed = [0; 5];
+        client.read_exact(&mut echoed).expect("is answered");
+        assert_eq!(&echoed, b"hello");
     });
-    let (mut ops, mut completions) = (Vec::new(), Vec::new());
+
+    let mut ops = Vec::new();
+    let mut completions = Vec::new();
     let mut is_closed = false;
     while !is_closed {
         driver.turn(&mut ops, None, &mut completions);
@@ -82,5 +87,5 @@ fn serves(word: &str) {
             }
         }
     }
-    client.join().expect("the client is content");
+    client.join().expect("the client does not panic");
 }

@@ -18,12 +18,12 @@ use crate::uring::Uring;
 use crate::waker::Inbox;
 
 #[derive(Debug)]
-pub(super) enum Sockets {
+pub(super) enum ActiveBackend {
     Epoll(Box<Epoll>),
     Uring(Box<Uring>),
 }
 
-impl Sockets {
+impl ActiveBackend {
     /// Creates the configured backend. `Auto` falls back to epoll if this thread cannot create a
     /// ring although the probe could.
     pub(super) fn new(
@@ -36,9 +36,11 @@ impl Sockets {
     ) -> io::Result<Self> {
         let epoll = || Epoll::new(config, inbox.waker.event.as_fd(), alarm);
         let uring = || {
-            let (inbox, wakers) = (Arc::clone(inbox), Arc::from(wakers));
+            let inbox = Arc::clone(inbox);
+            let wakers = Arc::from(wakers);
             Uring::new(config, pool.clone(), inbox, alarm, wakers, Arc::clone(counters))
         };
+
         match config.backend {
             Backend::Epoll => epoll().map(|epoll| Self::Epoll(Box::new(epoll))),
             Backend::Uring => uring().map(|uring| Self::Uring(Box::new(uring))),
@@ -64,6 +66,7 @@ impl Sockets {
         if handle.is_slow(now) {
             return false;
         }
+
         match self {
             Self::Epoll(_) => true,
             Self::Uring(_) => match handle.append_way() {
@@ -88,7 +91,7 @@ impl Sockets {
         match self {
             Self::Epoll(_) => {
                 counters.other_calls.bump();
-                sys::event_ring(inbox.waker.event.as_fd());
+                sys::signal_event(inbox.waker.event.as_fd());
             }
             Self::Uring(uring) => uring.wake(inbox),
         }

@@ -7,12 +7,13 @@ use millrace_io::{Completion, Op, Token, Work};
 use millrace_uring::{Backend, Driver, DriverConfig, Mesh, probe};
 
 /// The number of panics that a process survives.
-const DEATHS_MAX: usize = 32;
+const PANICS_MAX: usize = 32;
 
 pub(crate) fn a_panic_fails_only_its_own_computation() {
     for backend in [Backend::Uring, Backend::Epoll] {
         if probe(backend).is_available {
-            let expected: Vec<_> = (1..=20).map(|it| (it % 3 != 0).then_some(it)).collect();
+            let expected: Vec<_> =
+                (1..=20).map(|number| (number % 3 != 0).then_some(number)).collect();
             assert_eq!(results(backend, 20, 3), expected, "{backend:?}");
         }
     }
@@ -21,38 +22,45 @@ pub(crate) fn a_panic_fails_only_its_own_computation() {
 pub(crate) fn too_many_panics_abort_the_process() {
     let output = crate::child("panic_repeatedly").output().expect("runs");
     let panics = String::from_utf8_lossy(&output.stderr).matches("it was asked to").count();
-    assert_eq!((output.status.signal(), panics), (Some(libc::SIGABRT), DEATHS_MAX + 1));
+    assert_eq!((output.status.signal(), panics), (Some(libc::SIGABRT), PANICS_MAX + 1));
 }
 
 pub(crate) fn panic_repeatedly() {
-    results(Backend::Epoll, DEATHS_MAX + 1, 1);
+    results(Backend::Epoll, PANICS_MAX + 1, 1);
 }
 
-/// Runs `count` computations, of which each multiple of `dying` panics, and returns their results.
+/// Returns the results of `count` computations, of which each multiple of `panic_every` panics.
 /// The driver's shutdown afterwards shows that it does not wait for dead threads.
-fn results(backend: Backend, count: usize, dying: usize) -> Vec<Option<usize>> {
+fn results(backend: Backend, count: usize, panic_every: usize) -> Vec<Option<usize>> {
     let config = DriverConfig { backend, ..DriverConfig::default() };
     let mut mesh = Mesh::<()>::new(&config).expect("a mesh");
     let mut driver: Driver<()> = mesh.take_seats().remove(0).into_driver().expect("a driver");
+
     let mut ops: Vec<Op<()>> = Vec::new();
     for number in 1..=count {
-        let compute = |(number, dying): (usize, usize)| {
-            assert!(!number.is_multiple_of(dying), "it was asked to");
+        let compute = |(number, panic_every): (usize, usize)| {
+            assert!(!number.is_multiple_of(panic_every), "it was asked to");
             number
         };
         let token = Token { owner: 1, seq: u32::try_from(number).expect("few") };
-        ops.push(Op::Compute { token, work: Work::new((number, dying), compute) });
+        ops.push(Op::Compute { token, work: Work::new((number, panic_every), compute) });
     }
-    let (mut completions, mut reported) = (Vec::new(), Vec::new());
+
+    let mut completions = Vec::new();
+    let mut reported = Vec::new();
     while reported.len() < count {
         driver.turn(&mut ops, None, &mut completions);
         for completion in completions.drain(..) {
             let Completion::Computed { token, result } = completion else {
                 panic!("{completion:?}");
             };
-            reported.push((token.seq, result.ok().map(|it| it.take::<usize>().expect("a number"))));
+            reported.push((
+                token.seq,
+                result.ok().map(|output| output.take::<usize>().expect("a number")),
+            ));
         }
     }
+
     // A replacement thread may deliver its result before the panicking thread does.
     reported.sort_by_key(|(seq, _)| *seq);
     reported.into_iter().map(|(_, number)| number).collect()

@@ -140,7 +140,8 @@ pub fn read_append(
     let result =
         unsafe { libc::pread(fd.as_raw_fd(), spare.as_mut_ptr().cast(), length, offset(position)) };
     let count = check(result)?;
-    grow(buffer, count);
+    // SAFETY: the kernel has written `count` bytes to the spare capacity.
+    unsafe { grow(buffer, count) };
     Ok(count)
 }
 
@@ -160,18 +161,22 @@ pub fn read_append_cached(
         libc::preadv2(fd.as_raw_fd(), &raw const vector, 1, offset(position), libc::RWF_NOWAIT)
     };
     let count = check(result)?;
-    grow(buffer, count);
+    // SAFETY: the kernel has written `count` bytes to the spare capacity.
+    unsafe { grow(buffer, count) };
     Ok(count)
 }
 
 /// Extends `buffer` by `count` bytes that the kernel has written to its spare capacity.
-pub(crate) fn grow(buffer: &mut Vec<u8>, count: usize) {
+///
+/// # Safety
+///
+/// The first `count` bytes of the spare capacity must be initialized.
+pub(crate) unsafe fn grow(buffer: &mut Vec<u8>, count: usize) {
     assert!(
         count <= buffer.capacity() - buffer.len(),
         "the kernel wrote {count} bytes past a buffer"
     );
-    // SAFETY: the callers passed the spare capacity to the kernel, which reported that it filled
-    // the first `count` bytes. The assertion above checks that they fit.
+    // SAFETY: the caller guarantees that the bytes are initialized, and they fit, as checked above.
     unsafe { buffer.set_len(buffer.len() + count) };
 }
 
@@ -267,7 +272,10 @@ pub fn reserve_descriptors(count: u16) -> io::Result<()> {
     // SAFETY: no memory is passed, and the descriptor is open.
     let last =
         unsafe { libc::fcntl(any.as_raw_fd(), libc::F_DUPFD_CLOEXEC, c_int::from(count) - 1) };
-    check_int(last).map(owned).map(drop)
+    let last = check_int(last)?;
+    // SAFETY: the descriptor was just created, so it has no other owner.
+    drop(unsafe { owned(last) });
+    Ok(())
 }
 
 /// Takes a write lock on a whole file until it is closed, and returns false if it is already
@@ -407,7 +415,8 @@ pub fn fs_info_at(path: &Path) -> io::Result<FsInfo> {
 pub fn event() -> io::Result<OwnedFd> {
     // SAFETY: no memory is passed.
     let fd = check_int(unsafe { libc::eventfd(0, libc::EFD_CLOEXEC | libc::EFD_NONBLOCK) })?;
-    Ok(owned(fd))
+    // SAFETY: the descriptor was just created, so it has no other owner.
+    Ok(unsafe { owned(fd) })
 }
 
 /// Signals an eventfd.
@@ -422,7 +431,9 @@ pub fn signal_event(fd: BorrowedFd<'_>) {
 /// Creates a timerfd on the monotonic clock.
 pub(crate) fn timer() -> io::Result<OwnedFd> {
     // SAFETY: no memory is passed.
-    check_int(unsafe { libc::timerfd_create(libc::CLOCK_MONOTONIC, libc::TFD_CLOEXEC) }).map(owned)
+    let fd = check_int(unsafe { libc::timerfd_create(libc::CLOCK_MONOTONIC, libc::TFD_CLOEXEC) })?;
+    // SAFETY: the descriptor was just created, so it has no other owner.
+    Ok(unsafe { owned(fd) })
 }
 
 /// Makes a timerfd expire once, after `ns`, which must not be 0.
@@ -442,17 +453,22 @@ pub(crate) const fn timespec(ns: u64) -> libc::timespec {
 }
 
 /// Takes ownership of a descriptor that the kernel has just created.
-pub(crate) fn owned(fd: usize) -> OwnedFd {
+///
+/// # Safety
+///
+/// The descriptor must be open and have no other owner.
+pub(crate) unsafe fn owned(fd: usize) -> OwnedFd {
     let fd = c_int::try_from(fd).expect("descriptors are ints");
-    // SAFETY: the callers pass a descriptor that a system call has just returned, so it has no
-    // other owner.
+    // SAFETY: the caller upholds the requirement.
     unsafe { OwnedFd::from_raw_fd(fd) }
 }
 
 /// Creates an epoll instance.
 pub(crate) fn epoll_create() -> io::Result<OwnedFd> {
     // SAFETY: no memory is passed.
-    check_int(unsafe { libc::epoll_create1(libc::EPOLL_CLOEXEC) }).map(owned)
+    let fd = check_int(unsafe { libc::epoll_create1(libc::EPOLL_CLOEXEC) })?;
+    // SAFETY: the descriptor was just created, so it has no other owner.
+    Ok(unsafe { owned(fd) })
 }
 
 /// Registers `fd` for the events in `mask`, which will carry `data`.

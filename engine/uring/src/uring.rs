@@ -481,7 +481,9 @@ impl Uring {
                 self.counters.punts.add(u64::from(punted));
                 let result = match result {
                     Ok(count) => {
-                        sys::grow(buffer.as_mut_vec(), count);
+                        // SAFETY: the flight gave the spare capacity to the kernel, which has
+                        // written `count` bytes to it.
+                        unsafe { sys::grow(buffer.as_mut_vec(), count) };
                         self.counters.read_bytes.add(count as u64);
                         if count > 0 && buffer.len() < length {
                             let flight = Flight::Read { token, file, position, length, buffer };
@@ -549,7 +551,9 @@ impl Uring {
     fn on_accepted(&mut self, listener: u16, result: i32, connections: &mut Vec<Connection>) {
         // An error ends the multishot accept, and `on_accept_ended` handles it.
         let Ok(fd) = usize::try_from(result) else { return };
-        let fd = sys::owned(fd);
+        // SAFETY: each completion of an accept carries a new descriptor, and is handled once.
+        let fd = unsafe { sys::owned(fd) };
+
         self.counters.accepted.bump();
         self.counters.other_calls.add(2);
         if let Ok(connection) = Connection::new(fd, ListenerId(listener)) {
@@ -653,7 +657,9 @@ impl Uring {
             Ok(0) => socket.ended = Some(CloseReason::Eof),
             Ok(count) => {
                 self.counters.recv_bytes.add(count as u64);
-                sys::grow(target.buffer.as_mut_vec(), count);
+                // SAFETY: the flight gave the spare capacity to the kernel, which has
+                // written `count` bytes to it.
+                unsafe { sys::grow(target.buffer.as_mut_vec(), count) };
                 socket.low_mark.raise(socket.fd.as_fd(), target.missing(), &self.counters);
             }
             Err(error) => {
@@ -924,10 +930,6 @@ impl Socket {
 impl Drop for Uring {
     fn drop(&mut self) {
         self.inbox.waker.ring_fd.store(-1, Ordering::Release);
-        self.ring.shut_down(|accepted| {
-            if let Ok(fd) = usize::try_from(accepted) {
-                drop(sys::owned(fd));
-            }
-        });
+        self.ring.shut_down();
     }
 }

@@ -48,6 +48,7 @@ on_both_drivers! {
     files::reads_return_written_data,
     files::a_write_of_thousands_of_chunks_is_whole,
     files::a_thousand_opens_all_complete,
+    files::operations_beyond_submission_queue_all_complete,
     files::allocate_keeps_length_and_truncate_sets_it,
     files::directories_are_created_listed_and_removed,
     files::small_files_are_read_and_replaced_whole,

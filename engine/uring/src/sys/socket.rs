@@ -87,7 +87,9 @@ pub fn accept(listener: BorrowedFd<'_>) -> io::Result<OwnedFd> {
     let none = std::ptr::null_mut();
     // SAFETY: null address and length ask for no address.
     let result = unsafe { libc::accept4(listener.as_raw_fd(), none, std::ptr::null_mut(), flags) };
-    check_int(result).map(owned)
+    let fd = check_int(result)?;
+    // SAFETY: the descriptor was just created, so it has no other owner.
+    Ok(unsafe { owned(fd) })
 }
 
 /// Returns the peer and local addresses of a connection. IPv4-mapped IPv6 addresses are converted
@@ -116,7 +118,8 @@ pub fn receive_append(
     let spare = buffer.spare_capacity_mut();
     let length = length.min(spare.len());
     let count = receive(fd, &mut spare[..length])?;
-    grow(buffer, count);
+    // SAFETY: the kernel has written `count` bytes to the spare capacity.
+    unsafe { grow(buffer, count) };
     Ok(count)
 }
 

@@ -53,7 +53,7 @@ impl ProvidedBuffers {
         // SAFETY: `ring` is page-aligned, holds `count` entries, and is unmapped only after the
         // ring is closed: the driver drops it last.
         unsafe {
-            let address = ring.address().addr() as u64;
+            let address = ring.address().expose_provenance() as u64;
             io.submitter().register_buf_ring_with_flags(address, count, GROUP, 0)?;
         }
 

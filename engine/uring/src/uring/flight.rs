@@ -72,9 +72,9 @@ impl Flight {
                     .flags(squeue::Flags::BUFFER_SELECT)
             }
             Self::ReceiveInto { fd, target, .. } => {
-                let spare = u32::try_from(target.spare()).unwrap_or(u32::MAX);
-                let address = target.buffer.as_mut_vec().spare_capacity_mut().as_mut_ptr();
-                opcode::Recv::new(types::Fd(fd.as_raw_fd()), address.cast(), spare).build()
+                let spare = target.spare();
+                let (address, length) = destination(&mut target.buffer, spare);
+                opcode::Recv::new(types::Fd(fd.as_raw_fd()), address, length).build()
             }
             Self::Send { fd, sending, .. } => {
                 let rest = sending.only_bytes().expect("other sends use direct system calls");
@@ -88,10 +88,10 @@ impl Flight {
             }
             Self::Read { file, position, length, buffer, .. } => {
                 let fd = types::Fd(handle(file).as_raw_fd());
-                let at = *position + buffer.len() as u64;
-                let rest = u32::try_from(*length - buffer.len()).unwrap_or(u32::MAX);
-                let address = buffer.as_mut_vec().spare_capacity_mut().as_mut_ptr();
-                opcode::Read::new(fd, address.cast(), rest).offset(at).build()
+                let position = *position + buffer.len() as u64;
+                let missing = *length - buffer.len();
+                let (address, length) = destination(buffer, missing);
+                opcode::Read::new(fd, address, length).offset(position).build()
             }
             Self::Write(writing) => writing.entry(),
             Self::Sync { file, .. } => {
@@ -115,6 +115,14 @@ impl Writing {
         let count = u32::try_from(self.vectors.len()).expect("at most IOV_MAX");
         opcode::Writev::new(fd, self.vectors.as_ptr(), count).offset(self.position).build()
     }
+}
+
+/// Returns the address and the length with which the kernel appends up to `bytes` to `buffer`. If
+/// they exceed what one entry can request, the operation is short and is continued.
+fn destination(buffer: &mut PooledBuffer, bytes: usize) -> (*mut u8, u32) {
+    let spare = buffer.as_mut_vec().spare_capacity_mut();
+    assert!(bytes <= spare.len(), "{bytes} bytes exceed the buffer's capacity");
+    (spare.as_mut_ptr().cast(), u32::try_from(bytes).unwrap_or(u32::MAX))
 }
 
 fn vector(bytes: &[u8]) -> libc::iovec {

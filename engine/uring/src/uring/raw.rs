@@ -68,7 +68,7 @@ pub(crate) fn enter(
         flags |= ENTER_NO_IOWAIT;
     }
     let timespec = timespec(wait.timeout_ns.unwrap_or(0));
-    let address = (&raw const timespec).addr() as u64;
+    let address = (&raw const timespec).expose_provenance() as u64;
     let argument = GetEvents {
         sigmask: 0,
         sigmask_bytes: 0,

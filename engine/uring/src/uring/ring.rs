@@ -3,12 +3,14 @@
 use std::io;
 use std::os::fd::{AsRawFd as _, RawFd};
 use std::sync::Arc;
+use std::time::Duration;
 
 use io_uring::{IoUring, cqueue, opcode, squeue, types};
 
 use super::flight::Flight;
 use super::raw::{self, Wait};
 use crate::counters::Counters;
+use crate::sys;
 use crate::table::{Key, Table};
 
 pub(crate) struct Ring {
@@ -47,6 +49,11 @@ const ENTRIES: u32 = 1024;
 /// The size of the completion queue. It is larger, because multishot operations complete many
 /// times.
 const COMPLETIONS: u32 = 8192;
+
+/// How often a full submission queue is submitted before the shard gives up. With the pauses, this
+/// outlasts ten seconds in which the kernel has no memory for requests.
+const SUBMIT_ATTEMPTS_MAX: u32 = 10_000;
+const SUBMIT_PAUSE: Duration = Duration::from_millis(1);
 
 /// The user data of a wake-up on the receiving ring.
 const WAKE: u64 = u64::MAX;
@@ -184,17 +191,34 @@ impl Ring {
             return;
         }
 
-        self.counters.enters.bump();
-        self.enters += 1;
-        // After EBUSY (completion queue overflow), reading the completions lets the next submit
-        // succeed.
-        while self.io.submit().is_err() || self.io.submission().is_full() {
-            self.reap();
-            self.counters.enters.bump();
-        }
+        self.make_room().expect("the kernel accepts io_uring submissions");
         // SAFETY: the caller upholds the requirement.
         let pushed = unsafe { self.io.submission().push(entry) };
-        assert!(pushed.is_ok(), "the kernel took all entries, and yet there is no room");
+        assert!(pushed.is_ok(), "the submission queue is still full");
+    }
+
+    /// Submits a full queue until the kernel has taken some entries, or returns the last error.
+    #[cold]
+    fn make_room(&mut self) -> io::Result<()> {
+        self.enters += 1;
+        let mut last_error = sys::errno(libc::EAGAIN);
+
+        for _ in 0..SUBMIT_ATTEMPTS_MAX {
+            self.counters.enters.bump();
+            if let Err(error) = self.io.submit() {
+                last_error = error;
+            }
+            if !self.io.submission().is_full() {
+                return Ok(());
+            }
+
+            // EBUSY ends once the overflowing completions are read. A lack of memory needs time.
+            if self.io.completion().is_empty() {
+                std::thread::sleep(SUBMIT_PAUSE);
+            }
+            self.reap();
+        }
+        Err(last_error)
     }
 
     /// Submits the pushed entries. Any that the kernel does not accept are left for
@@ -287,12 +311,12 @@ impl Ring {
 
     /// Cancels all operations and waits for them. The resources of those that do not complete in
     /// time are leaked, because the kernel may still write to them.
-    pub(crate) fn shut_down(&mut self, mut on_accepted: impl FnMut(i32)) {
-        let deadline = crate::sys::mono().plus_ms(SHUT_DOWN_MS);
+    pub(crate) fn shut_down(&mut self) {
+        let deadline = sys::mono().plus_ms(SHUT_DOWN_MS);
         while self.flights.len() > 0 {
             let any = opcode::AsyncCancel2::new(types::CancelBuilder::any()).build();
             self.push_cancellation(any);
-            if self.enter(Some(SHUT_DOWN_STEP_NS)).is_err() || crate::sys::mono() > deadline {
+            if self.enter(Some(SHUT_DOWN_STEP_NS)).is_err() || sys::mono() > deadline {
                 std::mem::forget(std::mem::replace(&mut self.flights, Table::new()));
                 return;
             }
@@ -303,8 +327,9 @@ impl Ring {
                     .flights
                     .get_mut(key)
                     .is_some_and(|launched| matches!(launched.flight, Flight::Accept { .. }));
-                if is_accept {
-                    on_accepted(entry.result());
+                if is_accept && let Ok(fd) = usize::try_from(entry.result()) {
+                    // SAFETY: each completion of an accept carries a new descriptor.
+                    drop(unsafe { sys::owned(fd) });
                 }
                 if !cqueue::more(entry.flags()) {
                     self.flights.remove(key);

@@ -8,9 +8,9 @@ use bytes::Bytes;
 use millrace_io::{
     Completion, Details, DirEntry, FileRef, IoError, IoErrorKind, Op, OpenMode, Work,
 };
-use millrace_uring::{Backend, handle, sys};
+use millrace_uring::{AppendPolicy, Backend, DriverConfig, handle, sys};
 
-use super::rig::{Rig, pattern};
+use super::rig::{Rig, config, pattern};
 
 fn directory() -> tempfile::TempDir {
     tempfile::tempdir().expect("a temporary directory")
@@ -111,6 +111,24 @@ pub(crate) fn a_thousand_opens_all_complete(backend: Backend) {
         assert!(is_ok);
         assert!(tokens.remove(&token), "one completion per op");
     }
+}
+
+pub(crate) fn operations_beyond_submission_queue_all_complete(backend: Backend) {
+    let dir = directory();
+    let mut rig = Rig::with(&DriverConfig { append_policy: AppendPolicy::Ring, ..config(backend) });
+    let (file, _) = rig.open(dir.path().join("log"), OpenMode::Create);
+    let content = Bytes::from(pattern(3000, 7));
+
+    for index in 0..content.len() {
+        let token = rig.token();
+        let chunks = vec![content.slice(index..=index)];
+        rig.ops.push(Op::Write { token, file: file.clone(), position: index as u64, chunks });
+    }
+
+    for _ in 0..content.len() {
+        assert!(matches!(rig.next(), Completion::Wrote { result: Ok(()), .. }));
+    }
+    assert_eq!(rig.read(&file, 0, 3000), Ok(content));
 }
 
 pub(crate) fn allocate_keeps_length_and_truncate_sets_it(backend: Backend) {

@@ -1,12 +1,14 @@
 //! Tests outgoing connections to an open port and to a closed one.
 
+mod support;
+
 use std::io::{Read as _, Write as _};
 use std::net::TcpListener;
 use std::thread;
 
 use bytes::Bytes;
 use millrace_io::{Chunk, Completion, IoErrorKind, Op, Token};
-use millrace_uring::{Backend, Driver, DriverConfig, Mesh, probe};
+use millrace_uring::{Backend, Driver, DriverConfig, Mesh};
 
 fn turn(driver: &mut Driver<()>, mut ops: Vec<Op<()>>) -> Vec<Completion<()>> {
     let mut completions = Vec::new();
@@ -68,7 +70,7 @@ fn epoll_connects_and_reports_refusals() {
 
 #[test]
 fn io_uring_connects_and_reports_refusals() {
-    if probe(Backend::Uring).is_available {
+    if support::can_run_on(Backend::Uring) {
         connects(Backend::Uring);
     }
 }

@@ -15,12 +15,13 @@ mod contract {
     pub(crate) mod sockets;
     pub(crate) mod storm;
 }
+mod support;
 
 use contract::{costs, files, inline_turns, isolation, shards, sockets, storm};
 use millrace_uring::Backend;
 
-/// Generates one test per function and backend. If io_uring is unavailable, its tests print a note
-/// and pass.
+/// Generates one test per function and backend. If io_uring is unavailable, its tests are skipped,
+/// except in CI.
 macro_rules! on_both_drivers {
     ($($module:ident :: $test:ident,)*) => {
         mod epoll {
@@ -32,11 +33,8 @@ macro_rules! on_both_drivers {
         mod uring {
             $(#[test]
             fn $test() {
-                let report = millrace_uring::probe(super::Backend::Uring);
-                if report.is_available {
+                if super::support::can_run_on(super::Backend::Uring) {
                     super::$module::$test(super::Backend::Uring);
-                } else {
-                    eprintln!("not run: {}", report.why);
                 }
             })*
         }

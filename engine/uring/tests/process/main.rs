@@ -6,6 +6,8 @@
 mod panics;
 mod refused;
 mod signals;
+#[path = "../support/mod.rs"]
+mod support;
 
 use std::process::Command;
 

@@ -4,14 +4,14 @@
 use std::os::unix::process::ExitStatusExt as _;
 
 use millrace_io::{Completion, Op, Token, Work};
-use millrace_uring::{Backend, Driver, DriverConfig, Mesh, probe};
+use millrace_uring::{Backend, Driver, DriverConfig, Mesh};
 
 /// The number of panics that a process survives.
 const PANICS_MAX: usize = 32;
 
 pub(crate) fn a_panic_fails_only_its_own_computation() {
     for backend in [Backend::Uring, Backend::Epoll] {
-        if probe(backend).is_available {
+        if crate::support::can_run_on(backend) {
             let expected: Vec<_> =
                 (1..=20).map(|number| (number % 3 != 0).then_some(number)).collect();
             assert_eq!(results(backend, 20, 3), expected, "{backend:?}");

@@ -4,6 +4,8 @@
 //! disk). Cold jobs use at most half of the threads, so a backfill never delays an fsync or an
 //! open. Opens run before other quick jobs, because they are short and a partition's first record
 //! waits for its segment but not for the other files.
+//!
+//! Channels cannot express these priorities and that limit, so all queues share one lock.
 
 use std::collections::VecDeque;
 use std::io;

@@ -2,13 +2,16 @@
 //!
 //! Downloads, uploads and bulk work have separate threads, so that none queues behind another.
 //! The threads are not joined, because a shutdown must not wait for a store that does not respond.
+//!
+//! The channels have no capacity limit, because a shard must never block on one. The tier limits
+//! the operations that it has in flight instead.
 
 use std::os::fd::AsFd as _;
-use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::{io, thread};
 
 use bytes::Bytes;
+use crossbeam_channel::{Receiver, Sender};
 use millrace_io::{FileRef, Op, StoreAction, StoreRequest, StoreResult, Token, Work};
 
 use crate::files::{self, handle};
@@ -52,11 +55,10 @@ impl StorePool {
     /// Starts the threads. They inherit the caller's signal mask and CPU affinity.
     pub fn start(client: &StoreClient, readers: usize, writers: usize) -> io::Result<Self> {
         let start = |name: &str, count: usize| {
-            let (sender, jobs) = channel();
-            let jobs = Arc::new(Mutex::new(jobs));
+            let (sender, jobs) = crossbeam_channel::unbounded();
             for _ in 0..count.max(1) {
                 let client = Arc::clone(client);
-                let jobs = Arc::clone(&jobs);
+                let jobs = jobs.clone();
                 thread::Builder::new().name(name.to_owned()).spawn(move || run(&client, &jobs))?;
             }
             io::Result::Ok(sender)
@@ -92,11 +94,11 @@ impl StorePool {
     }
 }
 
-fn run(client: &StoreClient, jobs: &Mutex<Receiver<Job>>) {
+fn run(client: &StoreClient, jobs: &Receiver<Job>) {
     // If the priority cannot be lowered, the thread runs at normal priority.
     drop(sys::become_preemptible(NICENESS, SLICE_NS).or_else(|_| sys::set_niceness(NICENESS)));
-    let next = || jobs.lock().unwrap_or_else(PoisonError::into_inner).recv();
-    while let Ok(Job { inbox, token, task }) = next() {
+
+    for Job { inbox, token, task } in jobs {
         let outcome = match task {
             Task::Store(request) => Outcome::Stored(Box::new(client(*request))),
             Task::Read { file, position, length } => {

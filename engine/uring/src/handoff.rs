@@ -15,13 +15,18 @@
 //! Invariants: only one thread runs a shard at a time. A shard's messages always use its own rings,
 //! so they stay in order. Its operations start in the order in which it issued them.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+#[cfg(all(test, loom))]
+mod model;
+
+use std::mem;
+use std::sync::PoisonError;
 
 use crossbeam_utils::CachePadded;
 use millrace_io::{Completion, Mono, Now, Op, ShardId};
 
 use crate::connection::Connection;
 use crate::mesh::MeshEnd;
+use crate::sync::{Mutex, MutexGuard};
 
 /// The callbacks that a driver needs to run other shards inline. See
 /// [`crate::Driver::inline_turn_with`].
@@ -51,10 +56,10 @@ pub(crate) struct HandoffSlot<M>(CachePadded<Mutex<SlotState<M>>>);
 #[derive(Debug)]
 pub(crate) struct SlotState<M> {
     /// The mesh end is present while the shard sleeps or has yielded.
-    pub(crate) mesh: Option<MeshEnd<M>>,
+    mesh: Option<MeshEnd<M>>,
     /// When the shard wakes by itself. It is zero if work was left for the shard.
-    pub(crate) deadline: Option<Mono>,
-    pub(crate) pending: PendingWork<M>,
+    deadline: Option<Mono>,
+    pending: PendingWork<M>,
 }
 
 /// The work that an inline turn has left for the shard's own thread.
@@ -75,14 +80,78 @@ impl<M> PendingWork<M> {
     }
 }
 
+/// What a shard finds in its slot after a sleep.
+pub(crate) enum Reclaimed<M> {
+    /// No work was left, and the next turn is due at this deadline.
+    Idle(Option<Mono>),
+    /// An inline turn has left this work, and the next turn is due at once.
+    Pending(PendingWork<M>),
+}
+
+impl<M> SlotState<M> {
+    pub(crate) const fn deadline(&self) -> Option<Mono> {
+        self.deadline
+    }
+
+    /// Returns the shard's end of the mesh if the shard may run inline.
+    #[inline]
+    pub(crate) fn begin_inline_turn(&mut self, now: Mono) -> Option<&mut MeshEnd<M>> {
+        // An expired timer may start long work, and the shard's own thread is already waking for
+        // it. This also keeps a second inline turn from overtaking pending work.
+        if self.deadline.is_some_and(|deadline| deadline <= now) {
+            return None;
+        }
+        self.mesh.as_mut()
+    }
+
+    /// Takes the `work` that an inline turn has left. Returns whether the shard can stay asleep,
+    /// which requires that there is none and that its timer expires by the new `deadline`.
+    #[inline]
+    pub(crate) fn end_inline_turn(
+        &mut self,
+        work: &mut PendingWork<M>,
+        deadline: Option<Mono>,
+    ) -> bool {
+        let is_sooner = deadline.is_some_and(|new| self.deadline.is_none_or(|old| new < old));
+        if work.is_empty() && !is_sooner {
+            return true;
+        }
+
+        debug_assert!(self.pending.is_empty(), "an inline turn has overtaken pending work");
+        mem::swap(work, &mut self.pending);
+        self.deadline = Some(Mono(0));
+        false
+    }
+}
+
 impl<M> HandoffSlot<M> {
-    pub(crate) const fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let slot = SlotState { mesh: None, deadline: None, pending: PendingWork::new() };
         Self(CachePadded::new(Mutex::new(slot)))
     }
 
+    /// Moves `mesh` into the slot, so that other threads may run the shard until `deadline`.
+    #[inline]
+    pub(crate) fn release(&self, mesh: &mut MeshEnd<M>, deadline: Option<Mono>) {
+        let mut slot = self.lock();
+        slot.mesh = Some(mem::take(mesh));
+        slot.deadline = deadline;
+    }
+
+    /// Undoes [`Self::release`], after waiting for an inline turn to finish.
+    #[inline]
+    pub(crate) fn reclaim(&self, mesh: &mut MeshEnd<M>) -> Reclaimed<M> {
+        let mut slot = self.lock();
+        *mesh = slot.mesh.take().expect("an inline turn leaves the mesh end in the slot");
+        if slot.pending.is_empty() {
+            Reclaimed::Idle(slot.deadline)
+        } else {
+            Reclaimed::Pending(mem::replace(&mut slot.pending, PendingWork::new()))
+        }
+    }
+
     /// Locks the slot for the shard's own thread, waiting for an inline turn to finish.
-    pub(crate) fn lock(&self) -> MutexGuard<'_, SlotState<M>> {
+    fn lock(&self) -> MutexGuard<'_, SlotState<M>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -41,7 +41,13 @@ impl Parking {
 
     /// Returns whether the caller must wake the shard for work that was just published.
     pub(crate) fn must_wake(&self) -> bool {
-        self.is_asleep() && self.asleep.swap(false, Ordering::Relaxed)
+        // A swap would be correct too. But it also writes when the flag is clear, and loom may order
+        // that write after a later `prepare_to_park`, which the memory model forbids.
+        self.is_asleep()
+            && self
+                .asleep
+                .compare_exchange(true, false, Ordering::Relaxed, Ordering::Relaxed)
+                .is_ok()
     }
 }
 

@@ -1,9 +1,9 @@
-//! Selects the standard atomics and cells or those of loom, so that the model checker runs the real
-//! code.
+//! Selects the standard atomics, locks and cells or those of loom, so that the model checker runs
+//! the real code.
 
 #[cfg(not(loom))]
 pub(crate) use std::sync::{
-    Arc,
+    Arc, Mutex, MutexGuard,
     atomic::{AtomicBool, AtomicUsize, Ordering, fence},
 };
 
@@ -11,7 +11,7 @@ pub(crate) use std::sync::{
 pub(crate) use loom::{
     cell::UnsafeCell,
     sync::{
-        Arc,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, AtomicUsize, Ordering, fence},
     },
 };

@@ -1,10 +1,12 @@
 //! Runs the turns of sleeping shards inline. `handoff.rs` gives the reasons and the invariants.
+//!
+//! `handoff/model.rs` repeats the order of these steps for loom, and must follow any change to it.
 
 use millrace_io::{Completion, Mono, Op, ShardId};
 
 use super::{ActiveBackend, Driver, Shared};
 use crate::clock;
-use crate::handoff::{InlineRunner, PendingWork};
+use crate::handoff::{InlineRunner, PendingWork, Reclaimed};
 use crate::mesh::{Envelope, MeshEnd};
 
 impl<M: Send> Driver<M> {
@@ -43,15 +45,11 @@ impl<M: Send> Driver<M> {
             return false;
         };
         let Some(mut slot) = handoffs[usize::from(shard.0)].try_lock() else { return false };
-        let slot = &mut *slot;
         let mut now = clock::now();
-        // An expired timer may start long work, and the shard's own thread is already waking for
-        // it.
-        let is_waking = slot.deadline.is_some_and(|at| at <= now.mono);
-        let Some(mesh) = slot.mesh.as_mut().filter(|_| !is_waking) else { return false };
+        let mut deadline = slot.deadline();
+        let Some(mesh) = slot.begin_inline_turn(now.mono) else { return false };
 
         mesh.drain(&mut work.completions, &mut work.connections, &shared.counters);
-        let mut deadline = slot.deadline;
         for step in 0..STEPS_MAX {
             if work.completions.is_empty() || !work.ops.is_empty() {
                 break;
@@ -65,33 +63,22 @@ impl<M: Send> Driver<M> {
         }
 
         mesh.publish(|inbox| backend.wake(inbox, &shared.counters));
-        let is_sooner = deadline.is_some_and(|at| slot.deadline.is_none_or(|set| at < set));
-        if work.is_empty() && !is_sooner {
-            return true;
-        }
-        slot.deadline = Some(Mono(0));
-        std::mem::swap(work, &mut slot.pending);
-        false
+        slot.end_inline_turn(work, deadline)
     }
 
     /// Allows other drivers to run this shard while it sleeps until `deadline`.
     pub(super) fn release_handoff(&mut self, deadline: Option<Mono>) {
-        let mut slot = self.handoffs[usize::from(self.shard.0)].lock();
-        slot.mesh = Some(std::mem::take(&mut self.mesh));
-        slot.deadline = deadline;
+        self.handoffs[usize::from(self.shard.0)].release(&mut self.mesh, deadline);
     }
 
     /// Takes the shard back after a sleep, and returns when its next turn is due. Work left by
     /// inline turns is performed before any new kernel event is handled.
     pub(super) fn reclaim_handoff(&mut self, completions: &mut Vec<Completion<M>>) -> Option<Mono> {
-        let mut slot = self.handoffs[usize::from(self.shard.0)].lock();
-        self.mesh = slot.mesh.take().expect("an inline turn leaves the mesh end in the slot");
-        if slot.pending.is_empty() {
-            return slot.deadline;
-        }
+        let mut pending = match self.handoffs[usize::from(self.shard.0)].reclaim(&mut self.mesh) {
+            Reclaimed::Idle(deadline) => return deadline,
+            Reclaimed::Pending(pending) => pending,
+        };
 
-        let mut pending = std::mem::replace(&mut slot.pending, PendingWork::new());
-        drop(slot);
         completions.append(&mut pending.completions);
         self.connections.append(&mut pending.connections);
         self.perform_all(&mut pending.ops, completions);

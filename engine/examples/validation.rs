@@ -20,17 +20,41 @@ const NOW: WallMs = WallMs(1_700_000_000_000);
 const ROUNDS: usize = 41;
 /// The size of the records of one round. They fit in the CPU cache, as a received request does.
 const ROUND_BYTES: u32 = 400_000;
-/// The records per batch, their mean size, and the most that a record differs from that size.
-const SHAPES: [[u32; 3]; 6] =
-    [[1, 200, 0], [16, 1000, 0], [80, 200, 50], [1000, 200, 0], [1000, 100, 0], [1000, 100, 25]];
+const SHAPES: [Shape; 6] = [
+    Shape { records: 1, bytes: 200, spread: 0 },
+    Shape { records: 16, bytes: 1000, spread: 0 },
+    Shape { records: 80, bytes: 200, spread: 50 },
+    Shape { records: 1000, bytes: 200, spread: 0 },
+    Shape { records: 1000, bytes: 100, spread: 0 },
+    Shape { records: 1000, bytes: 100, spread: 25 },
+];
+
+/// The content of the batches in one measurement.
+#[derive(Clone, Copy)]
+struct Shape {
+    /// The number of records per batch.
+    records: u32,
+    /// The mean size of a record.
+    bytes: u32,
+    /// The most that a record differs from the mean size.
+    spread: u32,
+}
+
+/// The nanoseconds per record of header validation, full validation and bare decompression.
+struct Costs {
+    header: f64,
+    full: f64,
+    bare: f64,
+}
 
 fn main() {
     println!(
         "codec  records bytes spread | ns per record: header     full     bare | added / bare"
     );
+
     for codec in [Codec::None, Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd] {
-        for shape @ [records, bytes, spread] in SHAPES {
-            let [header, full, bare] = measure(codec, shape);
+        for shape @ Shape { records, bytes, spread } in SHAPES {
+            let Costs { header, full, bare } = measure(codec, shape);
             print!(
                 "{:6} {records:7} {bytes:5} {spread:6} | {header:21.1} {full:8.1}",
                 codec.name()
@@ -43,11 +67,11 @@ fn main() {
     }
 }
 
-/// Returns the nanoseconds per record of header validation, full validation and bare decompression.
-fn measure(codec: Codec, shape @ [records, bytes, _]: [u32; 3]) -> [f64; 3] {
-    let count = ROUND_BYTES / (records * bytes);
+fn measure(codec: Codec, shape: Shape) -> Costs {
+    let count = ROUND_BYTES / (shape.records * shape.bytes);
     let batches: Vec<_> = (0..count).map(|seed| batch(codec, shape, seed)).collect();
-    let blocks: Vec<_> = batches.iter().flat_map(|it| blocks(codec, &it[HEADER_BYTES..])).collect();
+    let blocks: Vec<_> =
+        batches.iter().flat_map(|batch| blocks(codec, &batch[HEADER_BYTES..])).collect();
     let validate_all = |strictness| {
         let rules = ValidationRules { strictness, ..ValidationRules::default() };
         for batch in &batches {
@@ -55,17 +79,22 @@ fn measure(codec: Codec, shape @ [records, bytes, _]: [u32; 3]) -> [f64; 3] {
             black_box(validate(batch, origin, &rules, NOW)).expect("the batch is valid");
         }
     };
-    let mut bare = bare_decoder(codec);
-    let mut times = [const { Vec::new() }; 3];
+    let mut decode = bare_decoder(codec);
+
+    let mut header = Vec::new();
+    let mut full = Vec::new();
+    let mut bare = Vec::new();
     for _ in 0..ROUNDS {
-        times[0].push(seconds(|| validate_all(Strictness::Header)));
-        times[1].push(seconds(|| validate_all(Strictness::Full)));
-        times[2].push(seconds(|| assert!(blocks.iter().all(|block| bare(block)))));
+        header.push(seconds(|| validate_all(Strictness::Header)));
+        full.push(seconds(|| validate_all(Strictness::Full)));
+        bare.push(seconds(|| assert!(blocks.iter().all(|block| decode(block)))));
     }
-    times.map(|mut times| {
+
+    let median_ns = |mut times: Vec<f64>| {
         times.sort_by(f64::total_cmp);
-        times[ROUNDS / 2] * 1e9 / f64::from(count * records)
-    })
+        times[ROUNDS / 2] * 1e9 / f64::from(count * shape.records)
+    };
+    Costs { header: median_ns(header), full: median_ns(full), bare: median_ns(bare) }
 }
 
 fn seconds(work: impl FnOnce()) -> f64 {
@@ -74,13 +103,15 @@ fn seconds(work: impl FnOnce()) -> f64 {
     start.elapsed().as_secs_f64()
 }
 
-fn batch(codec: Codec, [records, bytes, spread]: [u32; 3], seed: u32) -> Bytes {
+fn batch(codec: Codec, shape: Shape, seed: u32) -> Bytes {
+    let Shape { records, bytes, spread } = shape;
     let mut state = u64::from(seed);
     let mut field = || {
         state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         let names = ["host=web-", "GET /orders/", "status=ok ms=", "user agent=client/"];
         format!("{}{} ", names[(state >> 62) as usize], (state >> 32) % 1000).into_bytes()
     };
+
     let mut builder = BatchBuilder::new(BatchSpec { codec, ..BatchSpec::default() });
     for index in 0..records {
         let bytes = bytes - spread + index * 37 % (2 * spread + 1);
@@ -109,6 +140,7 @@ fn bare_decoder(codec: Codec) -> impl FnMut(&[u8]) -> bool {
     let mut output = vec![0; ROUND_BYTES as usize];
     let mut inflate = flate2::Decompress::new(false);
     let mut zstd = zstd::zstd_safe::DCtx::create();
+
     move |block| match codec {
         Codec::None => true,
         Codec::Gzip => {

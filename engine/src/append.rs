@@ -21,18 +21,18 @@ pub(crate) mod queue;
 pub(crate) mod space;
 
 use bytes::{Buf as _, Bytes};
-use millrace_io::{FileRef, Now, Op, OpenMode, Token, recycle};
+use millrace_io::{FileRef, Now, Op, Token, recycle};
 
 use crate::Offset;
 use crate::append::queue::{Ack, AppendOutcome, Queued, Storage, Tip};
 use crate::batch::BatchHeader;
 use crate::config::Durability;
 use crate::event::{AppendError, LogEvent};
+use crate::in_flight::{Outcome, Pending};
 use crate::log::{Log, Phase};
 use crate::producer_state::{Admission, BatchMetadata, ProducerError};
-use crate::sync::pass::Holding;
+use crate::sync::pass::HeldState;
 use crate::validate::ValidatedBatch;
-use crate::wires::{Outcome, Pending};
 
 /// The maximum number of queued batches. Further appends are rejected. The broker slows producers
 /// down by the bytes in flight, which must take effect first even if batches are tiny.
@@ -61,39 +61,54 @@ impl Log {
         batch: &ValidatedBatch,
         ticket: u64,
     ) -> Result<AppendOutcome, AppendError> {
-        // A replica takes a larger batch, because `segment.bytes` may have been lowered since.
-        let fits = batch.bytes.len() as u64 <= u64::from(self.spec.config.segment_bytes);
-        let admitted = self.admit(batch).and(fits.then_some(()).ok_or(AppendError::TooLarge));
-        admitted.inspect_err(|_| self.producers.note_refused(&batch.header))?;
+        let mut admitted = self.admit(batch);
+        // Only the leader checks the size, because `segment.bytes` may be lowered before a replica
+        // gets the batch.
+        if admitted.is_ok() && batch.bytes.len() as u64 > u64::from(self.spec.config.segment_bytes)
+        {
+            admitted = Err(AppendError::TooLarge);
+        }
+        if let Err(error) = admitted {
+            self.producers.note_refused(&batch.header);
+            return Err(error);
+        }
         self.last_activity = now.mono;
         self.is_touched = true;
-        let admission = self.judge(batch).inspect_err(|error| {
-            if matches!(error, ProducerError::TooManyProducers { .. }) {
-                self.producers.note_refused(&batch.header);
+
+        match self.check_producer(batch) {
+            Ok(Admission::Append) => {}
+            Ok(Admission::Duplicate(original)) => {
+                return Ok(self.respond_to_duplicate(original, ticket));
             }
-        });
-        if let Admission::Duplicate(original) = admission.map_err(AppendError::Producer)? {
-            return Ok(self.respond_to_duplicate(original, ticket));
+            Err(error) => {
+                if matches!(error, ProducerError::TooManyProducers { .. }) {
+                    self.producers.note_refused(&batch.header);
+                }
+                return Err(AppendError::Producer(error));
+            }
         }
-        let base_offset = self.log_end;
+
+        let base_offset = self.offsets.log_end();
         let stamped = batch.stamp(base_offset, self.spec.leader_epoch, now.wall);
         let log_append_time_ms = batch.log_append_time(now.wall).0;
         let header = stamped.header;
         let rolls = self.must_roll(now, &header);
         self.advance_tip(now, &header, rolls);
-        self.log_end = header.next_offset();
-        let before = self.producers.entry(header.producer_id).map(|it| self.appender.boxed(it));
-        self.note_producer(&header, Some(&batch.bytes));
-        self.note_epoch(self.spec.leader_epoch, base_offset);
+        self.offsets.assign_until(header.next_offset());
+
+        let undo = self.producers.entry(header.producer_id).map(|entry| self.appender.boxed(entry));
+        self.record_producer(&header, Some(&batch.bytes));
+        self.record_epoch(self.spec.leader_epoch, base_offset);
+
         let bytes = batch.bytes.clone();
-        let ack = Ack { ticket, base_offset, end: self.log_end, log_append_time_ms };
-        self.appender.push(now.mono, Queued { stamped, bytes, rolls, before }, ack);
+        let ack = Ack { ticket, base_offset, end: self.offsets.log_end(), log_append_time_ms };
+        self.appender.push(now.mono, Queued { stamped, bytes, rolls, undo }, ack);
         Ok(AppendOutcome::Queued { base_offset, last_offset: header.last_offset() })
     }
 
     /// Returns whether an operation in flight appends new batches to this log's segment.
     pub fn is_append(&self, token: Token) -> bool {
-        matches!(self.wires.get(token), Some(Pending::Written))
+        matches!(self.in_flight_ops.get(token), Some(Pending::Written))
     }
 
     /// Handles a retry of a batch that is already written or queued.
@@ -105,8 +120,9 @@ impl Log {
         if end <= self.committed_offset() {
             return AppendOutcome::Duplicate { base_offset, log_append_time_ms };
         }
-        let at = self.appender.acks.partition_point(|ack| ack.end <= end);
-        self.appender.acks.insert(at, Ack { ticket, base_offset, end, log_append_time_ms });
+
+        let index = self.appender.acks.partition_point(|ack| ack.end <= end);
+        self.appender.acks.insert(index, Ack { ticket, base_offset, end, log_append_time_ms });
         AppendOutcome::Queued { base_offset, last_offset: original.last_offset }
     }
 
@@ -124,6 +140,7 @@ impl Log {
         if self.appender.storage != Storage::Healthy {
             return Err(AppendError::NoSpace);
         }
+
         assert_eq!(batch.header.bytes_total(), batch.bytes.len(), "one batch, exactly");
         assert!(batch.header.last_offset_delta >= 0, "offsets grow within a batch");
         if self.appender.queue.len() >= QUEUE_BATCHES_MAX {
@@ -132,6 +149,7 @@ impl Log {
         Ok(())
     }
 
+    /// Adds a queued batch to the projected state of the active segment.
     #[inline]
     pub(crate) fn advance_tip(&mut self, now: Now, header: &BatchHeader, rolls: bool) {
         let tip = &mut self.appender.tip;
@@ -140,29 +158,36 @@ impl Log {
                 base: header.base_offset,
                 bytes: 0,
                 first_timestamp: None,
-                made_ms: now.wall.0,
+                created_ms: now.wall.0,
             };
         }
+
         tip.first_timestamp.get_or_insert(header.max_timestamp);
         tip.bytes += header.bytes_total() as u64;
     }
 
+    /// Submits the next write of queued batches, or starts the step that it has to wait for.
     pub(crate) fn maybe_write<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         let waits_for_sync =
-            self.appender.contract == Durability::EveryBatch && self.durable < self.written;
-        let is_following = self.cover.held.following.is_some();
-        let is_ahead = self.cover.held.state == Holding::Ahead;
-        if !self.appender.in_flight.is_empty() && !is_ahead || is_following || waits_for_sync {
+            self.appender.contract == Durability::EveryBatch && self.offsets.has_unsynced();
+        let is_flushing_held = self.cover.held.flushing.is_some();
+        let is_awaiting_wal = self.cover.held.state == HeldState::AwaitingWal;
+        let is_writing = !self.appender.in_flight.is_empty() && !is_awaiting_wal;
+        if is_writing || is_flushing_held || waits_for_sync {
             return;
         }
+
         let Some(front) = self.appender.queue.front() else {
             return;
         };
+
         if self.may_hold(now) {
             return self.hold(now, ops);
-        } else if is_ahead {
+        }
+        if is_awaiting_wal {
             return;
         }
+
         assert!(self.cover.held.is_empty(), "what is held goes into the file first");
         let rolls = front.rolls;
         if !self.aborted.is_stored() && !self.store_next_aborted(ops) {
@@ -171,11 +196,12 @@ impl Log {
         if rolls && !self.maybe_switch_segment(now, ops) {
             return;
         }
+
         if self.appender.is_directory_missing {
-            self.make_directory(ops);
+            self.create_directory(ops);
             return;
         }
-        let active = self.segments.len() - 1;
+        let active = self.segments.active_index();
         let Some(file) = self.segments[active].file.get().cloned() else {
             self.open_segment(active, ops);
             return;
@@ -183,50 +209,55 @@ impl Log {
         if self.segments[active].is_trimming {
             return;
         }
+
         let position = self.segments[active].bytes;
-        let chunks = self.gather();
-        let token = self.wires.token(Pending::Written);
+        let chunks = self.take_write_chunks();
+        let token = self.in_flight_ops.register(Pending::Written);
         ops.push(Op::Write { token, file, position, chunks });
     }
 
     /// Stores the aborted transactions whose markers the next write may contain. Returns whether
     /// the transaction index already has them.
     fn store_next_aborted<M>(&mut self, ops: &mut Vec<Op<M>>) -> bool {
-        let starts = |queued: &&Queued| queued.rolls;
+        let starts_segment = |queued: &&Queued| queued.rolls;
         let base_of = |queued: &Queued| queued.stamped.header.base_offset;
-        let base = self.appender.queue.front().filter(starts).map(base_of);
-        let end = self.appender.queue.iter().skip(1).find(starts).map(base_of);
-        let range = base.unwrap_or(self.active().base_offset)..end.unwrap_or(Offset(i64::MAX));
+        let base = self.appender.queue.front().filter(starts_segment).map(base_of);
+        let end = self.appender.queue.iter().skip(1).find(starts_segment).map(base_of);
+        let range =
+            base.unwrap_or(self.segments.active().base_offset)..end.unwrap_or(Offset(i64::MAX));
         self.appender.is_directory_missing || self.store_aborted(range, ops)
     }
 
     /// Moves the next group of batches from the queue into flight and returns the chunks to write.
-    fn gather(&mut self) -> Vec<Bytes> {
+    fn take_write_chunks(&mut self) -> Vec<Bytes> {
         let appender = &mut self.appender;
         let count_max = match appender.contract {
             Durability::EveryBatch => 1,
             Durability::PageCache | Durability::GroupCommit => GROUP_BATCHES_MAX,
         };
+
         let mut bytes = 0;
         let mut count = 0;
         for (index, queued) in appender.queue.iter().enumerate() {
-            let is_beyond = index > 0 && (queued.rolls || bytes >= GROUP_BYTES_MAX);
-            if index == count_max || is_beyond {
+            let is_group_complete = index > 0 && (queued.rolls || bytes >= GROUP_BYTES_MAX);
+            if index == count_max || is_group_complete {
                 break;
             }
             bytes += queued.bytes.len() as u64;
             count += 1;
         }
+
         if appender.in_flight.capacity() == 0 {
             appender.in_flight.reserve_exact(count);
         }
-        let mut chunks = std::mem::take(&mut appender.pieces);
+        let mut chunks = std::mem::take(&mut appender.spare_chunks);
         let mut arena = recycle::take();
         if bytes <= (count as u64 * COPIED_BATCH_BYTES_MAX).min(recycle::SMALL_BYTES_MAX as u64) {
             appender.copy_into_flight(count, &mut arena);
             chunks.push(recycle::share(arena));
             return chunks;
         }
+
         for queued in appender.queue.iter().take(count) {
             arena.extend_from_slice(queued.stamped.as_slice());
         }
@@ -238,14 +269,17 @@ impl Log {
                 queued.bytes.advance(resume_at);
                 chunks.push(queued.bytes);
             }
-            appender.in_flight.push((queued.stamped.header, queued.before));
+            appender.in_flight.push((queued.stamped.header, queued.undo));
         }
         chunks
     }
 
     /// Returns the file and the position of an operation in flight, if it appends queued batches.
     pub fn append_target(&self, token: Token) -> Option<(&FileRef, u64)> {
-        let active = self.segments.last().filter(|_| self.is_append(token))?;
+        if !self.is_append(token) {
+            return None;
+        }
+        let active = self.segments.last()?;
         Some((active.file.get()?, active.bytes))
     }
 
@@ -258,41 +292,45 @@ impl Log {
             self.on_storage_error(now, error, "write", ops);
             return;
         }
-        let position = self.active().bytes;
-        self.take_in_flight(now, self.log_end);
+
+        let position = self.segments.active().bytes;
+        self.mark_written(now, self.offsets.log_end());
         self.cover_write(now, position, &mut chunks);
         chunks.clear();
-        self.appender.pieces = chunks;
+        self.appender.spare_chunks = chunks;
+
         self.after_write(now, ops);
-        self.note_busy(now);
+        self.record_write(now);
     }
 
     /// Marks the in-flight batches up to `end` as written. Returns their length in bytes.
-    pub(crate) fn take_in_flight(&mut self, now: Now, end: Offset) -> usize {
+    pub(crate) fn mark_written(&mut self, now: Now, end: Offset) -> usize {
         let interval = self.spec.config.index_interval_bytes;
         let in_flight = &mut self.appender.in_flight;
         let count = in_flight.partition_point(|(header, _)| header.next_offset() <= end);
-        let active = self.segments.last_mut().expect("a running log has an active segment");
+        let active = self.segments.active_mut();
+
         let mut bytes = 0;
-        for (header, before) in in_flight.drain(..count) {
-            if let Some(before) = before {
-                self.appender.spare_entries.push(before);
+        for (header, undo) in in_flight.drain(..count) {
+            if let Some(undo) = undo {
+                self.appender.spare_entries.push(undo);
             }
             // The recent batches would attribute the offsets of a gap to the batch before it.
-            if header.base_offset > self.written {
+            if header.base_offset > self.offsets.written() {
                 self.reader.forget_recent();
             }
+
             self.reader.remember(active, &header);
-            active.take_in(header, interval);
+            active.add_batch(header, interval);
             active.touched_ms = now.wall.0;
-            self.written = header.next_offset();
+            self.offsets.advance_written(header.next_offset());
             bytes += header.bytes_total();
         }
         bytes
     }
 
-    /// Acknowledges every batch that is now committed. `before` is the previous committed offset.
-    pub(crate) fn settle_acks(&mut self, before: Offset) {
+    /// Acknowledges every batch that is now committed.
+    pub(crate) fn acknowledge_committed(&mut self, previously_committed: Offset) {
         let committed = self.committed_offset();
         while let Some(ack) = self.appender.acks.front() {
             if ack.end > committed {
@@ -302,11 +340,12 @@ impl Log {
                 ticket: ack.ticket,
                 base_offset: ack.base_offset,
                 log_append_time_ms: ack.log_append_time_ms,
-                log_start_offset: self.log_start,
+                log_start_offset: self.offsets.log_start(),
             });
             self.appender.acks.pop_front();
         }
-        if committed > before {
+
+        if committed > previously_committed {
             self.events.push(LogEvent::CommittedAdvanced);
             self.appender.on_acknowledged();
         }
@@ -320,18 +359,16 @@ impl Log {
             "acknowledgements ascend: {:?}",
             ends.collect::<Vec<_>>()
         );
-        let mut end = self.written;
+
+        let mut end = self.offsets.written();
         let headers = self.appender.in_flight.iter().map(|(header, _)| header);
         let queued = self.appender.queue.iter().map(|queued| &queued.stamped.header);
         for header in headers.chain(queued) {
             // The leader's log may have gaps, and an empty log's first batch may span its start.
-            let is_first = end == self.log_start && header.next_offset() > end;
+            let is_first = end == self.offsets.log_start() && header.next_offset() > end;
             assert!(header.base_offset >= end || is_first, "what waits follows what is written");
             end = header.next_offset();
         }
-        assert_eq!(end, self.log_end, "the end is the end of what waits");
+        assert_eq!(end, self.offsets.log_end(), "the end is the end of what waits");
     }
 }
-
-/// The mode in which a new segment is opened.
-pub(crate) const NEW_SEGMENT: OpenMode = OpenMode::Create;

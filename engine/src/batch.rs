@@ -166,6 +166,7 @@ impl BatchHeader {
         let Some(header) = bytes.first_chunk::<HEADER_BYTES>() else {
             return Err(BatchError::Short { bytes: bytes.len() });
         };
+
         let magic = i8::from_be_bytes(field::<MAGIC_AT, 1>(header));
         if magic != MAGIC {
             return Err(BatchError::Magic { magic });
@@ -174,6 +175,7 @@ impl BatchHeader {
         if batch_length < BATCH_LENGTH_MIN {
             return Err(BatchError::Length { batch_length });
         }
+
         Ok(Self {
             base_offset: Offset(i64::from_be_bytes(field::<BASE_OFFSET_AT, 8>(header))),
             batch_length,
@@ -212,6 +214,7 @@ impl BatchHeader {
     /// Returns the length of the whole batch in bytes, including the header.
     #[inline]
     pub fn bytes_total(&self) -> usize {
+        // Only a header that was not parsed can have a negative length.
         LOG_OVERHEAD_BYTES + usize::try_from(self.batch_length).unwrap_or(0)
     }
 
@@ -329,6 +332,7 @@ impl StampedHeader {
     #[inline]
     pub fn create_time(header: &BatchHeader, base_offset: Offset, epoch: LeaderEpoch) -> Self {
         let header = BatchHeader { base_offset, leader_epoch: epoch, ..*header };
+
         let mut bytes = [0; HEADER_BYTES];
         put(&mut bytes, BASE_OFFSET_AT, base_offset.0.to_be_bytes());
         put(&mut bytes, BATCH_LENGTH_AT, header.batch_length.to_be_bytes());
@@ -362,6 +366,7 @@ impl StampedHeader {
             TimestampType::CreateTime => 0,
             TimestampType::LogAppendTime => ATTRIBUTE_LOG_APPEND_TIME,
         };
+
         let mut stamped = BatchHeader {
             base_offset,
             leader_epoch: epoch,

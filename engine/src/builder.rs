@@ -12,7 +12,7 @@ use crate::batch::{
 use crate::compression::{self, Codec, CompressionError, Level};
 use crate::crc;
 use crate::ids::{LeaderEpoch, Offset, ProducerId};
-use crate::record::{self, Header, RecordPlace};
+use crate::record::{self, Header, RecordDeltas};
 
 /// The timestamp of a record or batch that has none. Kafka: `NO_TIMESTAMP`.
 pub const NO_TIMESTAMP: i64 = -1;
@@ -104,7 +104,7 @@ impl BatchBuilder {
         headers: &[Header<'_>],
     ) {
         let offset_delta = self.last_offset_delta + 1;
-        self.append_at(offset_delta, timestamp, (key, value), headers.iter().copied());
+        self.append_at(offset_delta, timestamp, key, value, headers.iter().copied());
     }
 
     /// Appends a record at an explicit offset delta, because compaction leaves gaps between
@@ -113,7 +113,8 @@ impl BatchBuilder {
         &mut self,
         offset_delta: i32,
         timestamp: i64,
-        (key, value): (Option<&[u8]>, Option<&[u8]>),
+        key: Option<&[u8]>,
+        value: Option<&[u8]>,
         headers: impl Iterator<Item = Header<'a>> + Clone,
     ) {
         assert!(
@@ -121,10 +122,12 @@ impl BatchBuilder {
             "offset delta {offset_delta} does not follow {}",
             self.last_offset_delta
         );
+
         let base = *self.base_timestamp.get_or_insert(timestamp);
         // The subtraction wraps, as does the addition with which readers restore the timestamp.
-        let place = RecordPlace { timestamp_delta: timestamp.wrapping_sub(base), offset_delta };
-        record::write_record(&mut self.body, place, key, value, headers);
+        let deltas = RecordDeltas { timestamp_delta: timestamp.wrapping_sub(base), offset_delta };
+        record::write_record(&mut self.body, deltas, key, value, headers);
+
         self.max_timestamp = self.max_timestamp.max(timestamp);
         self.last_offset_delta = offset_delta;
         self.record_count += 1;
@@ -157,17 +160,20 @@ impl BatchBuilder {
     /// It fails if this build lacks the codec, and panics if the batch exceeds 2^31 - 1 bytes.
     pub fn build(self) -> Result<Bytes, CompressionError> {
         let spec = self.spec;
-        let packed = match spec.codec {
+        let compressed = match spec.codec {
             Codec::None => self.body.into_vec(),
             Codec::Gzip | Codec::Snappy | Codec::Lz4 | Codec::Zstd => {
                 compression::compress(spec.codec, self.body.as_slice(), spec.level)?
             }
         };
-        let length = i32::try_from(HEADER_BYTES - LOG_OVERHEAD_BYTES + packed.len());
-        assert!(length.is_ok(), "a batch of {} bytes exceeds 2^31 - 1", packed.len());
+
+        let Ok(batch_length) = i32::try_from(HEADER_BYTES - LOG_OVERHEAD_BYTES + compressed.len())
+        else {
+            panic!("a batch of {} bytes exceeds 2^31 - 1", compressed.len());
+        };
         let header = BatchHeader {
             base_offset: spec.base_offset,
-            batch_length: length.unwrap_or_default(),
+            batch_length,
             leader_epoch: spec.leader_epoch,
             crc: 0,
             attributes: BatchHeader::attributes_of(spec.codec, spec.timestamp_type, spec.flags),
@@ -179,9 +185,10 @@ impl BatchBuilder {
             base_sequence: spec.producer.base_sequence,
             record_count: self.record_count,
         };
-        let mut bytes = Vec::with_capacity(HEADER_BYTES + packed.len());
+
+        let mut bytes = Vec::with_capacity(HEADER_BYTES + compressed.len());
         bytes.extend_from_slice(&header.encode());
-        bytes.extend_from_slice(&packed);
+        bytes.extend_from_slice(&compressed);
         let crc = crc::crc32c(&bytes[ATTRIBUTES_AT..]);
         bytes[CRC_AT..ATTRIBUTES_AT].copy_from_slice(&crc.to_be_bytes());
         Ok(bytes.into())
@@ -207,9 +214,11 @@ mod tests {
         builder.append(1000, Some(b"a"), Some(b"1"), &[]);
         builder.append(990, None, None, &[Header { key: b"h", value: None }]);
         builder.append(1020, Some(b""), Some(b""), &[]);
+
         let plain = builder.bytes_plain();
         let batch = builder.build().expect("no codec");
         assert_eq!(batch.len(), plain);
+
         let view = BatchView::first(&batch).expect("batch");
         assert!(view.is_crc_right());
         assert_eq!(view.bytes.len(), batch.len());
@@ -218,6 +227,7 @@ mod tests {
         assert_eq!((header.base_timestamp, header.max_timestamp), (1000, 1020));
         assert_eq!((header.record_count, header.last_sequence()), (3, 32));
         assert!(header.is_transactional() && !header.is_control());
+
         let records: Vec<_> =
             RecordIter::new(view.records(), 3).collect::<Result<_, _>>().expect("readable");
         assert_eq!(records[1].timestamp_delta, -10);
@@ -227,7 +237,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_codec_gives_back_the_records(
+        fn records_round_trip_through_every_codec(
             values in proptest::collection::vec(
                 proptest::collection::vec(any::<u8>(), 0..300), 1..50),
             start in any::<i64>(),
@@ -238,10 +248,12 @@ mod tests {
                 for (value, step) in values.iter().zip(0..) {
                     builder.append(start.wrapping_add(step), None, Some(value), &[]);
                 }
-                let batch = builder.build().expect("all codecs are in");
+                let batch = builder.build().expect("the build has all codecs");
+
                 let view = BatchView::first(&batch).expect("batch");
                 prop_assert!(view.is_crc_right());
                 prop_assert_eq!(view.header.codec(), Ok(codec));
+
                 let body = compression::decompress(codec, view.records(), 1 << 20).expect("fits");
                 let mut walk = RecordIter::new(&body, view.header.record_count);
                 for (value, step) in values.iter().zip(0..) {

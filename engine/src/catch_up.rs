@@ -2,7 +2,8 @@
 //!
 //! Compaction removes a tombstone or a transaction marker `delete.retention.ms` after the records
 //! that it applies to. A copy that has those records and then falls behind for longer never gets
-//! it. The copy would keep a deleted key, or end an aborted transaction with the next commit marker.
+//! it. The copy would keep a deleted key, or end an aborted transaction with the next commit
+//! marker.
 
 use millrace_io::WallMs;
 
@@ -46,16 +47,16 @@ impl CatchUp {
         }
 
         let requested_at = self.requested_at.unwrap_or(now);
-        if log.log_end >= source_end {
+        if log.offsets.log_end() >= source_end {
             self.on_caught_up(requested_at);
             return true;
         }
-        if log.log_start == log.log_end {
+        if log.offsets.log_start() == log.offsets.log_end() {
             self.is_first_copy = true;
             self.current_at = Some(now);
         }
 
-        let mut next = log.log_end;
+        let mut next = log.offsets.log_end();
         let mut lacks_offsets = false;
         for header in BatchIter::new(records).map(|batch| batch.header) {
             if header.next_offset() > next {
@@ -65,12 +66,12 @@ impl CatchUp {
             }
         }
 
-        let current_at = *self.current_at.get_or_insert(WallMs(log.active().touched_ms));
+        let current_at = *self.current_at.get_or_insert(WallMs(log.segments.active().touched_ms));
         // The clock may have been set back.
         self.current_at = Some(current_at.min(now));
-        let behind_ms = now.0.saturating_sub(current_at.0).max(0).unsigned_abs();
-        let least_ms = if self.is_first_copy { INTERRUPTION_MS_MIN } else { 0 };
-        if behind_ms >= config.delete_retention_ms.max(least_ms) {
+        let lag_ms = now.0.saturating_sub(current_at.0).max(0).unsigned_abs();
+        let lag_ms_min = if self.is_first_copy { INTERRUPTION_MS_MIN } else { 0 };
+        if lag_ms >= config.delete_retention_ms.max(lag_ms_min) {
             self.is_first_copy = false;
             if lacks_offsets {
                 return false;

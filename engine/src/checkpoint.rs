@@ -14,8 +14,8 @@
 //! unknown version, a wrong length or CRC, or an invalid archive is ignored, and the partitions are
 //! recovered from their directories. A checkpoint only speeds up startup and is never required.
 //!
-//! An archive is read from its end, so readers ignore bytes that precede it. The first `extra` bytes
-//! are a second archive with the fields that were added to version 2.
+//! An archive is read from its end, so readers ignore bytes that precede it. The first `extra`
+//! bytes are a second archive with the fields that were added to version 2.
 //!
 //! Version 1 was stored only in the first log directory, covered the logs of all directories, and
 //! identified them by path.
@@ -33,7 +33,7 @@ pub const SHARD_CHECKPOINT_VERSION: u32 = 2;
 /// The previous format version, which can still be read.
 const VERSION_BY_PATH: u32 = 1;
 /// The length of the header that precedes the archive.
-pub const SHARD_CHECKPOINT_FRONT_BYTES: usize = 28;
+pub const SHARD_CHECKPOINT_HEADER_BYTES: usize = 28;
 
 /// The checkpointed state of one segment. Offsets are plain integers so that they can be archived.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
@@ -134,7 +134,7 @@ impl ShardCheckpoint {
     pub fn encode(&self) -> Vec<u8> {
         let archive =
             rkyv::to_bytes::<rancor::Error>(self).expect("plain values in memory always archive");
-        with_front(SHARD_CHECKPOINT_VERSION, &self.encode_extra(), &archive)
+        with_header(SHARD_CHECKPOINT_VERSION, &self.encode_extra(), &archive)
     }
 
     fn encode_extra(&self) -> Vec<u8> {
@@ -171,26 +171,29 @@ impl ShardCheckpoint {
 
     /// Decodes file content. It checks the header, the CRC and the archive, in that order.
     pub fn decode(bytes: &[u8]) -> Result<Self, CheckpointError> {
-        let (front, archive) = bytes
-            .split_first_chunk::<SHARD_CHECKPOINT_FRONT_BYTES>()
+        let (header, archive) = bytes
+            .split_first_chunk::<SHARD_CHECKPOINT_HEADER_BYTES>()
             .ok_or(CheckpointError::Front)?;
-        if !front.starts_with(&SHARD_CHECKPOINT_MAGIC) {
+        if !header.starts_with(&SHARD_CHECKPOINT_MAGIC) {
             return Err(CheckpointError::Front);
         }
-        let version = u32_at(front, 8);
+
+        let version = u32_at(header, 8);
         if !(VERSION_BY_PATH..=SHARD_CHECKPOINT_VERSION).contains(&version) {
             return Err(CheckpointError::Version(version));
         }
-        let length = u64::from(u32_at(front, 16)) | (u64::from(u32_at(front, 20)) << 32);
+
+        let length = u64::from(u32_at(header, 16)) | (u64::from(u32_at(header, 20)) << 32);
         if length != archive.len() as u64 {
             return Err(CheckpointError::Front);
         }
-        if crc::crc32c(archive) != u32_at(front, 24) {
+        if crc::crc32c(archive) != u32_at(header, 24) {
             return Err(CheckpointError::Crc);
         }
+
         let read = if version == VERSION_BY_PATH { Self::read_by_path } else { Self::read };
         let mut checkpoint = read(archive).map_err(|_| CheckpointError::Archive)?;
-        let extra = archive.get(..u32_at(front, 12) as usize).ok_or(CheckpointError::Front)?;
+        let extra = archive.get(..u32_at(header, 12) as usize).ok_or(CheckpointError::Front)?;
         checkpoint.decode_extra(extra).ok_or(CheckpointError::Archive)?;
         Ok(checkpoint)
     }
@@ -207,7 +210,7 @@ impl ShardCheckpoint {
     }
 }
 
-fn with_front(version: u32, extra: &[u8], archive: &[u8]) -> Vec<u8> {
+fn with_header(version: u32, extra: &[u8], archive: &[u8]) -> Vec<u8> {
     let extra_bytes = u32::try_from(extra.len()).expect("an archive has 32-bit offsets");
     let joined;
     let archive = if extra.is_empty() {
@@ -217,7 +220,7 @@ fn with_front(version: u32, extra: &[u8], archive: &[u8]) -> Vec<u8> {
         &joined
     };
 
-    let mut bytes = Vec::with_capacity(SHARD_CHECKPOINT_FRONT_BYTES + archive.len());
+    let mut bytes = Vec::with_capacity(SHARD_CHECKPOINT_HEADER_BYTES + archive.len());
     bytes.extend_from_slice(&SHARD_CHECKPOINT_MAGIC);
     bytes.extend_from_slice(&version.to_le_bytes());
     bytes.extend_from_slice(&extra_bytes.to_le_bytes());
@@ -227,8 +230,8 @@ fn with_front(version: u32, extra: &[u8], archive: &[u8]) -> Vec<u8> {
     bytes
 }
 
-fn u32_at(front: &[u8; SHARD_CHECKPOINT_FRONT_BYTES], at: usize) -> u32 {
-    u32::from_le_bytes([front[at], front[at + 1], front[at + 2], front[at + 3]])
+fn u32_at(header: &[u8; SHARD_CHECKPOINT_HEADER_BYTES], at: usize) -> u32 {
+    u32::from_le_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]])
 }
 
 /// The placeholder for an unknown timestamp.
@@ -241,8 +244,8 @@ impl SegmentCheckpoint {
             base_offset: segment.base_offset.0,
             bytes: segment.bytes,
             synced_bytes: segment.synced_bytes,
-            offset_index_bytes: segment.offsets.stored_bytes(),
-            time_index_bytes: segment.times.stored_bytes(),
+            offset_index_bytes: segment.offset_index.stored_bytes(),
+            time_index_bytes: segment.time_index.stored_bytes(),
             max_timestamp: max.map_or(UNKNOWN, |max| max.timestamp),
             max_timestamp_offset: max.map_or(-1, |max| max.offset.0),
             first_timestamp: segment.first_timestamp.unwrap_or(UNKNOWN),
@@ -268,7 +271,7 @@ impl SegmentCheckpoint {
     pub(crate) fn to_segment(&self) -> Segment {
         let indexes = IndexBytes { offsets: self.offset_index_bytes, times: self.time_index_bytes };
         let base = Offset(self.base_offset);
-        let mut segment = Segment::found(base, self.bytes, indexes, self.touched_ms);
+        let mut segment = Segment::on_disk(base, self.bytes, indexes, self.touched_ms);
         segment.synced_bytes = self.synced_bytes.min(self.bytes);
         segment.max_timestamp = self.max();
         segment.first_timestamp = self.first();
@@ -333,19 +336,20 @@ mod tests {
         let ShardCheckpoint { partitions, .. } = sample();
         let old = CheckpointByPath { boot_id: 99, partitions: partitions.clone() };
         let archive = rkyv::to_bytes::<rancor::Error>(&old).expect("plain values");
-        let read = ShardCheckpoint::decode(&with_front(1, &[], &archive));
+        let read = ShardCheckpoint::decode(&with_header(1, &[], &archive));
         assert_eq!(read, Ok(ShardCheckpoint { cache_id: 99, broker_epoch: None, partitions }));
+
         for version in [0, 3] {
-            let read = ShardCheckpoint::decode(&with_front(version, &[], &archive));
+            let read = ShardCheckpoint::decode(&with_header(version, &[], &archive));
             assert_eq!(read, Err(CheckpointError::Version(version)));
         }
     }
 
     #[test]
-    fn every_flipped_byte_and_every_cut_is_refused() {
+    fn corrupt_and_truncated_checkpoints_are_rejected() {
         let bytes = sample().encode();
         for at in 0..bytes.len() {
-            assert!(ShardCheckpoint::decode(&bytes[..at]).is_err(), "cut at {at}");
+            assert!(ShardCheckpoint::decode(&bytes[..at]).is_err(), "truncated at {at}");
             // The CRC does not cover the length of the extra fields.
             if !(12..16).contains(&at) {
                 let mut flipped = bytes.clone();

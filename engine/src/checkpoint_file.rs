@@ -61,7 +61,7 @@ pub struct OffsetEntry {
 
 /// Formats an offset checkpoint, with the entries in the order given.
 pub fn write_offsets<'a>(entries: impl ExactSizeIterator<Item = &'a OffsetEntry>) -> String {
-    let mut text = front(entries.len());
+    let mut text = version_and_count(entries.len());
     for entry in entries {
         // Writing to a string cannot fail.
         let _ = writeln!(text, "{} {} {}", entry.topic, entry.partition, entry.offset);
@@ -77,6 +77,7 @@ pub fn read_offsets(bytes: &[u8]) -> Result<Vec<OffsetEntry>, TextError> {
         let [topic, partition, offset] = fields(line, text)?;
         let partition: i32 = number(line, partition, "the partition is not a number")?;
         let offset: i64 = number(line, offset, "the offset is not a number")?;
+
         if partition < 0 {
             return Err(TextError { line, reason: "the partition is negative" });
         }
@@ -90,7 +91,7 @@ pub fn read_offsets(bytes: &[u8]) -> Result<Vec<OffsetEntry>, TextError> {
 
 /// Formats a `leader-epoch-checkpoint` file.
 pub fn write_epochs(epochs: &LeaderEpochs) -> String {
-    let mut text = front(epochs.entries().len());
+    let mut text = version_and_count(epochs.entries().len());
     for entry in epochs.entries() {
         let _ = writeln!(text, "{} {}", entry.epoch, entry.start_offset);
     }
@@ -104,6 +105,7 @@ pub fn read_epochs(bytes: &[u8]) -> Result<LeaderEpochs, TextError> {
         let [epoch, start_offset] = fields(line, text)?;
         let epoch: i32 = number(line, epoch, "the epoch is not a number")?;
         let start_offset: i64 = number(line, start_offset, "the start offset is not a number")?;
+
         if epoch < 0 || start_offset < 0 {
             return Err(TextError { line, reason: "the epoch or its start offset is negative" });
         }
@@ -112,6 +114,7 @@ pub fn read_epochs(bytes: &[u8]) -> Result<LeaderEpochs, TextError> {
         {
             return Err(TextError { line, reason: "epochs or start offsets do not increase" });
         }
+
         let change = epochs
             .assign(EpochEntry { epoch: LeaderEpoch(epoch), start_offset: Offset(start_offset) });
         assert_eq!(change, EpochChange::Changed, "an increasing epoch is always new");
@@ -119,7 +122,7 @@ pub fn read_epochs(bytes: &[u8]) -> Result<LeaderEpochs, TextError> {
     Ok(epochs)
 }
 
-fn front(count: usize) -> String {
+fn version_and_count(count: usize) -> String {
     format!("{VERSION}\n{count}\n")
 }
 
@@ -132,14 +135,17 @@ fn body(bytes: &[u8]) -> Result<Vec<(usize, &str)>, TextError> {
         Some(_) => return Err(TextError { line: 1, reason: "the version is not 0" }),
         None => return Err(TextError { line: 1, reason: "the file is empty" }),
     }
+
     let Some((line, count)) = lines.next() else {
         return Err(TextError { line: 2, reason: "the count is missing" });
     };
     let count: usize = number(line, count, "the count is not a number")?;
+
     let mut entries: Vec<(usize, &str)> = lines.collect();
     while entries.last().is_some_and(|(_, text)| text.is_empty()) {
         entries.pop();
     }
+
     if entries.len() < count {
         let line = entries.len() + 3;
         return Err(TextError { line, reason: "there are fewer entries than the count says" });
@@ -162,14 +168,17 @@ fn fields<const N: usize>(line: usize, text: &str) -> Result<[&str; N], TextErro
     for field in &mut fields {
         *field = parts.next().ok_or(TextError { line, reason })?;
     }
-    parts.next().map_or(Ok(fields), |_| Err(TextError { line, reason }))
+    if parts.next().is_some() {
+        return Err(TextError { line, reason });
+    }
+    Ok(fields)
 }
 
 /// Decodes a file as UTF-8, or reports the line with the first invalid byte.
 pub(crate) fn utf8(bytes: &[u8]) -> Result<&str, TextError> {
     std::str::from_utf8(bytes).map_err(|error| {
-        let good = bytes.get(..error.valid_up_to()).unwrap_or_default();
-        let line = good.split(|byte| *byte == b'\n').count();
+        let valid = bytes.get(..error.valid_up_to()).unwrap_or_default();
+        let line = valid.split(|byte| *byte == b'\n').count();
         TextError { line, reason: "the text is not valid UTF-8" }
     })
 }
@@ -229,9 +238,10 @@ mod tests {
             (b"0\n2\nlogs 0 1\nlogs 0 2\n", 4),
             (b"0\n2\nlogs 0 1\nlo\xffgs 0 2\n", 4),
         ] {
-            let seen = read_offsets(text).map_err(|error| error.line);
-            assert_eq!(seen, Err(line), "{:?}", String::from_utf8_lossy(text));
+            let error_line = read_offsets(text).map_err(|error| error.line);
+            assert_eq!(error_line, Err(line), "{:?}", String::from_utf8_lossy(text));
         }
+
         for (text, line) in [
             (&b"0\n1\n-1 0\n"[..], 3),
             (b"0\n1\n0 -5\n", 3),
@@ -239,14 +249,14 @@ mod tests {
             (b"0\n2\n1 5\n2 5\n", 4),
             (b"0\n1\n1 5 6\n", 3),
         ] {
-            let seen = read_epochs(text).map_err(|error| error.line);
-            assert_eq!(seen, Err(line), "{:?}", String::from_utf8_lossy(text));
+            let error_line = read_epochs(text).map_err(|error| error.line);
+            assert_eq!(error_line, Err(line), "{:?}", String::from_utf8_lossy(text));
         }
     }
 
     proptest! {
         #[test]
-        fn offsets_round_trip_and_every_cut_is_refused(
+        fn offsets_round_trip_and_truncated_files_are_rejected(
             entries in proptest::collection::btree_map(
                 ("[a-zA-Z0-9._-]{1,20}", 0..i32::MAX), 0..i64::MAX, 1..20),
             truncation in any::<prop::sample::Index>(),
@@ -258,12 +268,13 @@ mod tests {
             let text = write_offsets(entries.iter());
             let read = read_offsets(text.as_bytes());
             prop_assert_eq!(read.as_deref(), Ok(&entries[..]));
+
             let truncation = &text.as_bytes()[..truncation.index(text.len())];
             prop_assert!(read_offsets(truncation).is_err());
         }
 
         #[test]
-        fn no_bytes_make_reading_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+        fn reading_arbitrary_bytes_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
             let _ = read_offsets(&bytes);
             let _ = read_epochs(&[&b"0\n2\n"[..], &bytes].concat());
         }

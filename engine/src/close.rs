@@ -2,15 +2,14 @@
 
 use millrace_io::{Now, Op};
 
-use crate::Offset;
 use crate::append::queue::Storage;
 use crate::event::{AppendError, LogEvent};
+use crate::in_flight::Pending;
 use crate::log::{Log, Phase};
-use crate::segment::{LazyFile, OFFSET_INDEX_SUFFIX, TIME_INDEX_SUFFIX, file_name};
-use crate::wires::Pending;
+use crate::segment::{OFFSET_INDEX_SUFFIX, TIME_INDEX_SUFFIX, file_name};
 
 impl Log {
-    pub(crate) const fn phase_takes_writes(&self) -> bool {
+    pub(crate) const fn accepts_writes(&self) -> bool {
         matches!(self.phase, Phase::Running | Phase::Closing)
     }
 
@@ -27,11 +26,13 @@ impl Log {
             self.events.push(LogEvent::Closed);
             return;
         }
+
         self.phase = Phase::Closing;
         self.fail_jobs();
         self.store_topic_id(ops);
-        self.janitor.is_flushed = false;
-        self.give_up_compaction(now, ops);
+        self.has_flushed_for_close = false;
+        self.cancel_compaction(now, ops);
+
         self.end_turn(now, ops);
         self.maybe_flush_for_close(now, ops);
         self.maybe_closed();
@@ -40,28 +41,31 @@ impl Log {
     /// Starts the final flushes and sync of a clean shutdown once nothing is queued.
     pub(crate) fn maybe_flush_for_close<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         let is_due = matches!(self.phase, Phase::Closing)
-            && !self.janitor.is_flushed
+            && !self.has_flushed_for_close
             && self.compaction.is_none()
             && self.cover.held.is_empty()
-            && self.wires.count() == 0
+            && self.in_flight_ops.is_empty()
             && (self.appender.is_idle() || self.appender.storage != Storage::Healthy);
         if !is_due {
             return;
         }
-        self.janitor.is_flushed = true;
+
+        self.has_flushed_for_close = true;
         self.abandon_appends(AppendError::NoSpace);
-        if self.active().max_timestamp.is_some() {
-            self.active_mut().index_time();
+
+        if self.segments.active().max_timestamp.is_some() {
+            self.segments.active_mut().index_time();
         }
-        let bases: Vec<Offset> = self.segments.iter().map(|segment| segment.base_offset).collect();
-        for base in bases {
+        for base in self.segments.base_offsets() {
             self.flush_indexes(base, ops);
             self.maybe_trim(base, ops);
         }
-        self.make_empty_indexes(ops);
+
+        self.create_empty_indexes(ops);
         self.write_closing_state(ops);
+
         self.sync.retry_at = None;
-        if self.durable < self.written {
+        if self.offsets.has_unsynced() {
             self.sync.is_wanted = true;
         }
         self.maybe_sync(now, ops);
@@ -69,18 +73,22 @@ impl Log {
 
     /// Creates the active segment's index files if they have no entries. Millrace does not need
     /// them, but Apache Kafka treats a segment without them as corrupt.
-    fn make_empty_indexes<M>(&mut self, ops: &mut Vec<Op<M>>) {
-        let active = self.active();
+    fn create_empty_indexes<M>(&mut self, ops: &mut Vec<Op<M>>) {
+        let active = self.segments.active();
         if self.appender.is_directory_missing || active.is_flushing {
             // A flush creates both index files.
             return;
         }
-        let (base, offsets, times) =
-            (active.base_offset, active.offsets.bytes_total(), active.times.bytes_total());
-        for (bytes, suffix) in [(offsets, OFFSET_INDEX_SUFFIX), (times, TIME_INDEX_SUFFIX)] {
+
+        let base = active.base_offset;
+        let indexes = [
+            (active.offset_index.bytes_total(), OFFSET_INDEX_SUFFIX),
+            (active.time_index.bytes_total(), TIME_INDEX_SUFFIX),
+        ];
+        for (bytes, suffix) in indexes {
             if bytes == 0 {
                 let path = self.spec.dir.join(file_name(base, suffix));
-                let token = self.wires.token(Pending::Housekeeping);
+                let token = self.in_flight_ops.register(Pending::Housekeeping);
                 ops.push(Op::Touch { token, path });
             }
         }
@@ -89,14 +97,13 @@ impl Log {
     /// Emits `Closed` once no operation is in flight.
     pub(crate) fn maybe_closed(&mut self) {
         let is_done = matches!(self.phase, Phase::Closing)
-            && self.janitor.is_flushed
-            && self.wires.count() == 0;
+            && self.has_flushed_for_close
+            && self.in_flight_ops.is_empty();
         if !is_done {
             return;
         }
-        for segment in &mut self.segments {
-            segment.file = LazyFile::Closed;
-        }
+
+        self.segments.close_files();
         self.phase = Phase::Closed;
         self.events.push(LogEvent::Closed);
     }

@@ -9,9 +9,10 @@
 use millrace_io::{IoError, Mono, Op};
 
 use crate::Offset;
+use crate::in_flight::Pending;
 use crate::log::Log;
+use crate::read::jobs::{BatchLocation, PrefetchWindow};
 use crate::read::request::ReadPlan;
-use crate::wires::Pending;
 
 /// The maximum size of a read below the hot mark, unless its first batch is larger.
 pub const COLD_READ_BYTES_MAX: u32 = 1 << 20;
@@ -30,30 +31,29 @@ impl Log {
     /// Returns whether a recent prefetch has covered the range of a read.
     pub(crate) fn is_prefetched(&self, now: Mono, plan: &ReadPlan) -> bool {
         let end = plan.position + u64::from(plan.length);
-        self.reader.windows.iter().any(|(file, start, until)| {
-            *file == plan.file.id()
-                && now < *until
-                && *start <= plan.position
-                && end <= start + u64::from(WINDOW_BYTES)
+        self.reader.windows.iter().any(|window| {
+            window.file_id == plan.file.id()
+                && now < window.expires_at
+                && window.start <= plan.position
+                && end <= window.start + u64::from(WINDOW_BYTES)
         })
     }
 
     /// Records that the prefetch for a read has succeeded.
-    pub(crate) fn note_prefetched(&mut self, plan: &ReadPlan) {
-        let until = self.last_activity.plus_ms(WINDOW_MS);
+    pub(crate) fn record_prefetch(&mut self, plan: &ReadPlan) {
         self.reader.windows.truncate(WINDOWS_MAX - 1);
-        self.reader.windows.push_front((plan.file.id(), plan.position, until));
+        self.reader.windows.push_front(PrefetchWindow {
+            file_id: plan.file.id(),
+            start: plan.position,
+            expires_at: self.last_activity.plus_ms(WINDOW_MS),
+        });
     }
 
     /// Returns whether a read that starts with this batch of segment `index` needs no prefetch.
-    pub(crate) fn is_resident(
-        &self,
-        index: usize,
-        (position, base_offset, bytes): (u64, Offset, u64),
-    ) -> bool {
-        base_offset >= self.reader.hot_from
-            && index + 1 == self.segments.len()
-            && self.segments[index].bytes <= position + bytes + RESIDENT_BYTES
+    pub(crate) fn is_resident(&self, index: usize, first: BatchLocation) -> bool {
+        first.base_offset >= self.reader.hot_from
+            && self.segments.is_active(index)
+            && self.segments[index].bytes <= first.position + first.bytes + RESIDENT_BYTES
     }
 
     /// Sets the offset at and above which data is likely to be in the page cache.
@@ -79,15 +79,17 @@ impl Log {
         plan: &ReadPlan,
         ops: &mut Vec<Op<M>>,
     ) -> bool {
-        let (file, position) = (plan.file.clone(), plan.position);
+        let file = plan.file.clone();
+        let position = plan.position;
         let rest = self.segments[index].bytes.saturating_sub(position);
         let bytes = rest.min(WINDOW_BYTES.into()).max(plan.length.into());
         let in_flight = self.reader.prefetching_bytes;
         if in_flight > 0 && in_flight + bytes > COLD_IN_FLIGHT_BYTES_MAX {
             return false;
         }
+
         self.reader.prefetching_bytes += bytes;
-        let token = self.wires.token(Pending::JobPrefetched { job, bytes });
+        let token = self.in_flight_ops.register(Pending::JobPrefetched { job, bytes });
         ops.push(Op::Prefetch { token, file, position, length: bytes });
         true
     }
@@ -101,7 +103,7 @@ impl Log {
         ops: &mut Vec<Op<M>>,
     ) {
         self.reader.prefetching_bytes -= bytes;
-        self.on_job_warm(job, result);
+        self.finish_prefetched_job(job, result);
         self.drive_jobs(ops);
     }
 }

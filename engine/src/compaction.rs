@@ -23,7 +23,6 @@
 //! compact, `run` does the I/O, and `swap` installs the result.
 
 pub(crate) mod fates;
-pub(crate) mod joined;
 pub(crate) mod keys;
 pub(crate) mod passes;
 pub(crate) mod plan;
@@ -31,6 +30,7 @@ pub(crate) mod run;
 pub(crate) mod state;
 pub(crate) mod swap;
 pub(crate) mod txn_index;
+pub(crate) mod txn_merge;
 
 use bytes::Bytes;
 use keys::KeyTable;
@@ -44,7 +44,7 @@ use crate::ids::Offset;
 use crate::open_batch::{LogRecord, OpenBatch, OpenError};
 
 pub use plan::Cleanable;
-pub(crate) use state::Compaction;
+pub(crate) use state::{Compaction, CompactionOffsets};
 pub use state::{CompactionEvent, CompactionLimits, CompactionReport};
 
 /// The transactional state of a batch, as far as compaction needs it.
@@ -56,7 +56,7 @@ pub enum BatchFate {
     Aborted,
     /// The batch is a marker whose transaction has no records left. It is removed after its delete
     /// horizon.
-    MarkerOfNothing,
+    OrphanMarker,
     /// The batch is such an abort marker, but is still in the transaction index. Consumers skip the
     /// producer until they see the marker, so the index entry is removed first and the horizon
     /// starts now.
@@ -72,11 +72,20 @@ pub enum WhenEmpty {
     KeepHeader,
 }
 
+/// What the transaction and producer state of the log imply for one batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BatchPolicy {
+    /// The transactional state of the batch.
+    pub fate: BatchFate,
+    /// What happens if the batch has no records left.
+    pub when_empty: WhenEmpty,
+}
+
 /// Whether pass 1 added a batch to the offset map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Taken {
+pub enum MapOutcome {
     /// The batch was added, and the map now ends after it.
-    Yes,
+    Added,
     /// The map is full. Pass 2 cleans up to this batch, and the next round starts with it.
     Full,
 }
@@ -135,24 +144,30 @@ impl KeyOffsets {
         view: &BatchView<'_>,
         fate: BatchFate,
         limit_bytes: usize,
-    ) -> Result<Taken, OpenError> {
+    ) -> Result<MapOutcome, OpenError> {
         if view.header.is_control() || fate != BatchFate::Live {
             self.end_offset = self.end_offset.max(view.header.next_offset());
-            return Ok(Taken::Yes);
+            return Ok(MapOutcome::Added);
         }
+
+        // A negative count is an error when the records are read.
         let count = usize::try_from(view.header.record_count).unwrap_or(0);
         if !self.table.has_room(count) && !self.is_empty() {
-            return Ok(Taken::Full);
+            return Ok(MapOutcome::Full);
         }
+
         let batch = OpenBatch::open(view, limit_bytes)?;
         let mut keys = Vec::new();
         for record in batch.records() {
             let LogRecord { offset, record, .. } = record?;
-            keys.extend(record.key.map(|key| (self.table.hash(key), offset)));
+            if let Some(key) = record.key {
+                keys.push((self.table.hash(key), offset));
+            }
         }
+
         self.table.put_all(&keys);
         self.end_offset = self.end_offset.max(view.header.next_offset());
-        Ok(Taken::Yes)
+        Ok(MapOutcome::Added)
     }
 }
 
@@ -187,26 +202,28 @@ pub enum Cleaned {
 pub fn clean_batch(
     view: &BatchView<'_>,
     keys: &KeyOffsets,
-    (fate, when_empty): (BatchFate, WhenEmpty),
+    policy: BatchPolicy,
     rules: CleanRules,
 ) -> Result<Cleaned, OpenError> {
+    let BatchPolicy { fate, when_empty } = policy;
     let header = view.header;
     if header.last_offset() >= keys.end_offset() {
         return Ok(Cleaned::Keep);
     }
+
     match fate {
         BatchFate::Aborted => Ok(emptied(&header, when_empty)),
-        BatchFate::MarkerOfNothing if let Some(horizon) = horizon_of(&header) => {
+        BatchFate::OrphanMarker if let Some(horizon) = horizon_of(&header) => {
             let is_due = horizon <= rules.now && header.base_offset < rules.tombstones_below;
             Ok(if is_due { emptied(&header, when_empty) } else { Cleaned::Keep })
         }
-        BatchFate::MarkerOfNothing | BatchFate::IndexedMarker => {
+        BatchFate::OrphanMarker | BatchFate::IndexedMarker => {
             let batch = OpenBatch::open(view, rules.limit_bytes)?;
-            let all: Vec<_> = batch.records().collect::<Result<_, _>>()?;
-            if all.is_empty() && fate == BatchFate::MarkerOfNothing {
+            let records: Vec<_> = batch.records().collect::<Result<_, _>>()?;
+            if records.is_empty() && fate == BatchFate::OrphanMarker {
                 return Ok(emptied(&header, when_empty));
             }
-            rewritten(&header, &all, Some(next_horizon(rules)))
+            rewritten(&header, &records, Some(next_horizon(rules)))
         }
         BatchFate::Live if header.is_control() => Ok(Cleaned::Keep),
         BatchFate::Live => clean_records(view, keys, when_empty, rules),
@@ -223,7 +240,9 @@ fn clean_records(
     let horizon = horizon_of(&header);
     let are_tombstones_due = horizon.is_some_and(|horizon| horizon <= rules.now);
     let batch = OpenBatch::open(view, rules.limit_bytes)?;
-    let (mut hashes, mut kept) = (Vec::new(), Vec::new());
+
+    let mut hashes = Vec::new();
+    let mut kept = Vec::new();
     for record in batch.records() {
         let record = record?;
         // Without a key nothing can supersede it; Kafka drops such records from compacted topics.
@@ -236,12 +255,14 @@ fn clean_records(
             kept.push(record);
         }
     }
+
     // A record is kept unless a later record in the dirty part has the same key.
     let mut last_offsets = keys.table.get_all(&hashes).into_iter();
     kept.retain(|record| last_offsets.next().flatten().is_none_or(|last| last <= record.offset));
     if kept.is_empty() {
         return Ok(emptied(&header, when_empty));
     }
+
     let has_tombstone = kept.iter().any(|record| record.record.value.is_none());
     let needs_horizon = has_tombstone && horizon.is_none();
     if i32::try_from(kept.len()) == Ok(header.record_count) && !needs_horizon {
@@ -270,7 +291,7 @@ fn emptied(header: &BatchHeader, when_empty: WhenEmpty) -> Cleaned {
             let mut builder = BatchBuilder::new(spec);
             builder.keep_last_offset_delta(header.last_offset_delta);
             builder.keep_max_timestamp(header.max_timestamp);
-            Cleaned::Rewrite(builder.build().expect("a batch that is not packed cannot fail"))
+            Cleaned::Rewrite(builder.build().expect("an uncompressed batch always builds"))
         }
     }
 }
@@ -284,8 +305,13 @@ fn rewritten(
     let mut builder = BatchBuilder::new(spec_of(header, horizon));
     for LogRecord { timestamp, record, .. } in kept {
         let headers: Vec<_> = record.headers.iter().collect();
-        let content = (record.key, record.value);
-        builder.append_at(record.offset_delta, *timestamp, content, headers.iter().copied());
+        builder.append_at(
+            record.offset_delta,
+            *timestamp,
+            record.key,
+            record.value,
+            headers.iter().copied(),
+        );
     }
     builder.keep_last_offset_delta(header.last_offset_delta);
     Ok(Cleaned::Rewrite(builder.build()?))

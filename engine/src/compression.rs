@@ -71,23 +71,23 @@ pub type Level = Option<i32>;
 ///   require the end mark. The batch's CRC and record count detect the missing data.
 pub fn decompress(
     codec: Codec,
-    packed: &[u8],
+    compressed: &[u8],
     limit_bytes: usize,
 ) -> Result<Vec<u8>, CompressionError> {
     match codec {
-        Codec::None => read_bounded(codec, packed, packed.len(), limit_bytes),
+        Codec::None => read_bounded(codec, compressed, compressed.len(), limit_bytes),
         Codec::Gzip => read_bounded(
             codec,
-            flate2::read::MultiGzDecoder::new(packed),
-            packed.len(),
+            flate2::read::MultiGzDecoder::new(compressed),
+            compressed.len(),
             limit_bytes,
         ),
         Codec::Snappy => {
             let mut plain = output::Output::default();
-            snappy::decompress(packed, &mut plain, limit_bytes).map(|()| plain.into_vec())
+            snappy::decompress(compressed, &mut plain, limit_bytes).map(|()| plain.into_vec())
         }
-        Codec::Lz4 => lz4_decompress(packed, limit_bytes),
-        Codec::Zstd => zstd_decompress(packed, limit_bytes),
+        Codec::Lz4 => lz4_decompress(compressed, limit_bytes),
+        Codec::Zstd => zstd_decompress(compressed, limit_bytes),
     }
 }
 
@@ -95,14 +95,14 @@ pub fn decompress(
 /// decoder here accepts and Kafka's Java consumer does not.
 pub fn decompress_produced(
     codec: Codec,
-    packed: &[u8],
+    compressed: &[u8],
     limit_bytes: usize,
 ) -> Result<Vec<u8>, CompressionError> {
     if codec == Codec::Lz4 {
-        lz4::check_frame(packed)
+        lz4::check_frame(compressed)
             .map_err(|reason| CompressionError::Corrupt { codec, reason: reason.to_owned() })?;
     }
-    decompress(codec, packed, limit_bytes)
+    decompress(codec, compressed, limit_bytes)
 }
 
 /// Compresses a batch's records in the format that Kafka's Java client reads.
@@ -136,9 +136,9 @@ pub fn compress(codec: Codec, plain: &[u8], level: Level) -> Result<Vec<u8>, Com
     }
 }
 
-fn lz4_decompress(packed: &[u8], limit_bytes: usize) -> Result<Vec<u8>, CompressionError> {
-    let decoder = lz4_flex::frame::FrameDecoder::new(packed);
-    let result = read_bounded(Codec::Lz4, decoder, packed.len(), limit_bytes);
+fn lz4_decompress(compressed: &[u8], limit_bytes: usize) -> Result<Vec<u8>, CompressionError> {
+    let decoder = lz4_flex::frame::FrameDecoder::new(compressed);
+    let result = read_bounded(Codec::Lz4, decoder, compressed.len(), limit_bytes);
     if !matches!(result, Err(CompressionError::Corrupt { .. })) {
         return result;
     }
@@ -146,7 +146,7 @@ fn lz4_decompress(packed: &[u8], limit_bytes: usize) -> Result<Vec<u8>, Compress
     // Every stored batch must be readable. Validation and Kafka use the reference decoder, which
     // reads a match at offset 0 as zeros, whereas `lz4_flex` refuses it.
     let mut plain = output::Output::default();
-    match lz4::decompress(packed, &mut plain, limit_bytes) {
+    match lz4::decompress(compressed, &mut plain, limit_bytes) {
         Some(()) => Ok(plain.into_vec()),
         None if plain.length > limit_bytes => Err(CompressionError::TooLarge { limit_bytes }),
         None => result,
@@ -154,11 +154,11 @@ fn lz4_decompress(packed: &[u8], limit_bytes: usize) -> Result<Vec<u8>, Compress
 }
 
 #[cfg(feature = "compression-zstd")]
-fn zstd_decompress(packed: &[u8], limit_bytes: usize) -> Result<Vec<u8>, CompressionError> {
-    let decoder = zstd::stream::read::Decoder::with_buffer(packed).map_err(|error| {
+fn zstd_decompress(compressed: &[u8], limit_bytes: usize) -> Result<Vec<u8>, CompressionError> {
+    let decoder = zstd::stream::read::Decoder::with_buffer(compressed).map_err(|error| {
         CompressionError::Corrupt { codec: Codec::Zstd, reason: error.to_string() }
     })?;
-    read_bounded(Codec::Zstd, decoder, packed.len(), limit_bytes)
+    read_bounded(Codec::Zstd, decoder, compressed.len(), limit_bytes)
 }
 
 #[cfg(feature = "compression-zstd")]
@@ -184,10 +184,11 @@ fn zstd_compress(_: &[u8], _: Level) -> Result<Vec<u8>, CompressionError> {
 fn read_bounded(
     codec: Codec,
     decoder: impl Read,
-    packed_bytes: usize,
+    compressed_bytes: usize,
     limit_bytes: usize,
 ) -> Result<Vec<u8>, CompressionError> {
-    let mut plain = Vec::with_capacity(packed_bytes.saturating_mul(USUAL_RATIO).min(limit_bytes));
+    let mut plain =
+        Vec::with_capacity(compressed_bytes.saturating_mul(USUAL_RATIO).min(limit_bytes));
     let corrupt = |error: io::Error| CompressionError::Corrupt { codec, reason: error.to_string() };
     let mut decoder = decoder.take((limit_bytes as u64).saturating_add(1));
 

@@ -5,6 +5,28 @@
 //! [`crate::Log::update_config`] replaces it as a whole. Names and defaults follow Kafka's topic
 //! configuration.
 
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use millrace_wire::Uuid;
+
+use crate::LeaderEpoch;
+
+/// The identity, location and configuration of a partition's log.
+#[derive(Clone, Debug)]
+pub struct LogSpec {
+    /// The `Token.owner` of all operations of this log.
+    pub owner: u32,
+    /// The partition directory, `<log.dir>/<topic>-<partition>`.
+    pub dir: PathBuf,
+    /// The topic ID, which is stored in `partition.metadata`.
+    pub topic_id: Uuid,
+    /// The configuration, shared by all partitions of the topic.
+    pub config: Arc<LogConfig>,
+    /// The leader epoch that is stamped into appended batches.
+    pub leader_epoch: LeaderEpoch,
+}
+
 /// The durability contract: when an append counts as committed locally, independently of `acks`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Durability {
@@ -147,8 +169,10 @@ mod tests {
     fn flush_settings_make_the_contract_stricter_and_never_weaker() {
         let plain = LogConfig::default();
         assert_eq!(plain.contract(), Durability::PageCache);
+
         let flush_each = LogConfig { flush_messages: 1, ..LogConfig::default() };
         assert_eq!(flush_each.contract(), Durability::GroupCommit);
+
         let strict = LogConfig { durability: Durability::EveryBatch, ..flush_each };
         assert_eq!(strict.contract(), Durability::EveryBatch);
     }

@@ -47,6 +47,7 @@ impl ControlType {
         if reader.i16()? < 0 {
             return Err(WireError::Invalid("the version of a control record is negative"));
         }
+
         Ok(match reader.i16()? {
             0 => Self::Abort,
             1 => Self::Commit,
@@ -100,6 +101,7 @@ fn read_end_txn(record: &Record<'_>, timestamp: WallMs) -> Result<Option<EndTxn>
         | ControlType::KraftVoters
         | ControlType::Unknown(_) => return Ok(None),
     };
+
     let value = record.value.ok_or(WireError::Invalid("a transaction marker has no value"))?;
     let mut reader = Reader::new(value);
     if reader.i16()? < 0 {
@@ -117,6 +119,7 @@ pub fn end_txn_batch(producer: ProducerStamp, marker: EndTxn) -> Bytes {
         producer: ProducerStamp { base_sequence: -1, ..producer },
         ..BatchSpec::default()
     });
+
     let kind = match marker.outcome {
         TxnOutcome::Committed => ControlType::Commit,
         TxnOutcome::Aborted => ControlType::Abort,
@@ -124,8 +127,9 @@ pub fn end_txn_batch(producer: ProducerStamp, marker: EndTxn) -> Bytes {
     let mut value = Writer::new();
     value.i16(0);
     value.i32(marker.coordinator_epoch);
+
     builder.append(marker.timestamp, Some(&kind.key()), Some(value.as_slice()), &[]);
-    builder.build().expect("a batch that is not packed cannot fail")
+    builder.build().expect("an uncompressed batch always builds")
 }
 
 /// The maximum decompressed size of a control batch. Valid ones are far smaller.
@@ -143,11 +147,13 @@ mod tests {
         for outcome in [TxnOutcome::Committed, TxnOutcome::Aborted] {
             let marker = EndTxn { outcome, coordinator_epoch: 77, timestamp: 1234 };
             let bytes = end_txn_batch(producer, marker);
+
             let view = BatchView::first(&bytes).expect("batch");
             assert!(view.is_crc_right() && view.header.is_control());
             assert!(view.header.is_transactional());
             assert_eq!(view.header.base_sequence, -1);
             assert_eq!(end_txn_of(&view), Ok(Some(marker)));
+
             // Length 16; key of 4 bytes, value of 6: version 0, epoch 77.
             let kind = u8::from(outcome == TxnOutcome::Committed);
             let golden = [0x20, 0, 0, 0, 8, 0, 0, 0, kind, 12, 0, 0, 0, 0, 0, 77, 0];
@@ -161,6 +167,7 @@ mod tests {
         let mut builder = BatchBuilder::new(BatchSpec { flags, ..BatchSpec::default() });
         builder.append(0, Some(&ControlType::LeaderChange.key()), Some(b"anything"), &[]);
         let bytes = builder.build().expect("plain");
+
         assert_eq!(end_txn_of(&BatchView::first(&bytes).expect("batch")), Ok(None));
         assert_eq!(ControlType::of_key(Some(&[0, 0, 0, 99])), Ok(ControlType::Unknown(99)));
         assert!(ControlType::of_key(None).is_err());
@@ -169,7 +176,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_marker_makes_reading_panic(
+        fn reading_an_arbitrary_marker_never_panics(
             key in proptest::option::of(proptest::collection::vec(0_u8..3, 0..6)),
             value in proptest::option::of(proptest::collection::vec(any::<u8>(), 0..8)),
         ) {

@@ -1,9 +1,9 @@
 //! Copies the directory of a running log in passes, with one operation in flight.
 //!
-//! Each pass lists the directory, copies what has changed since the previous pass, removes the files
-//! that are gone, and syncs the result. A segment only grows, so only its new bytes are copied. Any
-//! other file is copied whole when its length or modification time has changed. The last pass runs
-//! while the log is frozen (`relocation.rs`) and leaves an exact copy.
+//! Each pass lists the directory, copies what has changed since the previous pass, removes the
+//! files that are gone, and syncs the result. A segment only grows, so only its new bytes are
+//! copied. Any other file is copied whole when its length or modification time has changed. The
+//! last pass runs while the log is frozen (`relocation.rs`) and leaves an exact copy.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
@@ -14,9 +14,9 @@ use millrace_io::{
 };
 
 use crate::Offset;
+use crate::in_flight::Outcome;
 use crate::log::Log;
 use crate::segment::{DELETED_SUFFIX, LOG_SUFFIX, log_name, parse_file_name};
-use crate::wires::Outcome;
 
 /// Deleted and unfinished files have these suffixes, and are not copied.
 const SKIPPED: [&str; 3] = [DELETED_SUFFIX, ".new", ".tmp"];
@@ -108,26 +108,31 @@ impl DirectoryCopy {
     /// Starts another pass and abandons the current one. No operation may be in flight.
     pub fn begin_pass(&mut self, is_last: bool) {
         self.completed_passes += u32::from(matches!(self.step, Step::Done));
-        (self.step, self.is_last) = (Step::List, is_last);
+        self.step = Step::List;
+        self.is_last = is_last;
         self.queue.clear();
     }
 
     /// Restarts the pass and copies the segments from `offset` on again, because a truncation or a
     /// repair has rewritten them. No operation may be in flight.
     pub fn invalidate_from(&mut self, log: &Log, offset: Offset) {
-        let segment = log.segments.get(log.segment_index_of(offset));
-        let first = segment.map_or(Offset(0), |it| it.base_offset.min(offset));
+        let segment = log.segments.get(log.segments.index_of(offset));
+        let first = segment.map_or(Offset(0), |segment| segment.base_offset.min(offset));
         for (name, copied) in &mut self.files {
             if parse_file_name(name).is_none_or(|(base, _)| base >= first) {
                 *copied = Copied::default();
             }
         }
+
         self.begin_pass(self.is_last);
     }
 
     /// Returns the number of bytes left in the current file, if the next operation reads it.
     pub fn wants_bytes(&self) -> Option<u64> {
-        let task = self.queue.front().filter(|_| matches!(self.step, Step::Read(_)))?;
+        if !matches!(self.step, Step::Read(_)) {
+            return None;
+        }
+        let task = self.queue.front()?;
         Some(task.end - task.position)
     }
 
@@ -141,7 +146,9 @@ impl DirectoryCopy {
         ops: &mut Vec<Op<M>>,
     ) -> bool {
         let token = self.token;
-        let (name, position) = self.queue.front().map_or(("", 0), |it| (&*it.name, it.position));
+        let (name, position) =
+            self.queue.front().map_or(("", 0), |task| (&*task.name, task.position));
+
         let op = match self.step.clone() {
             Step::List => {
                 self.listed_ms = now.wall.0;
@@ -156,7 +163,7 @@ impl DirectoryCopy {
             }
             Step::Truncate(files) => Op::Truncate { token, file: files.target, length: position },
             Step::Read(files) => {
-                let left = self.wants_bytes().and_then(|it| u32::try_from(it).ok());
+                let left = self.wants_bytes().and_then(|bytes| u32::try_from(bytes).ok());
                 let length = left.unwrap_or(u32::MAX).min(bytes_max);
                 Op::ReadBehind { token, file: files.source, position, length }
             }
@@ -167,6 +174,7 @@ impl DirectoryCopy {
             Step::SyncDir => Op::SyncDir { token, path: self.to.clone() },
             Step::Done => return false,
         };
+
         // Clients wait for the last pass. On a busy machine, a background copy may never catch up.
         let is_urgent = self.is_last || self.completed_passes >= BACKGROUND_PASSES;
         ops.push(if is_urgent { op.in_front() } else { op });
@@ -181,6 +189,7 @@ impl DirectoryCopy {
         ops: &mut Vec<Op<M>>,
     ) -> Result<(), IoError> {
         let (_, outcome) = Outcome::of(completion).expect("a copy only operates on files");
+
         self.step = match std::mem::replace(&mut self.step, Step::List) {
             Step::List => self.plan(log, outcome.listed()?)?,
             Step::Remove(name) => {
@@ -201,15 +210,20 @@ impl DirectoryCopy {
                 if length > self.queue[0].position {
                     Step::Truncate(files)
                 } else {
-                    self.next_piece(files)
+                    self.next_chunk(files)
                 }
             }
-            Step::Truncate(files) => outcome.done().map(|()| self.next_piece(files))?,
+            Step::Truncate(files) => {
+                outcome.done()?;
+                self.next_chunk(files)
+            }
             Step::Read(files) => {
-                let (bytes, task) = (outcome.read()?, &mut self.queue[0]);
+                let bytes = outcome.read()?;
+                let task = &mut self.queue[0];
                 if bytes.is_empty() {
                     // The file has become shorter since the listing.
-                    (task.end, task.modified_ms) = (task.position, None);
+                    task.end = task.position;
+                    task.modified_ms = None;
                     Step::Sync(files)
                 } else {
                     Step::Write(files, bytes)
@@ -218,10 +232,16 @@ impl DirectoryCopy {
             Step::Write(files, bytes) => {
                 outcome.done()?;
                 self.queue[0].position += bytes.len() as u64;
-                self.next_piece(files)
+                self.next_chunk(files)
             }
-            Step::Sync(files) => outcome.done().map(|()| self.on_synced(files, ops))?,
-            Step::SyncDir | Step::Done => outcome.done().map(|()| Step::Done)?,
+            Step::Sync(files) => {
+                outcome.done()?;
+                self.on_synced(files, ops)
+            }
+            Step::SyncDir | Step::Done => {
+                outcome.done()?;
+                Step::Done
+            }
         };
         Ok(())
     }
@@ -232,51 +252,57 @@ impl DirectoryCopy {
         if listing.iter().any(|entry| entry.is_dir) {
             return Err(IS_DIRECTORY);
         }
-        let is_gone = |name: &&String| listing.binary_search_by(|it| it.name.cmp(name)).is_err();
-        self.obsolete = self.files.keys().filter(is_gone).cloned().collect();
+
+        let is_removed =
+            |name: &&String| listing.binary_search_by(|entry| entry.name.cmp(name)).is_err();
+        self.obsolete = self.files.keys().filter(is_removed).cloned().collect();
         self.queue = listing.iter().filter_map(|entry| self.task_for(log, entry)).collect();
         for task in &self.queue {
             self.files
                 .insert(task.name.clone(), Copied { bytes: task.position, modified_ms: None });
         }
+
         self.listing = listing;
         Ok(self.next_file())
     }
 
+    /// Returns the part of a file that this pass must copy, if any.
     fn task_for(&self, log: &Log, entry: &DirEntry) -> Option<Task> {
         let copied = self.files.get(&entry.name).unwrap_or(&Copied { bytes: 0, modified_ms: None });
-        let (mut position, mut end, mut is_sealed) = (0, entry.length, false);
+        let mut position = 0;
+        let mut end = entry.length;
+        let mut is_sealed = false;
         let mut is_current = copied.bytes == end && copied.modified_ms == Some(entry.modified_ms);
+
         if let Some((base, LOG_SUFFIX)) = parse_file_name(&entry.name) {
             if !self.is_last {
                 // The bytes after the written batches may belong to a write that will fail.
-                let index = log.segments.binary_search_by_key(&base, |it| it.base_offset).ok()?;
-                is_sealed = index + 1 < log.segments.len();
-                let held = if is_sealed { 0 } else { log.cover.held.written_bytes as u64 };
-                end = end.min(log.segments[index].bytes - held);
+                let index = log.segments.position(base)?;
+                is_sealed = !log.segments.is_active(index);
+                end = end.min(log.file_bytes(index));
             }
             position = if copied.bytes <= end { copied.bytes } else { 0 };
             is_current = end > 0 && position == end;
         }
+        if is_current {
+            return None;
+        }
+
         let is_settled = entry.modified_ms.saturating_add(TIMESTAMP_RESOLUTION_MS) < self.listed_ms;
         let modified_ms = is_settled.then_some(entry.modified_ms);
         let name = entry.name.clone();
-        (!is_current).then_some(Task {
-            name,
-            position,
-            synced: position,
-            end,
-            modified_ms,
-            is_sealed,
-        })
+        Some(Task { name, position, synced: position, end, modified_ms, is_sealed })
     }
 
     fn next_file(&mut self) -> Step {
-        let otherwise = if self.queue.is_empty() { Step::SyncDir } else { Step::OpenSource };
-        self.obsolete.pop().map_or(otherwise, Step::Remove)
+        match self.obsolete.pop() {
+            Some(name) => Step::Remove(name),
+            None if self.queue.is_empty() => Step::SyncDir,
+            None => Step::OpenSource,
+        }
     }
 
-    fn next_piece(&self, files: Files) -> Step {
+    fn next_chunk(&self, files: Files) -> Step {
         let task = &self.queue[0];
         let needs_sync = task.position >= task.end.min(task.synced + SYNC_BYTES);
         if needs_sync { Step::Sync(files) } else { Step::Read(files) }
@@ -284,17 +310,20 @@ impl DirectoryCopy {
 
     fn on_synced<M>(&mut self, files: Files, ops: &mut Vec<Op<M>>) -> Step {
         let task = &mut self.queue[0];
-        let (position, length) = (task.synced, task.position - task.synced);
+        let position = task.synced;
+        let length = task.position - task.synced;
         if task.is_sealed && length > 0 {
             let both = [files.source.clone(), files.target.clone()];
             ops.extend(both.map(|file| Op::DropCache { file, position, length }));
         }
+
         task.synced = task.position;
         let copied = Copied { bytes: task.position, modified_ms: task.modified_ms };
         self.files.insert(task.name.clone(), copied);
         if task.position < task.end {
             return Step::Read(files);
         }
+
         self.queue.pop_front();
         self.next_file()
     }
@@ -304,15 +333,18 @@ impl DirectoryCopy {
         listing.iter().filter(|entry| is_copied(entry)).eq(&self.listing)
     }
 
-    /// Returns the number of segment bytes that are copied, and an estimate of the number of offsets
-    /// that are not.
+    /// Returns the number of segment bytes that are copied, and an estimate of the number of
+    /// offsets that are not.
     pub fn progress(&self, log: &Log) -> (u64, u64) {
-        let (mut bytes, mut lag) = (0, 0);
+        let mut bytes = 0;
+        let mut lag = 0;
         for (index, segment) in log.segments.iter().enumerate() {
             let name = log_name(segment.base_offset);
-            let current = self.queue.front().filter(|it| it.name == name).map(|it| it.position);
-            let copied = current.or_else(|| self.files.get(&name).map(|it| it.bytes));
+            let current =
+                self.queue.front().filter(|task| task.name == name).map(|task| task.position);
+            let copied = current.or_else(|| self.files.get(&name).map(|file| file.bytes));
             let copied = copied.unwrap_or(0).min(segment.bytes);
+
             let offsets = log.segment_end(index).0.abs_diff(segment.base_offset.0);
             bytes += copied;
             lag += offsets.saturating_mul(segment.bytes - copied).div_ceil(segment.bytes.max(1));

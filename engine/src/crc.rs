@@ -20,8 +20,7 @@ pub fn crc32(bytes: &[u8]) -> u32 {
 /// Combines the CRC-32s of two consecutive pieces. It is slow, and only used for large legacy
 /// messages.
 pub fn combine_crc32(front: u32, back: u32, back_bytes: u64) -> u32 {
-    let (front, back) = (u64::from(front), u64::from(back));
-    narrow(crc_fast::checksum_combine(Crc32IsoHdlc, front, back, back_bytes))
+    narrow(crc_fast::checksum_combine(Crc32IsoHdlc, front.into(), back.into(), back_bytes))
 }
 
 /// Combines the CRC-32Cs of two consecutive pieces. `back_bytes` is the second piece's length.
@@ -137,8 +136,8 @@ mod tests {
             (0..4096_u32).flat_map(|i| i.wrapping_mul(2_654_435_761).to_be_bytes()).collect();
         for length in 0..1100 {
             let start = length % 64;
-            let piece = &data[start..start + length];
-            assert_eq!(crc32c(piece), bitwise(piece), "length {length} at {start}");
+            let chunk = &data[start..start + length];
+            assert_eq!(crc32c(chunk), bitwise(chunk), "length {length} at {start}");
         }
     }
 

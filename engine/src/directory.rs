@@ -4,9 +4,9 @@ use bytes::Bytes;
 use millrace_io::{IoError, IoErrorKind, Now, Op};
 
 use crate::event::AppendError;
+use crate::in_flight::{Pending, is_exhausted, is_transient};
 use crate::log::{Log, Phase};
 use crate::partition_metadata::{PARTITION_METADATA_FILE, read_partition_metadata};
-use crate::wires::{Pending, is_exhausted, may_pass};
 
 /// The interval, in milliseconds, for checking whether another topic's directory is gone.
 const DIRECTORY_RETRY_MS: u64 = 50;
@@ -30,16 +30,16 @@ impl Log {
         if std::mem::take(&mut self.is_topic_id_deferred) && !self.appender.is_directory_missing {
             self.write_partition_metadata(ops);
         }
-        !self.wires.has(|pending| matches!(pending, Pending::MetadataWritten))
+        !self.in_flight_ops.any(|pending| matches!(pending, Pending::MetadataWritten))
     }
 
     /// Creates the log's directory, unless that is already in progress.
-    pub(crate) fn make_directory<M>(&mut self, ops: &mut Vec<Op<M>>) {
-        let is_of_it = |pending: &Pending| {
-            matches!(pending, Pending::DirectoryMade | Pending::DirectoryLookedAt)
+    pub(crate) fn create_directory<M>(&mut self, ops: &mut Vec<Op<M>>) {
+        let is_directory_op = |pending: &Pending| {
+            matches!(pending, Pending::DirectoryCreated | Pending::DirectoryOwnerRead)
         };
-        if !self.wires.has(is_of_it) {
-            let token = self.wires.token(Pending::DirectoryMade);
+        if !self.in_flight_ops.any(is_directory_op) {
+            let token = self.in_flight_ops.register(Pending::DirectoryCreated);
             ops.push(Op::MakeDir { token, path: self.spec.dir.clone(), is_new: true });
         }
     }
@@ -50,27 +50,27 @@ impl Log {
     /// An existing directory may belong to a deleted topic of the same name that this or another
     /// shard has not renamed yet. Using it would mix in the old records, and new files would be
     /// deleted with it.
-    pub(crate) fn on_directory_made<M>(
+    pub(crate) fn on_directory_created<M>(
         &mut self,
         now: Now,
         result: Result<(), IoError>,
         ops: &mut Vec<Op<M>>,
     ) {
         match (result, &self.phase) {
-            (Ok(()), _) => self.on_directory_there(ops),
+            (Ok(()), _) => self.adopt_directory(ops),
             (Err(error), Phase::Running | Phase::Closing) if error.kind == IoErrorKind::Exists => {
                 let path = self.spec.dir.join(PARTITION_METADATA_FILE);
-                let token = self.wires.token(Pending::DirectoryLookedAt);
+                let token = self.in_flight_ops.register(Pending::DirectoryOwnerRead);
                 ops.push(Op::ReadWhole { token, path, length_max: METADATA_BYTES_MAX });
             }
             // The next append retries the creation.
             (Err(error), Phase::Running) => {
                 self.on_storage_error(now, error, "creating the directory", ops);
             }
-            (Err(error), Phase::Opening(_)) if may_pass(error) => {
+            (Err(error), Phase::Opening(_)) if is_transient(error) => {
                 self.sync.is_directory_dirty = false;
             }
-            (Err(error), Phase::Closing) if may_pass(error) => {
+            (Err(error), Phase::Closing) if is_transient(error) => {
                 self.abandon_appends(AppendError::NoSpace);
             }
             (
@@ -88,38 +88,40 @@ impl Log {
         }
     }
 
-    fn on_directory_there<M>(&mut self, ops: &mut Vec<Op<M>>) {
+    fn adopt_directory<M>(&mut self, ops: &mut Vec<Op<M>>) {
         self.appender.is_directory_missing = false;
         self.sync.is_directory_dirty = true;
         if matches!(self.phase, Phase::Deleting) {
             return;
         }
+
         if !self.is_topic_id_deferred {
             self.write_partition_metadata(ops);
         }
-        if self.phase_takes_writes() {
-            self.open_segment(self.segments.len() - 1, ops);
+        if self.accepts_writes() {
+            self.open_segment(self.segments.active_index(), ops);
         }
     }
 
     /// Determines which topic owns an existing directory. Appends are rejected with a retriable
     /// error until another log's directory is gone. A directory that names no topic may still be
     /// under creation by another log, so it is adopted only after a timeout.
-    pub(crate) fn on_directory_looked_at<M>(
+    pub(crate) fn on_directory_owner_read<M>(
         &mut self,
         now: Now,
         result: Result<Bytes, IoError>,
         ops: &mut Vec<Op<M>>,
     ) {
-        if !self.phase_takes_writes() {
+        if !self.accepts_writes() {
             return;
         }
         if let Err(error) = result
             && is_exhausted(error)
         {
-            self.on_directory_made(now, Err(error), ops);
+            self.on_directory_created(now, Err(error), ops);
             return;
         }
+
         let owner = result.ok().and_then(|bytes| read_partition_metadata(&bytes).ok());
         let is_ours = if let Some(topic_id) = owner {
             self.appender.directory_unclaimed_since = None;
@@ -129,12 +131,13 @@ impl Log {
             now.mono >= since.plus_ms(DIRECTORY_TIMEOUT_MS)
         };
         if is_ours {
-            self.on_directory_there(ops);
+            self.adopt_directory(ops);
             return;
         }
+
         self.abandon_appends(AppendError::NoSpace);
         if self.is_running() {
-            self.begin_cutting(now.mono.plus_ms(DIRECTORY_RETRY_MS), ops);
+            self.begin_space_recovery(now.mono.plus_ms(DIRECTORY_RETRY_MS), ops);
         }
     }
 }

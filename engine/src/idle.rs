@@ -2,18 +2,17 @@
 
 use millrace_io::{Now, Op, Token};
 
-use crate::Offset;
 use crate::append::queue::Storage;
+use crate::in_flight::Pending;
 use crate::log::{Log, Phase};
 use crate::segment::{LazyFile, Segment};
 use crate::sync::pass::LazyHeld;
-use crate::wires::Pending;
 
 /// The idle time in milliseconds after which a log closes its files and frees memory.
 pub(crate) const IDLE_MS: u64 = 30_000;
 
 /// When file descriptors are scarce, a log is synced after this many idle milliseconds.
-pub(crate) const SHED_REST_MS: u64 = 500;
+pub(crate) const SHED_IDLE_MS: u64 = 500;
 
 /// Which logs are synced so that their files can be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,15 +37,17 @@ pub enum OpenPurpose {
 impl Log {
     /// Returns the purpose of an open that is in flight, or `None` if the log is not running.
     pub fn open_purpose(&self, token: Token) -> Option<OpenPurpose> {
-        let pending = self.wires.get(token).filter(|_| self.is_running())?;
+        if !self.is_running() {
+            return None;
+        }
+        let pending = self.in_flight_ops.get(token)?;
         let Pending::SegmentOpened { base } = *pending else {
             return Some(OpenPurpose::Maintenance);
         };
 
-        let index = self.segments.binary_search_by_key(&base, |segment| segment.base_offset);
-        Some(if index.is_ok_and(|index| self.segments[index].is_unsynced()) {
+        Some(if self.segments.find(base).is_some_and(Segment::is_unsynced) {
             OpenPurpose::Maintenance
-        } else if base == self.active().base_offset && !self.appender.is_idle() {
+        } else if base == self.segments.active().base_offset && !self.appender.is_idle() {
             OpenPurpose::Append
         } else {
             OpenPurpose::Read
@@ -54,14 +55,15 @@ impl Log {
     }
 
     /// Returns whether the log holds resources that it would release when idle.
-    pub(crate) fn is_holding(&self) -> bool {
-        let holds = |segment: &Segment| {
+    pub(crate) fn holds_resources(&self) -> bool {
+        let holds_resources = |segment: &Segment| {
             segment.file.get().is_some()
-                || segment.offsets.memory_bytes() > 0
-                || segment.times.memory_bytes() > 0
+                || segment.offset_index.memory_bytes() > 0
+                || segment.time_index.memory_bytes() > 0
         };
-        let is_any = self.reader.is_holding() || self.aborted.is_holding();
-        is_any || self.segments.iter().any(holds)
+        self.reader.holds_resources()
+            || self.aborted.holds_resources()
+            || self.segments.iter().any(holds_resources)
     }
 
     /// Flushes indexes, closes files and frees memory, which leaves little more than the struct.
@@ -71,20 +73,22 @@ impl Log {
         if !self.appender.is_idle() || self.reader.is_busy() || !self.cover.held.is_empty() {
             return;
         }
+
         let is_unsynced =
-            self.durable < self.written || self.segments.iter().any(Segment::is_unsynced);
+            self.offsets.has_unsynced() || self.segments.iter().any(Segment::is_unsynced);
         if is_unsynced {
             self.sync.is_wanted = true;
             self.maybe_sync(now, ops);
         }
+
         self.maybe_write_epochs(ops);
-        let bases: Vec<Offset> = self.segments.iter().map(|segment| segment.base_offset).collect();
-        for base in bases {
+        for base in self.segments.base_offsets() {
             self.flush_indexes(base, ops);
             if !is_unsynced {
                 self.maybe_trim(base, ops);
             }
         }
+
         for segment in &mut self.segments {
             if segment.is_pinned {
                 continue;
@@ -94,10 +98,11 @@ impl Log {
                 segment.file = LazyFile::Closed;
             }
             if !segment.is_loading {
-                segment.offsets.unload();
-                segment.times.unload();
+                segment.offset_index.unload();
+                segment.time_index.unload();
             }
         }
+
         self.appender.shrink();
         self.cover.held = LazyHeld::default();
         self.reader.shrink();
@@ -113,13 +118,15 @@ impl Log {
         if !matches!(self.phase, Phase::Running) || self.sync.is_running() {
             return;
         }
+
         let is_quiet = self.appender.is_idle()
             && self.appender.storage == Storage::Healthy
-            && self.durable == self.written;
+            && self.offsets.durable() == self.offsets.written();
         let may_sync =
-            shedding == Shedding::Urgent || now.mono >= self.last_activity.plus_ms(SHED_REST_MS);
-        self.sync.is_wanted |= self.durable < self.written && may_sync;
-        let active = self.segments.len() - 1;
+            shedding == Shedding::Urgent || now.mono >= self.last_activity.plus_ms(SHED_IDLE_MS);
+        self.sync.is_wanted |= self.offsets.has_unsynced() && may_sync;
+
+        let active = self.segments.active_index();
         for (index, segment) in self.segments.iter_mut().enumerate() {
             let is_busy = segment.is_pinned
                 || segment.is_reserving

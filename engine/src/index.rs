@@ -45,11 +45,22 @@ impl<const ENTRY: usize> SparseIndex<ENTRY> {
     /// Creates an index whose file holds `bytes` of entries that are not loaded yet.
     pub(crate) fn stored(bytes: u32) -> Self {
         Self {
-            stored_bytes: bytes - bytes % u32::try_from(ENTRY).unwrap_or(1),
+            stored_bytes: bytes - bytes % Self::entry_bytes(),
             loaded: None,
             tail: Vec::new(),
             flushing_bytes: 0,
         }
+    }
+
+    /// Creates a loaded index from the valid entries at the start of its file.
+    pub(crate) fn from_file(entries: &[u8]) -> Self {
+        let mut index = Self::stored(u32::try_from(entries.len()).expect("a read is below 4 GiB"));
+        index.load(entries);
+        index
+    }
+
+    fn entry_bytes() -> u32 {
+        u32::try_from(ENTRY).expect("an entry has a few bytes")
     }
 
     /// True if every entry is in memory.
@@ -110,13 +121,15 @@ impl<const ENTRY: usize> SparseIndex<ENTRY> {
         if !written {
             return;
         }
-        let front: Vec<u8> = self.tail.drain(..bytes as usize).collect();
+
+        let flushed: Vec<u8> = self.tail.drain(..bytes as usize).collect();
         if self.tail.is_empty() {
             self.tail = Vec::new();
         }
+
         if self.is_loaded() {
             let mut all = self.loaded.take().map_or_else(Vec::new, Vec::from);
-            all.extend_from_slice(&front);
+            all.extend_from_slice(&flushed);
             self.loaded = Some(all.into_boxed_slice());
         }
         self.stored_bytes += bytes;
@@ -129,13 +142,14 @@ impl<const ENTRY: usize> SparseIndex<ENTRY> {
 
     /// Returns the in-memory entry at `index`.
     fn entry(&self, index: usize) -> [u8; ENTRY] {
-        let at = index * ENTRY;
+        let position = index * ENTRY;
         let loaded = self.loaded.as_deref().unwrap_or_default();
-        let bytes = if at < loaded.len() {
-            &loaded[at..at + ENTRY]
+        let bytes = if position < loaded.len() {
+            &loaded[position..position + ENTRY]
         } else {
-            &self.tail[at - loaded.len()..at - loaded.len() + ENTRY]
+            &self.tail[position - loaded.len()..position - loaded.len() + ENTRY]
         };
+
         let mut entry = [0; ENTRY];
         entry.copy_from_slice(bytes);
         entry
@@ -148,7 +162,8 @@ impl<const ENTRY: usize> SparseIndex<ENTRY> {
 
     /// Counts the in-memory entries that satisfy `at_most`, which must be true for a prefix.
     fn count_where(&self, at_most: impl Fn(&[u8; ENTRY]) -> bool) -> usize {
-        let (mut low, mut high) = (0, self.count());
+        let mut low = 0;
+        let mut high = self.count();
         while low < high {
             let middle = low + (high - low) / 2;
             if at_most(&self.entry(middle)) {
@@ -196,7 +211,8 @@ pub(crate) struct TimeEntry {
 
 impl TimeEntry {
     fn decode(bytes: [u8; TIME_ENTRY_BYTES]) -> Self {
-        let (high, low) = (u32_at(&bytes, 0), u32_at(&bytes, 4));
+        let high = u32_at(&bytes, 0);
+        let low = u32_at(&bytes, 4);
         Self {
             timestamp: ((u64::from(high) << 32) | u64::from(low)) as i64,
             relative: u32_at(&bytes, 8),
@@ -217,8 +233,8 @@ pub(crate) type TimeIndex = SparseIndex<TIME_ENTRY_BYTES>;
 impl OffsetIndex {
     /// Creates an index for a file that is known to be missing. It claims one entry, so loading
     /// fails and the index is rebuilt from the batches.
-    pub(crate) fn claimed() -> Self {
-        Self::stored(u32::try_from(OFFSET_ENTRY_BYTES).unwrap_or(1))
+    pub(crate) fn missing() -> Self {
+        Self::stored(Self::entry_bytes())
     }
 
     /// Adds an entry, unless its offset is not greater than the last entry's.
@@ -241,7 +257,10 @@ impl OffsetIndex {
             u64::from(OffsetEntry::decode(*bytes).position) < position
         };
         let index = self.count_where(is_before);
-        (index < self.count()).then(|| OffsetEntry::decode(self.entry(index)))
+        if index == self.count() {
+            return None;
+        }
+        Some(OffsetEntry::decode(self.entry(index)))
     }
 
     /// Returns a position at or before the batch that contains the offset `relative`, or 0 if no
@@ -260,6 +279,7 @@ impl TimeIndex {
         if self.last_entry().is_some_and(|last| !is_newer(last)) || entry.timestamp < 0 {
             return;
         }
+
         self.tail.extend_from_slice(&entry.timestamp.to_be_bytes());
         self.tail.extend_from_slice(&entry.relative.to_be_bytes());
     }
@@ -281,9 +301,9 @@ impl TimeIndex {
 /// increase and point below `segment_bytes`.
 ///
 /// A preallocated file, such as that of Kafka's active segment, ends in zeros, which are excluded.
-pub(crate) fn sane_offset_bytes(bytes: &[u8], segment_bytes: u64) -> usize {
+pub(crate) fn valid_offset_bytes(bytes: &[u8], segment_bytes: u64) -> usize {
     let mut previous: Option<OffsetEntry> = None;
-    sane_prefix::<OFFSET_ENTRY_BYTES>(bytes, |raw| {
+    valid_prefix::<OFFSET_ENTRY_BYTES>(bytes, |raw| {
         let entry = OffsetEntry::decode(raw);
         let grows = previous
             .is_none_or(|last| entry.relative > last.relative && entry.position > last.position);
@@ -294,10 +314,10 @@ pub(crate) fn sane_offset_bytes(bytes: &[u8], segment_bytes: u64) -> usize {
     })
 }
 
-/// Returns the length of the valid prefix of a time index file. See [`sane_offset_bytes`].
-pub(crate) fn sane_time_bytes(bytes: &[u8]) -> usize {
+/// Returns the length of the valid prefix of a time index file. See [`valid_offset_bytes`].
+pub(crate) fn valid_time_bytes(bytes: &[u8]) -> usize {
     let mut previous: Option<TimeEntry> = None;
-    sane_prefix::<TIME_ENTRY_BYTES>(bytes, |raw| {
+    valid_prefix::<TIME_ENTRY_BYTES>(bytes, |raw| {
         let entry = TimeEntry::decode(raw);
         let grows = previous
             .is_none_or(|last| entry.timestamp > last.timestamp && entry.relative >= last.relative);
@@ -307,20 +327,13 @@ pub(crate) fn sane_time_bytes(bytes: &[u8]) -> usize {
     })
 }
 
-fn sane_prefix<const ENTRY: usize>(
+/// Returns the length of the leading entries that satisfy `is_valid`.
+fn valid_prefix<const ENTRY: usize>(
     bytes: &[u8],
-    mut is_sane: impl FnMut([u8; ENTRY]) -> bool,
+    mut is_valid: impl FnMut([u8; ENTRY]) -> bool,
 ) -> usize {
-    let mut sane = 0;
-    for chunk in bytes.chunks_exact(ENTRY) {
-        let mut raw = [0; ENTRY];
-        raw.copy_from_slice(chunk);
-        if !is_sane(raw) {
-            break;
-        }
-        sane += ENTRY;
-    }
-    sane
+    let (entries, _) = bytes.as_chunks::<ENTRY>();
+    entries.iter().take_while(|entry| is_valid(**entry)).count() * ENTRY
 }
 
 /// Returns the length of the time index entries up to and including `relative`, and the last of
@@ -330,7 +343,7 @@ pub(crate) fn time_entries_until(
     relative: Option<u32>,
 ) -> (usize, Option<TimeEntry>) {
     let mut last = None;
-    let kept = sane_prefix::<TIME_ENTRY_BYTES>(bytes, |raw| {
+    let kept = valid_prefix::<TIME_ENTRY_BYTES>(bytes, |raw| {
         let entry = TimeEntry::decode(raw);
         let keep = relative.is_some_and(|relative| entry.relative <= relative);
         if keep {
@@ -344,7 +357,7 @@ pub(crate) fn time_entries_until(
 /// Returns the length of the offset index entries below `relative`, and the last of them.
 pub(crate) fn offset_entries_before(bytes: &[u8], relative: u32) -> (usize, Option<OffsetEntry>) {
     let mut last = None;
-    let kept = sane_prefix::<OFFSET_ENTRY_BYTES>(bytes, |raw| {
+    let kept = valid_prefix::<OFFSET_ENTRY_BYTES>(bytes, |raw| {
         let entry = OffsetEntry::decode(raw);
         let keep = entry.relative < relative;
         if keep {
@@ -385,8 +398,10 @@ mod tests {
         index.end_flush(true);
         assert_eq!((file.len(), index.stored_bytes(), index.unflushed_bytes()), (800, 800, 8));
         assert_eq!(index.position_before(20), 8400);
+
         index.unload();
         assert!(!index.is_loaded());
+
         index.load(&file);
         assert_eq!(index.position_before(20), 8400);
         assert_eq!(index.position_before(2000), 500_000);
@@ -401,21 +416,22 @@ mod tests {
     }
 
     #[test]
-    fn zeros_behind_the_entries_and_positions_behind_the_end_are_cut() {
+    fn trailing_zeros_and_positions_beyond_the_segment_are_invalid() {
         let mut index = filled();
         let mut file = index.begin_flush().to_vec();
         file.resize(2000, 0);
-        assert_eq!(sane_offset_bytes(&file, 1 << 20), 800);
-        assert_eq!(sane_offset_bytes(&file, 420_000), 792);
-        assert_eq!(sane_time_bytes(&[0; 1200]), 0);
+        assert_eq!(valid_offset_bytes(&file, 1 << 20), 800);
+        assert_eq!(valid_offset_bytes(&file, 420_000), 792);
+        assert_eq!(valid_time_bytes(&[0; 1200]), 0);
     }
 
     #[test]
-    fn time_entries_grow_or_are_left_out() {
+    fn time_entries_that_do_not_increase_are_skipped() {
         let mut index = TimeIndex::empty();
         index.push(TimeEntry { timestamp: 5, relative: 1 });
         index.push(TimeEntry { timestamp: 5, relative: 2 });
         index.push(TimeEntry { timestamp: 9, relative: 3 });
+
         assert_eq!(index.bytes_total(), 24);
         assert_eq!(index.entry_before(8).map(|entry| entry.relative), Some(1));
         assert_eq!(index.entry_before(4), None);

@@ -127,7 +127,7 @@ impl Inventory {
     fn describes(&self, files: &SegmentFiles<'_>) -> bool {
         let Some(first) = self.segments.first() else { return false };
         let logs = || files.list(LOG_SUFFIX, Offset(first.base_offset));
-        let fits = |(base, length)| length <= self.segment(base).map_or(0, |known| known.bytes);
+        let fits = |(base, length)| length <= self.segment(base).map_or(0, |segment| segment.bytes);
 
         logs().any(|(base, _)| self.segment(base).is_some())
             && logs().filter(|(base, _)| self.next_base(*base).is_some()).all(fits)
@@ -147,41 +147,89 @@ impl Inventory {
         let first = all(LOG_SUFFIX).next().map_or(last, |(base, _)| base);
         let is_comparable = (self.is_exact || !is_compacted) && self.describes(files);
 
-        let known_bases = self.segments.iter().map(|segment| Offset(segment.base_offset));
+        let recorded_bases = self.segments.iter().map(|segment| Offset(segment.base_offset));
         let named = all(LOST_SUFFIX).chain(all(TIME_INDEX_SUFFIX)).map(|(base, _)| base);
-        let bases: BTreeSet<Offset> = known_bases.chain(named).collect();
+        let bases: BTreeSet<Offset> = recorded_bases.chain(named).collect();
 
-        let loss_at = |&base: &Offset| {
-            let has = |suffix| files.length(base, suffix).is_some();
-            let known = self.segment(base);
-            let known_end = known.and(self.next_base(base));
-            let end = known_end.or_else(|| Some(files.list(LOG_SUFFIX, base.next()).next()?.0))?;
-            let found_bytes = files.length(base, LOG_SUFFIX).unwrap_or(0);
-            let sealed = known.filter(|_| known_end.is_some());
-            let expected_bytes =
-                sealed.map_or(found_bytes + HEADER_BYTES as u64, |segment| segment.bytes);
-            let is_given_up = end <= self.log_start || has(SKIP_SUFFIX) || has(DELETED_LOG_SUFFIX);
-            if found_bytes >= expected_bytes || is_given_up {
-                return None;
-            }
+        let comparison =
+            Comparison { inventory: self, files, first, is_comparable, is_compacted, start_rule };
+        bases.range(..last).filter_map(|base| comparison.loss_at(*base)).collect()
+    }
+}
 
-            let was_safe =
-                known.map_or(self.segments.is_empty() && end <= self.safe_end, |known| {
-                    let is_whole_safe = known_end.unwrap_or(self.end) <= self.safe_end;
-                    found_bytes < if is_whole_safe { known.bytes } else { known.synced_bytes }
-                });
-            let is_at_start = base <= first && found_bytes == 0;
-            let is_conclusive = !is_at_start || self.is_exact || start_rule == StartRule::Strict;
-            // Recovery finds other recent gaps by their offsets. A reboot may empty a file, but
-            // does not remove it and keep its indexes, which are younger.
-            let needs_indexes = (is_at_start || is_compacted) && !has(LOG_SUFFIX)
-                || is_compacted && self.has_all_writes;
-            let has_evidence = was_safe && is_comparable && is_conclusive
-                || (was_safe || needs_indexes) && files.has_only_indexes(base);
-            let is_lost = has_evidence && !(is_at_start && start_rule == StartRule::Removable);
-            let is_marked = has(LOST_SUFFIX) && base >= first;
-            (is_lost || is_marked).then_some(Loss { base, end, found_bytes, expected_bytes })
+/// The comparison of a directory with its inventory.
+struct Comparison<'a> {
+    inventory: &'a Inventory,
+    files: &'a SegmentFiles<'a>,
+    /// The base offset of the first `.log` file.
+    first: Offset,
+    /// Whether the files should have the lengths that the inventory records.
+    is_comparable: bool,
+    is_compacted: bool,
+    start_rule: StartRule,
+}
+
+impl Comparison<'_> {
+    fn has_file(&self, base: Offset, suffix: &'static str) -> bool {
+        self.files.length(base, suffix).is_some()
+    }
+
+    /// Returns what the sealed segment at `base` has lost, if anything.
+    fn loss_at(&self, base: Offset) -> Option<Loss> {
+        let found_bytes = self.files.length(base, LOG_SUFFIX).unwrap_or(0);
+        let loss = if let Some(recorded) = self.inventory.segment(base)
+            && let Some(end) = self.inventory.next_base(base)
+        {
+            Loss { base, end, found_bytes, expected_bytes: recorded.bytes }
+        } else {
+            // The segment was sealed after the inventory, so its final length is unknown.
+            let (end, _) = self.files.list(LOG_SUFFIX, base.next()).next()?;
+            Loss { base, end, found_bytes, expected_bytes: found_bytes + HEADER_BYTES as u64 }
         };
-        bases.range(..last).filter_map(loss_at).collect()
+
+        let is_discarded = loss.end <= self.inventory.log_start
+            || self.has_file(base, SKIP_SUFFIX)
+            || self.has_file(base, DELETED_LOG_SUFFIX);
+        if found_bytes >= loss.expected_bytes || is_discarded {
+            return None;
+        }
+
+        let is_marked = self.has_file(base, LOST_SUFFIX) && base >= self.first;
+        (is_marked || self.has_evidence_of(&loss)).then_some(loss)
+    }
+
+    /// Returns whether neither a crash, retention nor compaction explains the missing bytes.
+    fn has_evidence_of(&self, loss: &Loss) -> bool {
+        let is_at_start = loss.base <= self.first && loss.found_bytes == 0;
+        if is_at_start && self.start_rule == StartRule::Removable {
+            return false;
+        }
+
+        let was_safe = self.was_safe(loss);
+        let is_conclusive =
+            !is_at_start || self.inventory.is_exact || self.start_rule == StartRule::Strict;
+        if was_safe && self.is_comparable && is_conclusive {
+            return true;
+        }
+
+        // Recovery finds other recent gaps by their offsets. A reboot may empty a file, but does
+        // not remove it and keep its indexes, which are younger.
+        let needs_indexes = (is_at_start || self.is_compacted)
+            && !self.has_file(loss.base, LOG_SUFFIX)
+            || self.is_compacted && self.inventory.has_all_writes;
+        (was_safe || needs_indexes) && self.files.has_only_indexes(loss.base)
+    }
+
+    /// Returns whether some of the missing bytes would have survived a crash.
+    fn was_safe(&self, loss: &Loss) -> bool {
+        let inventory = self.inventory;
+        let Some(recorded) = inventory.segment(loss.base) else {
+            return inventory.segments.is_empty() && loss.end <= inventory.safe_end;
+        };
+
+        let recorded_end = inventory.next_base(loss.base).unwrap_or(inventory.end);
+        let safe_bytes =
+            if recorded_end <= inventory.safe_end { recorded.bytes } else { recorded.synced_bytes };
+        loss.found_bytes < safe_bytes
     }
 }

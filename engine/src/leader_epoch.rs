@@ -82,12 +82,14 @@ impl LeaderEpochs {
             entry.epoch,
             entry.start_offset
         );
+
         if let Some(latest) = self.latest()
             && latest.epoch == entry.epoch
             && latest.start_offset <= entry.start_offset
         {
             return EpochChange::Unchanged;
         }
+
         while let Some(last) = self.entries.last()
             && (last.epoch > entry.epoch || last.start_offset >= entry.start_offset)
         {
@@ -96,6 +98,7 @@ impl LeaderEpochs {
         if self.latest().is_some_and(|latest| latest.epoch == entry.epoch) {
             return EpochChange::Changed;
         }
+
         self.entries.reserve_first();
         self.entries.push(entry);
         EpochChange::Changed
@@ -117,6 +120,7 @@ impl LeaderEpochs {
         if self.latest()?.epoch == epoch {
             return Some(EpochEnd { epoch, end_offset: log_end_offset });
         }
+
         let above = self.entries.partition_point(|entry| entry.epoch <= epoch);
         let end_offset = self.entries.get(above)?.start_offset;
         let floor = above.checked_sub(1).and_then(|index| self.entries.get(index));
@@ -144,9 +148,12 @@ impl LeaderEpochs {
     pub fn truncate_from_start(&mut self, start_offset: Offset) -> EpochChange {
         let above = self.entries.partition_point(|entry| entry.start_offset <= start_offset);
         let Some(index) = above.checked_sub(1) else { return EpochChange::Unchanged };
-        if index == 0 && self.entries.first().is_some_and(|e| e.start_offset == start_offset) {
+        if index == 0
+            && self.entries.first().is_some_and(|first| first.start_offset == start_offset)
+        {
             return EpochChange::Unchanged;
         }
+
         self.entries.drain(..index);
         if let Some(first) = self.entries.first_mut() {
             first.start_offset = start_offset;
@@ -197,88 +204,94 @@ mod tests {
 
     #[test]
     fn an_epoch_ends_where_the_next_one_starts() {
-        let known = epochs(&[(2, 10), (4, 40), (5, 55)]);
-        assert_eq!(end(&known, -1), None);
-        assert_eq!(end(&known, 0), Some((0, 10)), "below all: the first start");
-        assert_eq!(end(&known, 2), Some((2, 40)));
-        assert_eq!(end(&known, 3), Some((2, 40)), "between: the one below");
-        assert_eq!(end(&known, 5), Some((5, 99)), "the latest: the log's end");
-        assert_eq!(end(&known, 6), None, "above all: unknown");
+        let cache = epochs(&[(2, 10), (4, 40), (5, 55)]);
+        assert_eq!(end(&cache, -1), None);
+        assert_eq!(end(&cache, 0), Some((0, 10)), "below all: the first start");
+        assert_eq!(end(&cache, 2), Some((2, 40)));
+        assert_eq!(end(&cache, 3), Some((2, 40)), "between: the one below");
+        assert_eq!(end(&cache, 5), Some((5, 99)), "the latest: the log's end");
+        assert_eq!(end(&cache, 6), None, "above all: unknown");
         assert_eq!(end(&LeaderEpochs::new(), 0), None);
     }
 
     #[test]
     fn assigning_again_changes_nothing_and_contradictions_are_dropped() {
-        let mut known = epochs(&[(2, 10), (4, 40)]);
-        assert_eq!(known.assign(entry(4, 41)), EpochChange::Unchanged);
-        assert_eq!(known.assign(entry(4, 30)), EpochChange::Changed);
-        assert_eq!(known.entries(), [entry(2, 10), entry(4, 30)]);
+        let mut cache = epochs(&[(2, 10), (4, 40)]);
+        assert_eq!(cache.assign(entry(4, 41)), EpochChange::Unchanged);
+        assert_eq!(cache.assign(entry(4, 30)), EpochChange::Changed);
+        assert_eq!(cache.entries(), [entry(2, 10), entry(4, 30)]);
+
         // Nothing was written under epoch 4, so epoch 6 takes its place.
-        assert_eq!(known.assign(entry(6, 30)), EpochChange::Changed);
-        assert_eq!(known.entries(), [entry(2, 10), entry(6, 30)]);
-        assert_eq!(known.assign(entry(3, 50)), EpochChange::Changed);
-        assert_eq!(known.entries(), [entry(2, 10), entry(3, 50)]);
+        assert_eq!(cache.assign(entry(6, 30)), EpochChange::Changed);
+        assert_eq!(cache.entries(), [entry(2, 10), entry(6, 30)]);
+        assert_eq!(cache.assign(entry(3, 50)), EpochChange::Changed);
+        assert_eq!(cache.entries(), [entry(2, 10), entry(3, 50)]);
+
         // A former leader that has lost its tail fetches more records of epoch 2.
-        assert_eq!(known.assign(entry(2, 50)), EpochChange::Changed);
-        assert_eq!(known.entries(), [entry(2, 10)]);
+        assert_eq!(cache.assign(entry(2, 50)), EpochChange::Changed);
+        assert_eq!(cache.entries(), [entry(2, 10)]);
     }
 
     #[test]
     fn truncation_keeps_the_epoch_that_the_edge_lies_in() {
-        let known = epochs(&[(2, 10), (4, 40), (5, 55)]);
-        let cut_end = |offset| {
-            let mut truncation = known.clone();
-            (truncation.truncate_from_end(Offset(offset)), truncation.entries.len())
+        let cache = epochs(&[(2, 10), (4, 40), (5, 55)]);
+        let truncate_end = |offset| {
+            let mut truncated = cache.clone();
+            (truncated.truncate_from_end(Offset(offset)), truncated.entries.len())
         };
-        assert_eq!(cut_end(56), (EpochChange::Unchanged, 3));
-        assert_eq!(cut_end(55), (EpochChange::Changed, 2));
-        assert_eq!(cut_end(11), (EpochChange::Changed, 1));
-        assert_eq!(cut_end(0), (EpochChange::Changed, 0));
-        assert_eq!(cut_end(-1), (EpochChange::Unchanged, 3));
-        let cut_start = |offset| {
-            let mut truncation = known.clone();
-            let change = truncation.truncate_from_start(Offset(offset));
-            (change, truncation.earliest().expect("kept"), truncation.entries.len())
+        assert_eq!(truncate_end(56), (EpochChange::Unchanged, 3));
+        assert_eq!(truncate_end(55), (EpochChange::Changed, 2));
+        assert_eq!(truncate_end(11), (EpochChange::Changed, 1));
+        assert_eq!(truncate_end(0), (EpochChange::Changed, 0));
+        assert_eq!(truncate_end(-1), (EpochChange::Unchanged, 3));
+
+        let truncate_start = |offset| {
+            let mut truncated = cache.clone();
+            let change = truncated.truncate_from_start(Offset(offset));
+            (change, truncated.earliest().expect("kept"), truncated.entries.len())
         };
-        assert_eq!(cut_start(9), (EpochChange::Unchanged, entry(2, 10), 3));
-        assert_eq!(cut_start(10), (EpochChange::Unchanged, entry(2, 10), 3));
-        assert_eq!(cut_start(39), (EpochChange::Changed, entry(2, 39), 3));
-        assert_eq!(cut_start(40), (EpochChange::Changed, entry(4, 40), 2));
-        assert_eq!(cut_start(1000), (EpochChange::Changed, entry(5, 1000), 1));
+        assert_eq!(truncate_start(9), (EpochChange::Unchanged, entry(2, 10), 3));
+        assert_eq!(truncate_start(10), (EpochChange::Unchanged, entry(2, 10), 3));
+        assert_eq!(truncate_start(39), (EpochChange::Changed, entry(2, 39), 3));
+        assert_eq!(truncate_start(40), (EpochChange::Changed, entry(4, 40), 2));
+        assert_eq!(truncate_start(1000), (EpochChange::Changed, entry(5, 1000), 1));
     }
 
     proptest! {
         #[test]
         fn epochs_agree_with_a_list_of_each_offsets_epoch(
-            reigns in proptest::collection::vec((1_i32..4, 0_i64..6), 1..12),
+            terms in proptest::collection::vec((1_i32..4, 0_i64..6), 1..12),
             requested in 0_i32..40,
             start in 0_i64..80,
         ) {
-            let mut known = LeaderEpochs::new();
+            let mut cache = LeaderEpochs::new();
             let mut log: Vec<i32> = Vec::new();
             let mut epoch = -1;
-            for (step, length) in reigns {
+            for (step, length) in terms {
                 epoch += step;
                 if length > 0 {
-                    known.assign(entry(epoch, i64::try_from(log.len()).expect("small")));
+                    cache.assign(entry(epoch, i64::try_from(log.len()).expect("small")));
                 }
                 log.extend((0..length).map(|_| epoch));
-                known.verify();
+                cache.verify();
             }
+
             let log_end = Offset(i64::try_from(log.len()).expect("small"));
             for (offset, expected) in (0_i64..).zip(&log) {
-                prop_assert_eq!(known.epoch_of(Offset(offset)), Some(LeaderEpoch(*expected)));
+                prop_assert_eq!(cache.epoch_of(Offset(offset)), Some(LeaderEpoch(*expected)));
             }
-            if let Some(end) = known.end_offset_for(LeaderEpoch(requested), log_end) {
-                // Everything below the end is of epochs up to the one asked for, nothing above is.
+
+            if let Some(end) = cache.end_offset_for(LeaderEpoch(requested), log_end) {
+                // The end separates the epochs up to the requested one from all later epochs.
                 let split = log.iter().filter(|epoch| **epoch <= requested).count();
                 prop_assert_eq!(end.end_offset.0, i64::try_from(split).expect("small"));
             }
+
             let start = start.min(log_end.0);
-            known.truncate_from_start(Offset(start));
-            known.verify();
+            cache.truncate_from_start(Offset(start));
+            cache.verify();
             for (offset, expected) in (0_i64..).zip(&log).skip_while(|(offset, _)| *offset < start) {
-                prop_assert_eq!(known.epoch_of(Offset(offset)), Some(LeaderEpoch(*expected)));
+                prop_assert_eq!(cache.epoch_of(Offset(offset)), Some(LeaderEpoch(*expected)));
             }
         }
     }

@@ -21,7 +21,7 @@ use crate::batch::{
 use crate::compression::{Codec, CompressionError, decompress};
 use crate::crc;
 use crate::ids::{LeaderEpoch, Offset, ProducerId};
-use crate::record::{RecordPlace, write_record};
+use crate::record::{RecordDeltas, write_record};
 
 /// The size in bytes of a message without key and value, indexed by format version.
 const MESSAGE_BYTES_MIN: [usize; 2] = [26, 34];
@@ -39,7 +39,7 @@ const FORMAT_MAX: i8 = 9;
 /// - The error is [`BatchError::Short`] if `bytes` does not hold the whole header.
 pub fn stored_header(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
     match bytes.get(MAGIC_AT) {
-        Some(magic @ (0 | 1)) => message(bytes, *magic),
+        Some(magic @ (0 | 1)) => message_header(bytes, *magic),
         Some(_) | None => BatchHeader::parse(bytes),
     }
 }
@@ -71,23 +71,27 @@ pub(crate) fn later_format(bytes: &[u8]) -> Option<i8> {
     (magic > MAGIC && magic <= FORMAT_MAX).then_some(magic)
 }
 
-fn message(bytes: &[u8], magic: u8) -> Result<BatchHeader, BatchError> {
+fn message_header(bytes: &[u8], magic: u8) -> Result<BatchHeader, BatchError> {
     let bytes_min = MESSAGE_BYTES_MIN[usize::from(magic)];
-    let (Some(offset), Some(length), Some(crc), Some(attributes), true) = (
-        bytes.first_chunk::<8>(),
-        field::<4>(bytes, BATCH_LENGTH_AT),
-        field::<4>(bytes, LEADER_EPOCH_AT),
-        bytes.get(CRC_AT),
-        bytes.len() >= bytes_min,
-    ) else {
-        return Err(BatchError::Short { bytes: bytes.len() });
-    };
+    let short = BatchError::Short { bytes: bytes.len() };
+    if bytes.len() < bytes_min {
+        return Err(short);
+    }
+    let offset = bytes.first_chunk::<8>().ok_or(short)?;
+    let length = field::<4>(bytes, BATCH_LENGTH_AT).ok_or(short)?;
+    // A message has its CRC and attributes where a batch has its leader epoch and CRC.
+    let crc = field::<4>(bytes, LEADER_EPOCH_AT).ok_or(short)?;
+    let attributes = bytes.get(CRC_AT).ok_or(short)?;
+
     let batch_length = i32::from_be_bytes(length);
     if usize::try_from(batch_length).unwrap_or(0) + LEADER_EPOCH_AT < bytes_min {
         return Err(BatchError::Length { batch_length });
     }
-    let timestamp = field::<8>(bytes, CRC_AT + 1).filter(|_| magic == 1);
-    let timestamp = timestamp.map_or(-1, i64::from_be_bytes);
+
+    let timestamp = match field::<8>(bytes, CRC_AT + 1) {
+        Some(timestamp) if magic == 1 => i64::from_be_bytes(timestamp),
+        Some(_) | None => -1,
+    };
     Ok(BatchHeader {
         base_offset: Offset(i64::from_be_bytes(*offset)),
         batch_length,
@@ -128,11 +132,12 @@ pub(crate) fn unpack(
 ) -> Result<(BatchHeader, Vec<u8>), UnpackError> {
     let outer = read_message(&mut Reader::new(bytes))?;
     let codec = header.codec().map_err(UnpackError::Codec)?;
+
     let inner;
     let mut messages = vec![outer];
     if codec != Codec::None {
-        let packed = messages[0].value.unwrap_or_default();
-        inner = decompress(codec, packed, limit_bytes)?;
+        let compressed = messages[0].value.unwrap_or_default();
+        inner = decompress(codec, compressed, limit_bytes)?;
         messages = read_messages(&inner)?;
         // In format 1, inner offsets count from 0 and the wrapper has the last absolute offset.
         if bytes.get(MAGIC_AT) == Some(&1) {
@@ -142,6 +147,7 @@ pub(crate) fn unpack(
             }
         }
     }
+
     let is_append_time = header.timestamp_type() == TimestampType::LogAppendTime;
     let first = messages.first().map_or(header.base_offset.0, |first| first.offset);
     let mut body = Writer::new();
@@ -151,9 +157,10 @@ pub(crate) fn unpack(
             i32::try_from(message.offset - first).map_err(|_| UnpackError::Offset)?;
         let timestamp = if is_append_time { header.max_timestamp } else { message.timestamp };
         max_timestamp = timestamp.max(max_timestamp);
-        let place = RecordPlace { timestamp_delta: timestamp, offset_delta };
-        write_record(&mut body, place, message.key, message.value, std::iter::empty());
+        let deltas = RecordDeltas { timestamp_delta: timestamp, offset_delta };
+        write_record(&mut body, deltas, message.key, message.value, std::iter::empty());
     }
+
     let last_offset_delta =
         i32::try_from(header.base_offset.0 - first).map_err(|_| UnpackError::Offset)?;
     let header = BatchHeader {
@@ -202,15 +209,18 @@ fn read_message<'a>(reader: &mut Reader<'a>) -> Result<Message<'a>, WireError> {
     let at = reader.position();
     let length =
         usize::try_from(length).map_err(|_| WireError::Length { at, length: length.into() })?;
+
     let mut fields = Reader::new(reader.raw(length)?);
-    fields.raw(MAGIC_AT - LOG_OVERHEAD_BYTES)?;
+    let _crc = fields.raw(MAGIC_AT - LOG_OVERHEAD_BYTES)?;
     let magic = fields.i8()?;
-    fields.i8()?;
+    let _attributes = fields.i8()?;
     let timestamp = if magic == 0 { -1 } else { fields.i64()? };
-    let (key, value) = (read_field(&mut fields)?, read_field(&mut fields)?);
+    let key = read_field(&mut fields)?;
+    let value = read_field(&mut fields)?;
     Ok(Message { offset, timestamp, key, value })
 }
 
+/// Reads a length-prefixed key or value. A negative length means null.
 fn read_field<'a>(reader: &mut Reader<'a>) -> Result<Option<&'a [u8]>, WireError> {
     let length = reader.i32()?;
     usize::try_from(length).map_or(Ok(None), |length| reader.raw(length).map(Some))

@@ -101,6 +101,7 @@ impl<'a> OpenBatch<'a> {
             let (header, body) = legacy::unpack(&view.header, view.bytes, limit_bytes)?;
             return Ok(Self { header, body: Cow::Owned(body) });
         }
+
         let codec = view.header.codec().map_err(|id| OpenError::UnknownCodec { id })?;
         let body = match codec {
             Codec::None => Cow::Borrowed(view.records()),
@@ -183,7 +184,7 @@ mod tests {
         for timestamp in [1000, 990, 1020, 1020, 1010] {
             builder.append(timestamp, None, Some(b"value"), &[]);
         }
-        builder.build().expect("all codecs are in")
+        builder.build().expect("the build has all codecs")
     }
 
     #[test]
@@ -195,13 +196,15 @@ mod tests {
             let find = |target, start| {
                 open.first_at_or_after(target, Offset(start))
                     .expect("readable")
-                    .map(|found| (found.offset.0, found.timestamp))
+                    .map(|record| (record.offset.0, record.timestamp))
             };
+
             assert_eq!(find(0, 0), Some((100, 1000)));
             assert_eq!(find(0, 101), Some((101, 990)));
             assert_eq!(find(1001, 0), Some((102, 1020)));
             assert_eq!(find(1001, 104), Some((104, 1010)));
             assert_eq!(find(1021, 0), None);
+
             let largest = open.first_of_max_timestamp().expect("readable").expect("one");
             assert_eq!((largest.offset.0, largest.timestamp), (102, 1020));
         }

@@ -26,7 +26,7 @@ pub const META_PROPERTIES_FILE: &str = "meta.properties";
 pub const CLEAN_SHUTDOWN_FILE: &str = ".kafka_cleanshutdown";
 
 /// The error for a `meta.properties` file of version 0.
-const OF_ZOOKEEPER: &str = "version 0 belongs to an Apache Kafka cluster that keeps its metadata \
+const ZOOKEEPER_VERSION: &str = "version 0 belongs to an Apache Kafka cluster that keeps its metadata \
     in ZooKeeper; migrate it to KRaft first, for example with Apache Kafka 3.9, and start again";
 
 /// The error for a `meta.properties` file that a full disk or a power loss left empty.
@@ -45,6 +45,7 @@ pub fn read_partition_metadata(bytes: &[u8]) -> Result<Uuid, TextError> {
     if version.map(str::trim) != Some("0") {
         return Err(TextError { line: 1, reason: "the version is not 0" });
     }
+
     let Some(text) = lines.next().and_then(|text| text.strip_prefix("topic_id:")) else {
         return Err(TextError { line: 2, reason: "the topic id is missing" });
     };
@@ -55,6 +56,7 @@ pub fn read_partition_metadata(bytes: &[u8]) -> Result<Uuid, TextError> {
     if topic_id.is_zero() {
         return Err(TextError { line: 2, reason: "the topic id is a reserved value" });
     }
+
     if lines.any(|text| !text.trim().is_empty()) {
         return Err(TextError { line: 3, reason: "there is unexpected text after the topic id" });
     }
@@ -92,6 +94,7 @@ pub fn read_meta_properties(bytes: &[u8]) -> Result<MetaProperties, TextError> {
     let mut cluster_id = None;
     let mut node_id = None;
     let mut directory_id = None;
+
     for (line, text) in (1..).zip(text.lines()) {
         let Some((key, value)) = property(line, text)? else { continue };
         match key.as_str() {
@@ -108,14 +111,16 @@ pub fn read_meta_properties(bytes: &[u8]) -> Result<MetaProperties, TextError> {
             _ => {}
         }
     }
+
     match version {
         Some((_, version)) if version == "1" => {}
         Some((line, version)) => {
-            let reason = if version == "0" { OF_ZOOKEEPER } else { "the version is not 1" };
+            let reason = if version == "0" { ZOOKEEPER_VERSION } else { "the version is not 1" };
             return Err(TextError { line, reason });
         }
         None => return Err(TextError { line: end, reason: WITHOUT_VERSION }),
     }
+
     Ok(MetaProperties {
         cluster_id: cluster_id.ok_or(TextError { line: end, reason: "cluster.id is missing" })?,
         node_id: node_id.ok_or(TextError { line: end, reason: "node.id is missing" })?,
@@ -129,6 +134,7 @@ fn property(line: usize, text: &str) -> Result<Option<(String, String)>, TextErr
     if text.is_empty() || text.starts_with(['#', '!']) {
         return Ok(None);
     }
+
     let mut key = String::new();
     let mut characters = text.chars();
     let mut ended_by = None;
@@ -142,11 +148,13 @@ fn property(line: usize, text: &str) -> Result<Option<(String, String)>, TextErr
             _ => key.push(character),
         }
     }
+
     let mut rest = characters.as_str().trim_start();
     if !matches!(ended_by, Some('=' | ':')) {
         // Whitespace ended the key, and an optional separator may follow.
         rest = rest.strip_prefix(['=', ':']).unwrap_or(rest).trim_start();
     }
+
     let mut value = String::new();
     let mut characters = rest.chars();
     while let Some(character) = characters.next() {
@@ -220,15 +228,16 @@ pub fn read_clean_shutdown(bytes: &[u8]) -> Option<i64> {
     let mut rest = text.strip_prefix('{')?.strip_suffix('}')?.trim();
     let mut broker_epoch = -1;
     while !rest.is_empty() {
-        let (key, behind) = json_scalar(rest)?;
-        let (value, behind) = json_scalar(behind.trim_start().strip_prefix(':')?.trim_start())?;
+        let (key, tail) = json_scalar(rest)?;
+        let (value, tail) = json_scalar(tail.trim_start().strip_prefix(':')?.trim_start())?;
         if matches!(key, "brokerEpoch" | "broker_epoch") {
             broker_epoch = value.parse().ok()?;
         }
-        let behind = behind.trim_start();
-        rest = match behind.strip_prefix(',') {
-            Some(behind) => behind.trim_start(),
-            None if behind.is_empty() => behind,
+
+        let tail = tail.trim_start();
+        rest = match tail.strip_prefix(',') {
+            Some(tail) => tail.trim_start(),
+            None if tail.is_empty() => tail,
             None => return None,
         };
     }
@@ -238,13 +247,17 @@ pub fn read_clean_shutdown(bytes: &[u8]) -> Option<i64> {
 /// Splits a JSON number, or a string without escapes, from the start of `text`.
 fn json_scalar(text: &str) -> Option<(&str, &str)> {
     if let Some(inside) = text.strip_prefix('"') {
-        let (value, behind) = inside.split_once('"')?;
-        return (!value.contains('\\')).then_some((value, behind));
+        let (value, tail) = inside.split_once('"')?;
+        return (!value.contains('\\')).then_some((value, tail));
     }
+
     let end = text
         .find(|character: char| !character.is_ascii_digit() && character != '-')
         .unwrap_or(text.len());
-    (end > 0).then(|| text.split_at(end))
+    if end == 0 {
+        return None;
+    }
+    Some(text.split_at(end))
 }
 
 #[cfg(test)]
@@ -258,6 +271,7 @@ mod tests {
         assert_eq!(text, "version: 0\ntopic_id: AAAAAAAAAAAAAAAAAAAAAQ");
         assert_eq!(read_partition_metadata(text.as_bytes()), Ok(Uuid(1)));
         assert_eq!(read_partition_metadata(format!("{text}\n").as_bytes()), Ok(Uuid(1)));
+
         for (text, line) in [
             ("", 1),
             ("version: 1\ntopic_id: AAAAAAAAAAAAAAAAAAAAAQ", 1),
@@ -267,8 +281,8 @@ mod tests {
             ("version: 0\ntopic_id: AAAAAAAAAAAAAAAAAAAAAA", 2),
             ("version: 0\ntopic_id: AAAAAAAAAAAAAAAAAAAAAQ\nmore", 3),
         ] {
-            let seen = read_partition_metadata(text.as_bytes()).map_err(|error| error.line);
-            assert_eq!(seen, Err(line), "{text:?}");
+            let error_line = read_partition_metadata(text.as_bytes()).map_err(|error| error.line);
+            assert_eq!(error_line, Err(line), "{text:?}");
         }
     }
 
@@ -282,6 +296,7 @@ mod tests {
             directory_id: Some(Uuid(1)),
         };
         assert_eq!(read_meta_properties(text), Ok(properties));
+
         let spaced = b"version = 1\n cluster.id : a\\=b\nnode.id 7\n";
         let properties =
             MetaProperties { cluster_id: "a=b".to_owned(), node_id: 7, directory_id: None };
@@ -300,11 +315,12 @@ mod tests {
             ("cluster.id=a\\", 1),
             ("cluster.id=\\u00g0", 1),
         ] {
-            let seen = read_meta_properties(text.as_bytes()).map_err(|error| error.line);
-            assert_eq!(seen, Err(line), "{text:?}");
+            let error_line = read_meta_properties(text.as_bytes()).map_err(|error| error.line);
+            assert_eq!(error_line, Err(line), "{text:?}");
         }
-        let of_zookeeper = read_meta_properties(b"version=0\nbroker.id=1003\n").unwrap_err();
-        assert!(of_zookeeper.reason.contains("migrate it to KRaft"), "{of_zookeeper:?}");
+
+        let error = read_meta_properties(b"version=0\nbroker.id=1003\n").unwrap_err();
+        assert!(error.reason.contains("migrate it to KRaft"), "{error:?}");
     }
 
     #[test]
@@ -333,7 +349,7 @@ mod tests {
         }
 
         #[test]
-        fn no_bytes_make_reading_panic(
+        fn reading_arbitrary_bytes_never_panics(
             bytes in proptest::collection::vec(any::<u8>(), 0..100),
             text in "[ =:\\\\a-c\"{},\n]{0,60}",
         ) {

@@ -23,7 +23,7 @@ use crate::producer_state::{BatchMetadata, ProducerEntry, ProducerState, Restore
 pub const SNAPSHOT_VERSION: i16 = 1;
 
 /// The length of the version and the CRC, which covers the rest of the file.
-const FRONT_BYTES: usize = 6;
+const HEADER_BYTES: usize = 6;
 const CRC_POSITION: usize = 2;
 const ENTRY_BYTES: usize = 46;
 
@@ -81,10 +81,11 @@ impl From<WireError> for SnapshotError {
 /// Encodes `state` as the content of a snapshot file.
 pub fn encode(state: &ProducerState) -> Vec<u8> {
     let count: usize = state.iter().map(|(_, entry)| entry.batches().len().max(1)).sum();
-    let mut writer = Writer::over(Vec::with_capacity(FRONT_BYTES + 4 + ENTRY_BYTES * count));
+    let mut writer = Writer::over(Vec::with_capacity(HEADER_BYTES + 4 + ENTRY_BYTES * count));
     writer.i16(SNAPSHOT_VERSION);
     writer.u32(0);
     writer.array_count(Some(count));
+
     for (producer_id, entry) in state.iter() {
         let older = entry.batches().split_last().map(|(_, older)| older);
         for batch in older.unwrap_or_default() {
@@ -94,9 +95,10 @@ pub fn encode(state: &ProducerState) -> Vec<u8> {
         let last = entry.last_batch().map(|last| BatchMetadata { timestamp, ..*last });
         write_entry(&mut writer, producer_id, entry, last);
     }
+
     let mut bytes = writer.into_vec();
-    let crc = crc::crc32c(&bytes[FRONT_BYTES..]);
-    bytes[CRC_POSITION..FRONT_BYTES].copy_from_slice(&crc.to_be_bytes());
+    let crc = crc::crc32c(&bytes[HEADER_BYTES..]);
+    bytes[CRC_POSITION..HEADER_BYTES].copy_from_slice(&crc.to_be_bytes());
     bytes
 }
 
@@ -125,11 +127,13 @@ pub fn decode(bytes: &[u8]) -> Result<ProducerState, SnapshotError> {
     if version != SNAPSHOT_VERSION {
         return Err(SnapshotError::Version { version });
     }
+
     let stored = reader.u32()?;
     let computed = crc::crc32c(reader.rest());
     if stored != computed {
         return Err(SnapshotError::Crc { stored, computed });
     }
+
     let count = reader
         .array_count(ENTRY_BYTES)?
         .ok_or(WireError::Invalid("the count of producers is null"))?;
@@ -143,6 +147,7 @@ pub fn decode(bytes: &[u8]) -> Result<ProducerState, SnapshotError> {
         let last_timestamp = reader.i64()?;
         let coordinator_epoch = reader.i32()?;
         let txn_first_offset = Offset(reader.i64()?);
+
         let batch =
             BatchMetadata { last_sequence, last_offset, offset_delta, timestamp: last_timestamp };
         state.restore(
@@ -156,6 +161,7 @@ pub fn decode(bytes: &[u8]) -> Result<ProducerState, SnapshotError> {
             },
         );
     }
+
     match reader.remaining() {
         0 => Ok(state),
         bytes => Err(SnapshotError::Remaining { bytes }),
@@ -169,9 +175,15 @@ mod tests {
     use crate::ids::LeaderEpoch;
     use proptest::prelude::*;
 
-    fn header(producer: (i64, i16), base: (i64, i32), attributes: i16) -> BatchHeader {
+    fn header(
+        producer_id: i64,
+        epoch: i16,
+        base_offset: i64,
+        base_sequence: i32,
+        attributes: i16,
+    ) -> BatchHeader {
         BatchHeader {
-            base_offset: Offset(base.0),
+            base_offset: Offset(base_offset),
             batch_length: 49,
             leader_epoch: LeaderEpoch(0),
             crc: 0,
@@ -179,9 +191,9 @@ mod tests {
             last_offset_delta: 2,
             base_timestamp: 0x0102,
             max_timestamp: 0x0304,
-            producer_id: ProducerId(producer.0),
-            producer_epoch: producer.1,
-            base_sequence: base.1,
+            producer_id: ProducerId(producer_id),
+            producer_epoch: epoch,
+            base_sequence,
             record_count: 3,
         }
     }
@@ -195,8 +207,8 @@ mod tests {
 
     fn golden_state() -> ProducerState {
         let mut state = ProducerState::default();
-        state.record(&header((7, 2), (100, 9), 0));
-        state.record(&header((8, 0), (103, 0), 0b1_0000));
+        state.record(&header(7, 2, 100, 9, 0));
+        state.record(&header(8, 0, 103, 0, 0b1_0000));
         state
     }
 
@@ -213,12 +225,14 @@ mod tests {
     fn every_remembered_batch_survives() {
         let mut state = ProducerState::default();
         for (offset, sequence) in [(100, 0), (103, 3), (200, 6), (203, 9), (206, 12), (209, 15)] {
-            state.record(&header((7, 2), (offset, sequence), 0));
+            state.record(&header(7, 2, offset, sequence, 0));
         }
-        let back = decode(&encode(&state)).expect("readable");
-        assert_eq!(back, state);
-        let again = back.check(&header((7, 2), (0, 3), 0)).expect("a duplicate is no error");
-        assert!(matches!(again, crate::Admission::Duplicate(_)), "{again:?}");
+
+        let decoded = decode(&encode(&state)).expect("readable");
+        assert_eq!(decoded, state);
+
+        let retry = decoded.check(&header(7, 2, 0, 3, 0)).expect("a duplicate is no error");
+        assert!(matches!(retry, crate::Admission::Duplicate(_)), "{retry:?}");
     }
 
     #[test]
@@ -229,20 +243,21 @@ mod tests {
             coordinator_epoch: 5,
             timestamp: 9,
         };
-        state.record_marker(&header((1, 3), (50, -1), 0b11_0000), marker);
-        let back = decode(&encode(&state)).expect("readable");
-        let entry = back.entry(ProducerId(1)).expect("there");
+        state.record_marker(&header(1, 3, 50, -1, 0b11_0000), marker);
+
+        let decoded = decode(&encode(&state)).expect("readable");
+        let entry = decoded.entry(ProducerId(1)).expect("there");
         assert_eq!((entry.epoch, entry.coordinator_epoch, entry.last_timestamp), (3, 5, 9));
         assert_eq!(entry.last_batch(), None);
     }
 
     #[test]
-    fn every_flipped_byte_and_every_cut_is_an_error() {
+    fn corrupt_and_truncated_snapshots_are_rejected() {
         for at in 0..GOLDEN.len() {
             let mut bytes = GOLDEN.to_vec();
             bytes[at] ^= 0x10;
             assert!(decode(&bytes).is_err(), "byte {at}");
-            assert!(decode(&GOLDEN[..at]).is_err(), "cut at {at}");
+            assert!(decode(&GOLDEN[..at]).is_err(), "truncated at {at}");
         }
     }
 
@@ -252,6 +267,7 @@ mod tests {
             let crc = crc::crc32c(body).to_be_bytes();
             [&[0, 1][..], &crc, body].concat()
         };
+
         for count in [-1_i32, i32::MIN, i32::MAX, 1] {
             let result = decode(&with_body(&count.to_be_bytes()));
             assert!(matches!(result, Err(SnapshotError::Wire(_))), "{count}");
@@ -264,7 +280,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_bytes_make_decoding_panic(
+        fn decoding_arbitrary_bytes_never_panics(
             body in proptest::collection::vec(any::<u8>(), 0..300),
             count in 0_i32..8,
         ) {

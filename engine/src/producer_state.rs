@@ -306,7 +306,8 @@ impl ProducerState {
         header: &BatchHeader,
         producers_max: usize,
     ) -> Result<(), ProducerError> {
-        let (id, count) = (header.producer_id, self.producers.len());
+        let id = header.producer_id;
+        let count = self.producers.len();
         if count >= producers_max && id.is_some() && !self.producers.contains_key(&id) {
             return Err(ProducerError::TooManyProducers { count });
         }
@@ -326,6 +327,7 @@ impl ProducerState {
         let Some(entry) = self.producers.get(&producer_id) else {
             return self.check_refused(header).map(|()| Admission::Append);
         };
+
         if header.base_sequence < 0 {
             check_epoch(producer_id, header.producer_epoch, entry)?;
         } else {
@@ -335,6 +337,7 @@ impl ProducerState {
             check_epoch(producer_id, header.producer_epoch, entry)?;
             check_sequence(header, entry)?;
         }
+
         if entry.txn_first_offset.is_some() && !header.is_transactional() {
             return Err(ProducerError::NotTransactional { producer_id });
         }
@@ -358,7 +361,9 @@ impl ProducerState {
     }
 
     fn refused_of(&self, producer_id: ProducerId, epoch: i16) -> Option<&Refused> {
-        self.refused.iter().find(|it| it.producer_id == producer_id && it.epoch == epoch)
+        self.refused
+            .iter()
+            .find(|refused| refused.producer_id == producer_id && refused.epoch == epoch)
     }
 
     /// Checks that an unknown producer's batch does not skip one that was rejected.
@@ -404,7 +409,7 @@ impl ProducerState {
     /// Whether a producer has a transaction open in this epoch.
     pub fn is_in_transaction(&self, producer_id: ProducerId, epoch: i16) -> bool {
         let entry = self.producers.get(&producer_id);
-        entry.is_some_and(|it| it.txn_first_offset.is_some() && it.epoch == epoch)
+        entry.is_some_and(|entry| entry.txn_first_offset.is_some() && entry.epoch == epoch)
     }
 
     /// Updates the state for a data batch that was appended or recovered.
@@ -418,8 +423,10 @@ impl ProducerState {
             return;
         }
         if !self.refused.is_empty() {
-            self.refused.retain(|it| it.producer_id != producer_id);
+            self.refused.retain(|refused| refused.producer_id != producer_id);
         }
+
+        // A lookup is cheaper than the entry API, and almost always succeeds.
         let entry = match self.producers.get_mut(&producer_id) {
             Some(entry) => entry,
             None => self.producers.entry(producer_id).or_insert_with(ProducerEntry::unknown),
@@ -432,6 +439,7 @@ impl ProducerState {
             timestamp: header.max_timestamp,
         });
         entry.last_seen = header.last_offset();
+
         if header.is_transactional() && entry.txn_first_offset.is_none() {
             entry.txn_first_offset = Some(header.base_offset);
             self.ongoing.insert(header.base_offset, producer_id);
@@ -450,15 +458,18 @@ impl ProducerState {
             self.producers.retain(|_, entry| entry.txn_first_offset.is_some());
             return None;
         }
+
         let entry = self.producers.entry(producer_id).or_insert(ProducerEntry::unknown());
         entry.enter_epoch(header.producer_epoch);
         entry.coordinator_epoch = marker.coordinator_epoch;
         entry.last_timestamp = marker.timestamp;
         entry.last_seen = header.last_offset();
+
         let first_offset = entry.txn_first_offset.take()?;
         let last_offset = header.last_offset();
         self.ongoing.remove(&first_offset);
         self.unreplicated.insert(first_offset, last_offset);
+
         let undecided = self.first_undecided_offset();
         Some(CompletedTxn {
             producer_id,
@@ -553,9 +564,10 @@ impl ProducerState {
     /// Restores a producer from a snapshot entry. Another call for the same producer and epoch adds
     /// a newer batch.
     pub fn restore(&mut self, producer_id: ProducerId, restored: RestoredProducer) {
-        let known = self.producers.get(&producer_id);
-        let known = known.filter(|entry| entry.epoch == restored.epoch);
-        let mut entry = known.copied().unwrap_or(ProducerEntry::unknown());
+        let existing = self.producers.get(&producer_id);
+        let existing = existing.filter(|entry| entry.epoch == restored.epoch);
+        let mut entry = existing.copied().unwrap_or(ProducerEntry::unknown());
+
         entry.epoch = restored.epoch;
         entry.coordinator_epoch = restored.coordinator_epoch;
         if let Some(batch) = restored.last_batch {
@@ -564,6 +576,7 @@ impl ProducerState {
         }
         entry.last_timestamp = restored.last_timestamp;
         entry.txn_first_offset = restored.txn_first_offset;
+
         if let Some(first_offset) = restored.txn_first_offset {
             self.ongoing.insert(first_offset, producer_id);
         }
@@ -578,10 +591,12 @@ impl ProducerState {
         if !producer_id.is_some() {
             return;
         }
+
         let after = match before {
             Some(entry) => self.producers.insert(producer_id, *entry),
             None => self.producers.remove(&producer_id),
         };
+
         if let Some(first_offset) = after.and_then(|entry| entry.txn_first_offset) {
             self.ongoing.remove(&first_offset);
         }
@@ -595,6 +610,7 @@ impl ProducerState {
     pub fn verify(&self) {
         let open = self.producers.values().filter(|entry| entry.txn_first_offset.is_some()).count();
         assert_eq!(open, self.ongoing.len(), "open transactions and their index differ");
+
         for (first_offset, producer_id) in &self.ongoing {
             let entry = self.producers.get(producer_id);
             assert_eq!(
@@ -649,6 +665,7 @@ fn check_sequence(header: &BatchHeader, entry: &ProducerEntry) -> Result<(), Pro
     if entry.epoch == NO_PRODUCER_EPOCH {
         return Ok(());
     }
+
     if epoch != entry.epoch {
         if base_sequence == 0 {
             return Ok(());
@@ -661,6 +678,7 @@ fn check_sequence(header: &BatchHeader, entry: &ProducerEntry) -> Result<(), Pro
             current,
         });
     }
+
     // If only a marker was seen in this epoch, the last sequence is -1, so only 0 can follow.
     let last_sequence = entry.last_sequence();
     let expected = if last_sequence == i32::MAX { 0 } else { last_sequence + 1 };

@@ -7,15 +7,15 @@ use millrace_io::{Op, OpenMode};
 
 use crate::Offset;
 use crate::event::LogEvent;
+use crate::in_flight::Pending;
 use crate::log::Log;
 use crate::read::request::ReadError;
 use crate::segment::{LOST_SUFFIX, LazyFile, MaxTimestamp, file_name, log_name};
-use crate::wires::Pending;
 
 impl Log {
     /// Stops reads of a segment at `position`, and returns the error that they get.
     pub fn quarantine(&mut self, base: Offset, position: u64, reason: &'static str) -> ReadError {
-        if let Some(segment) = self.segment_mut(base)
+        if let Some(segment) = self.segments.find_mut(base)
             && segment.quarantined_from.is_none_or(|from| position < from)
         {
             segment.quarantined_from = Some(position);
@@ -26,7 +26,7 @@ impl Log {
 
     /// Makes the next batch start a new segment, because the open file has been removed.
     pub fn abandon_active_file(&mut self) {
-        let active = self.active();
+        let active = self.segments.active();
         self.quarantine(active.base_offset, active.bytes, "the file is missing");
     }
 
@@ -39,7 +39,7 @@ impl Log {
     /// Lifts the quarantine of a segment whose first `verified_bytes` are intact, if it lies there.
     pub fn lift_quarantine<M>(&mut self, base: Offset, verified_bytes: u64, ops: &mut Vec<Op<M>>) {
         let is_sealed = self.is_sealed_at(base);
-        let Some(segment) = self.segment_mut(base) else { return };
+        let Some(segment) = self.segments.find_mut(base) else { return };
         if segment.quarantined_from.take_if(|from| is_sealed || *from < verified_bytes).is_none() {
             return;
         }
@@ -57,14 +57,15 @@ impl Log {
 
     /// Removes a file or a directory that nothing depends on. A failure is ignored.
     pub fn remove_quietly<M>(&mut self, path: std::path::PathBuf, ops: &mut Vec<Op<M>>) {
-        let token = self.wires.token(Pending::Housekeeping);
+        let token = self.in_flight_ops.register(Pending::Housekeeping);
         ops.push(Op::Remove { token, path });
     }
 
     /// Handles a segment whose file was removed while the log was running.
     pub(crate) fn on_file_missing<M>(&mut self, base: Offset, ops: &mut Vec<Op<M>>) {
         let is_sealed = self.is_sealed_at(base);
-        let segment = self.segment_mut(base).expect("the caller has found the segment");
+        let segment = self.segments.find_mut(base).expect("the caller has found the segment");
+
         if is_sealed {
             // Neither a sync nor retention may wait for the file.
             segment.synced_bytes = segment.bytes;
@@ -78,10 +79,11 @@ impl Log {
             // Appends may be waiting for the file.
             segment.file = LazyFile::Opening;
             self.sync.is_directory_dirty = true;
-            let token = self.wires.token(Pending::SegmentOpened { base });
+            let token = self.in_flight_ops.register(Pending::SegmentOpened { base });
             let path = self.spec.dir.join(log_name(base));
             ops.push(Op::Open { token, path, mode: OpenMode::Create });
         }
+
         self.quarantine(base, 0, "the file is missing");
     }
 }

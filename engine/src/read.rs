@@ -25,11 +25,11 @@ use millrace_io::{FileRef, IoError, Now, Op};
 use crate::Offset;
 use crate::batch::BatchHeader;
 use crate::event::LogEvent;
+use crate::in_flight::Pending;
 use crate::legacy::{is_header_truncated, stored_header};
 use crate::log::{Log, Phase};
-use crate::read::jobs::{Goal, JOBS_MAX, Job, RECENT_BATCHES_MAX, Step, Walk};
+use crate::read::jobs::{BatchLocation, Goal, JOBS_MAX, Job, Step, Walk};
 use crate::read::request::{ReadError, ReadOutcome, ReadRequest};
-use crate::wires::Pending;
 
 pub use crate::read::request::TimestampOutcome;
 pub use crate::read::request::TimestampedOffset;
@@ -46,14 +46,12 @@ impl Log {
         if let Some(outcome) = self.respond_without_bytes(&request) {
             return outcome;
         }
+
         self.last_activity = now.mono;
-        self.begin_job(request.ticket, Goal::Read(request), ops).map_or(
-            ReadOutcome::Pending,
-            |step| match step {
-                Step::Read(outcome) => outcome,
-                Step::Wait | Step::Timestamp(_) => ReadOutcome::Pending,
-            },
-        )
+        match self.begin_job(request.ticket, Goal::Read(request), ops) {
+            Some(Step::Read(outcome)) => outcome,
+            Some(Step::Wait | Step::Timestamp(_)) | None => ReadOutcome::Pending,
+        }
     }
 
     /// Like [`Self::read`], but returns `None` without side effects if the read would need I/O.
@@ -62,13 +60,15 @@ impl Log {
         if let Some(outcome) = self.respond_without_bytes(&request) {
             return Some(outcome);
         }
+
         let index = self.segments.len().checked_sub(1)?;
         let segment = &self.segments[index];
         if request.offset < segment.base_offset || self.cover.held.written_bytes > 0 {
             return None;
         }
         let file = segment.file.get()?;
-        let found = self.reader.recent_batch(segment, request.offset)?;
+
+        let first_batch = self.reader.recent_batch(segment, request.offset)?;
         if segment.quarantined_from.is_some() {
             return None;
         }
@@ -77,26 +77,28 @@ impl Log {
         {
             return None;
         }
-        let end = self.read_end(index, request, found)?;
-        let outcome = match self.bound(request, index, found, end) {
+
+        let end = self.read_end(index, request, first_batch)?;
+        let outcome = match self.read_length(request, index, first_batch, end) {
             Some(length) => ReadOutcome::Ready(self.read_plan(
                 request,
                 index,
                 file.clone(),
-                (found, end),
+                first_batch,
+                end,
                 length,
             )),
             None => ReadOutcome::Empty,
         };
-        if !self.is_resident(index, found)
+        if !self.is_resident(index, first_batch)
             && !matches!(&outcome, ReadOutcome::Ready(plan) if self.is_prefetched(now.mono, plan))
         {
             return None;
         }
+
         self.last_activity = now.mono;
-        self.note_read();
-        self.ticks = self.ticks.wrapping_add(1);
-        self.segments[index].last_use = self.ticks;
+        self.record_read();
+        self.segments[index].last_use = self.reader.next_tick();
         Some(outcome)
     }
 
@@ -109,10 +111,11 @@ impl Log {
                 return Some(ReadOutcome::Failed(ReadError::Closed));
             }
         }
-        if request.offset < self.log_start || request.offset > self.log_end {
+        if request.offset < self.offsets.log_start() || request.offset > self.offsets.log_end() {
             return Some(ReadOutcome::OutOfRange);
         }
-        let is_empty = request.offset >= request.limit.min(self.written) || request.bytes_max == 0;
+        let is_empty =
+            request.offset >= request.limit.min(self.offsets.written()) || request.bytes_max == 0;
         is_empty.then_some(ReadOutcome::Empty)
     }
 
@@ -121,6 +124,7 @@ impl Log {
         if self.reader.jobs.len() >= JOBS_MAX {
             return Some(goal.failed(ReadError::Busy));
         }
+
         self.reader.next_job = self.reader.next_job.wrapping_add(1);
         let id = self.reader.next_job;
         let mut job = Job {
@@ -130,8 +134,9 @@ impl Log {
             walk: None,
             is_waiting: false,
             has_skipped: false,
-            warmed: None,
+            prefetching: None,
         };
+
         match self.drive(&mut job, ops) {
             Step::Wait => {
                 self.reader.jobs.push(job);
@@ -167,8 +172,8 @@ impl Log {
 
     /// Returns whether the segment that a job was scanning was deleted during a read. This is not
     /// corruption, and the job restarts from the current log start.
-    fn has_lost_segment(&mut self, job: &Job) -> bool {
-        job.walk.is_some_and(|walk| self.segment_mut(walk.segment).is_none())
+    fn has_lost_segment(&self, job: &Job) -> bool {
+        job.walk.is_some_and(|walk| !self.segments.has(walk.segment))
     }
 
     fn drive<M>(&mut self, job: &mut Job, ops: &mut Vec<Op<M>>) -> Step {
@@ -182,12 +187,13 @@ impl Log {
     }
 
     fn drive_read<M>(&mut self, job: &mut Job, request: ReadRequest, ops: &mut Vec<Op<M>>) -> Step {
-        if let Some(plan) = job.warmed.take() {
+        if let Some(plan) = job.prefetching.take() {
             return Step::Read(ReadOutcome::Ready(plan));
         }
         if let Some(walk) = job.walk {
-            return self.walk_on(job, walk, ops);
+            return self.continue_walk(job, walk, ops);
         }
+
         if request.offset < self.local_start_offset() {
             return Step::Read(ReadOutcome::OutOfRange);
         }
@@ -197,70 +203,75 @@ impl Log {
         if request.skips_aborted && !self.aborted.is_known_at(request.offset) {
             return job.goal.failed(ReadError::Corrupt);
         }
-        let index = self.segment_index_of(request.offset);
+
+        let index = self.segments.index_of(request.offset);
         if self.file_of(index, ops).is_none() {
             return Step::Wait;
         }
+
         let segment = &self.segments[index];
-        let is_active = index + 1 == self.segments.len();
+        let is_active = self.segments.is_active(index);
         if is_active
             && segment.quarantined_from.is_none()
-            && let Some(found) = self.reader.recent_batch(segment, request.offset)
+            && let Some(first_batch) = self.reader.recent_batch(segment, request.offset)
         {
             let base = segment.base_offset;
-            return self.end_read(job, request, base, found, ops);
+            return self.end_read(job, request, base, first_batch, ops);
         }
+
         if !segment.is_indexed() {
             self.load_indexes(index, ops);
             return Step::Wait;
         }
+
         let relative = segment.relative(request.offset);
-        let position = u64::from(segment.offsets.position_before(relative));
-        let walk = Walk { segment: segment.base_offset, position, found: None };
-        self.walk_on(job, walk, ops)
+        let position = u64::from(segment.offset_index.position_before(relative));
+        let walk = Walk { segment: segment.base_offset, position, first_batch: None };
+        self.continue_walk(job, walk, ops)
     }
 
     /// Returns the segment's file if it is open and holds all written data. Otherwise it starts the
     /// necessary I/O.
     pub(crate) fn file_of<M>(&mut self, index: usize, ops: &mut Vec<Op<M>>) -> Option<FileRef> {
-        self.ticks = self.ticks.wrapping_add(1);
-        let ticks = self.ticks;
+        let tick = self.reader.next_tick();
         let segment = self.segments.get_mut(index)?;
-        segment.last_use = ticks;
-        let file = segment.file.get().cloned();
-        if file.is_none() {
+        segment.last_use = tick;
+
+        let Some(file) = segment.file.get().cloned() else {
             self.open_segment(index, ops);
-        }
-        file.filter(|_| self.is_readable(index, ops))
+            return None;
+        };
+        if self.ensure_readable(index, ops) { Some(file) } else { None }
     }
 
     /// Submits the next read of a header scan.
-    fn walk_on<M>(&mut self, job: &mut Job, walk: Walk, ops: &mut Vec<Op<M>>) -> Step {
-        let Ok(index) =
-            self.segments.binary_search_by_key(&walk.segment, |segment| segment.base_offset)
-        else {
-            return job.goal.gone();
+    fn continue_walk<M>(&mut self, job: &mut Job, walk: Walk, ops: &mut Vec<Op<M>>) -> Step {
+        let Some(index) = self.segments.position(walk.segment) else {
+            return job.goal.not_found();
         };
+
         job.walk = Some(walk);
         let Some(file) = self.file_of(index, ops) else {
             return Step::Wait;
         };
+
         let segment = &self.segments[index];
         let readable = segment.readable_end(walk.start());
         if walk.position >= readable {
-            return self.walk_beyond(job, walk, index, ops);
+            return self.on_walk_at_segment_end(job, walk, index, ops);
         }
+
         let left = readable - walk.position;
         let length = u32::try_from(left).unwrap_or(u32::MAX).min(WALK_BYTES);
         job.is_waiting = true;
-        let token = self.wires.token(Pending::JobRead { job: job.id });
+        let token = self.in_flight_ops.register(Pending::JobRead { job: job.id });
         ops.push(Op::Read { token, file, position: walk.position, length });
         Step::Wait
     }
 
     /// Handles a header scan that reached the end of a segment. An unfinished search continues in
     /// the next one.
-    fn walk_beyond<M>(
+    fn on_walk_at_segment_end<M>(
         &mut self,
         job: &mut Job,
         walk: Walk,
@@ -268,31 +279,35 @@ impl Log {
         ops: &mut Vec<Op<M>>,
     ) -> Step {
         let segment = &self.segments[index];
-        if let (Goal::Read(request), Some(found)) = (job.goal, walk.found) {
-            return self.plan(job, request, index, found, segment.readable_end(found.0), ops);
+        if let (Goal::Read(request), Some(first_batch)) = (job.goal, walk.first_batch) {
+            let end = segment.readable_end(first_batch.position);
+            return self.plan_read(job, request, index, first_batch, end, ops);
         }
+
         if segment.quarantined_from.is_some_and(|from| from >= walk.position) || job.has_skipped {
             return self.skip_corrupt_data(job, walk, ops);
         }
+
         match self.segments.get(index + 1) {
             Some(next) => {
-                let walk = Walk { segment: next.base_offset, position: 0, found: None };
-                self.walk_on(job, walk, ops)
+                let walk = Walk { segment: next.base_offset, position: 0, first_batch: None };
+                self.continue_walk(job, walk, ops)
             }
-            None => job.goal.gone(),
+            None => job.goal.not_found(),
         }
     }
 
     /// Continues a scan that has met corrupt data at the next indexed batch, or fails the job.
     fn skip_corrupt_data<M>(&mut self, job: &mut Job, walk: Walk, ops: &mut Vec<Op<M>>) -> Step {
-        let segment = &self.segments[self.segment_index_of(walk.segment)];
+        let segment = &self.segments[self.segments.index_of(walk.segment)];
         let may_skip = matches!(job.goal, Goal::Read(_))
-            && walk.found.is_none()
+            && walk.first_batch.is_none()
             && !job.has_skipped
             && segment.is_indexed();
-        if may_skip && let Some(entry) = segment.offsets.entry_from(walk.position + 1) {
+
+        if may_skip && let Some(entry) = segment.offset_index.entry_from(walk.position + 1) {
             job.has_skipped = true;
-            return self.walk_on(job, Walk { position: entry.position.into(), ..walk }, ops);
+            return self.continue_walk(job, Walk { position: entry.position.into(), ..walk }, ops);
         }
         job.goal.failed(ReadError::Corrupt)
     }
@@ -303,16 +318,14 @@ impl Log {
         result: Result<Bytes, IoError>,
         ops: &mut Vec<Op<M>>,
     ) {
-        let Some(index) = self.reader.jobs.iter().position(|job| job.id == id) else {
-            return;
-        };
-        let mut job = self.reader.jobs.swap_remove(index);
-        job.is_waiting = false;
+        let Some(mut job) = self.reader.resume_job(id) else { return };
+
         if self.has_lost_segment(&job) {
             let step = self.drive(&mut job, ops);
             self.end_step(job, step);
             return;
         }
+
         let step = match result {
             Ok(bytes) => match job.goal {
                 Goal::Read(request) => self.walk_headers(&mut job, request, &bytes, ops),
@@ -333,50 +346,55 @@ impl Log {
         ops: &mut Vec<Op<M>>,
     ) -> Step {
         let Some(mut walk) = job.walk else {
-            return job.goal.gone();
+            return job.goal.not_found();
         };
-        let mut at = 0;
+
+        let mut consumed = 0;
         loop {
-            let rest = bytes.get(at..).unwrap_or_default();
+            let rest = bytes.get(consumed..).unwrap_or_default();
             if is_header_truncated(rest) {
                 break;
             }
             let Ok(header) = self.header_at(walk.segment, walk.position, rest) else {
                 return self.skip_corrupt_data(job, walk, ops);
             };
+
             let total = header.bytes_total();
-            match walk.found {
+            match walk.first_batch {
                 None if job.has_skipped && header.base_offset > request.offset => {
                     return job.goal.failed(ReadError::Corrupt);
                 }
                 None if header.next_offset() > request.offset => {
-                    let found = (walk.position, header.base_offset, total as u64);
-                    walk.found = Some(found);
+                    let first_batch = BatchLocation {
+                        position: walk.position,
+                        base_offset: header.base_offset,
+                        bytes: total as u64,
+                    };
+                    walk.first_batch = Some(first_batch);
                     if header.base_offset >= request.limit {
                         return Step::Read(ReadOutcome::Empty);
                     }
-                    if self.end_is_known(walk.segment, request, found) {
-                        return self.end_read(job, request, walk.segment, found, ops);
+                    if self.is_read_end_known(walk.segment, request, first_batch) {
+                        return self.end_read(job, request, walk.segment, first_batch, ops);
                     }
                 }
-                Some(found) if header.base_offset >= request.limit => {
-                    let index = self.segment_index_of(walk.segment);
-                    return self.plan(job, request, index, found, walk.position, ops);
+                Some(first_batch) if header.base_offset >= request.limit => {
+                    let index = self.segments.index_of(walk.segment);
+                    return self.plan_read(job, request, index, first_batch, walk.position, ops);
                 }
                 None | Some(_) => {}
             }
-            at += total;
+
+            consumed += total;
             walk.position += total as u64;
         }
+
         // Trailing bytes that are shorter than a header cannot be a batch.
-        if at == 0 {
-            return job.goal.failed(self.quarantine(
-                walk.segment,
-                walk.position,
-                "a truncated batch header",
-            ));
+        if consumed == 0 {
+            let error = self.quarantine(walk.segment, walk.position, "a truncated batch header");
+            return job.goal.failed(error);
         }
-        self.walk_on(job, walk, ops)
+        self.continue_walk(job, walk, ops)
     }
 
     /// Parses the header at a position, and quarantines the segment if the header is implausible.
@@ -386,7 +404,7 @@ impl Log {
         position: u64,
         bytes: &[u8],
     ) -> Result<BatchHeader, ReadError> {
-        let segment_bytes = self.segment_mut(base).map_or(0, |segment| segment.bytes);
+        let segment_bytes = self.segments.find(base).map_or(0, |segment| segment.bytes);
         let reason = match stored_header(bytes) {
             Ok(header) if position + header.bytes_total() as u64 > segment_bytes => {
                 "a batch length that exceeds the segment"
@@ -401,15 +419,12 @@ impl Log {
     }
 
     /// Finishes a job after the prefetch of its range has succeeded or failed.
-    pub(crate) fn on_job_warm(&mut self, id: u32, result: Result<(), IoError>) {
-        let Some(index) = self.reader.jobs.iter().position(|job| job.id == id) else {
-            return;
-        };
-        let mut job = self.reader.jobs.swap_remove(index);
-        job.is_waiting = false;
-        let step = match (result, job.warmed.take()) {
+    pub(crate) fn finish_prefetched_job(&mut self, id: u32, result: Result<(), IoError>) {
+        let Some(mut job) = self.reader.resume_job(id) else { return };
+
+        let step = match (result, job.prefetching.take()) {
             (Ok(()), Some(plan)) => {
-                self.note_prefetched(&plan);
+                self.record_prefetch(&plan);
                 Step::Read(ReadOutcome::Ready(plan))
             }
             (Ok(()), None) => Step::Wait,
@@ -429,8 +444,8 @@ impl Log {
     /// Fails the jobs that need the transaction index, which cannot be read.
     pub(crate) fn fail_committed_reads(&mut self, error: IoError) {
         for job in std::mem::take(&mut self.reader.jobs) {
-            let waits = matches!(job.goal, Goal::Read(request) if request.skips_aborted);
-            let step = if waits && !job.is_waiting {
+            let needs_index = matches!(job.goal, Goal::Read(request) if request.skips_aborted);
+            let step = if needs_index && !job.is_waiting {
                 job.goal.failed(ReadError::Io(error))
             } else {
                 Step::Wait
@@ -440,34 +455,25 @@ impl Log {
     }
 
     /// Fails the jobs that need a segment that could not be opened for lack of file descriptors.
-    pub(crate) fn fail_jobs_of(&mut self, base: Offset) {
+    pub(crate) fn fail_jobs_as_exhausted(&mut self, base: Offset) {
         let error = IoError { kind: millrace_io::IoErrorKind::Exhausted, errno: 0 };
         self.fail_jobs_with(base, ReadError::Io(error));
     }
 
     /// Fails the jobs that need a segment.
     pub(crate) fn fail_jobs_with(&mut self, base: Offset, error: ReadError) {
-        let index = self.segment_index_of(base);
+        let index = self.segments.index_of(base);
         let end = self.segment_end(index);
+
         for job in std::mem::take(&mut self.reader.jobs) {
-            let needs = match (job.goal, job.walk) {
+            let needs_segment = match (job.goal, job.walk) {
                 (_, Some(walk)) => walk.segment == base,
                 (Goal::Read(request), None) => request.offset >= base && request.offset < end,
                 (Goal::Timestamp(_), None) => true,
             };
-            let step = if needs && !job.is_waiting { job.goal.failed(error) } else { Step::Wait };
+            let step =
+                if needs_segment && !job.is_waiting { job.goal.failed(error) } else { Step::Wait };
             self.end_step(job, step);
-        }
-    }
-
-    /// Checks the invariants of the recent batches for [`Self::verify`].
-    pub(crate) fn verify_recent(&self) {
-        let recent = &self.reader.recent;
-        assert!(recent.len() <= RECENT_BATCHES_MAX, "the ring is bounded");
-        let is_ascending = recent.iter().is_sorted_by(|a, b| a.0 < b.0 && a.1 < b.1);
-        assert!(is_ascending, "recent batches ascend");
-        if let (Some((_, position)), Some(active)) = (recent.back(), self.segments.last()) {
-            assert!(u64::from(*position) < active.bytes, "a recent batch is written");
         }
     }
 }

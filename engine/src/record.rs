@@ -124,6 +124,7 @@ impl<'a> Headers<'a> {
             .ok()
             .filter(|count| *count <= reader.remaining() / 2)
             .ok_or(WireError::Length { at: reader.position(), length: count.into() })?;
+
         let bytes = reader.rest();
         let start = reader.position();
         for _ in 0..count {
@@ -195,17 +196,20 @@ impl<'a> RecordIter<'a> {
         if self.reader.remaining() == 0 {
             return Err(RecordError::Missing { index });
         }
-        let wire = |error| RecordError::Wire { index, error };
+
+        let wire_error = |error| RecordError::Wire { index, error };
         let at = self.reader.position();
-        let length = self.reader.varint().map_err(wire)?;
+        let length = self.reader.varint().map_err(wire_error)?;
         let declared = usize::try_from(length)
-            .map_err(|_| wire(WireError::Length { at, length: length.into() }))?;
-        let mut fields = Reader::new(self.reader.raw(declared).map_err(wire)?);
-        let record = Record::read_body(&mut fields).map_err(wire)?;
+            .map_err(|_| wire_error(WireError::Length { at, length: length.into() }))?;
+
+        let mut fields = Reader::new(self.reader.raw(declared).map_err(wire_error)?);
+        let record = Record::read_body(&mut fields).map_err(wire_error)?;
         if fields.remaining() > 0 {
             let read = fields.position();
             return Err(RecordError::Length { index, declared, read });
         }
+
         self.index += 1;
         self.record_bytes = declared;
         Ok(Some(record))
@@ -229,7 +233,7 @@ impl<'a> Iterator for RecordIter<'a> {
 
 /// A record's timestamp and offset, relative to its batch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct RecordPlace {
+pub struct RecordDeltas {
     /// The record's timestamp minus the batch's `base_timestamp`, in milliseconds.
     pub timestamp_delta: i64,
     /// The record's offset minus the batch's `base_offset`.
@@ -241,7 +245,7 @@ pub struct RecordPlace {
 /// `headers` is iterated twice. A key, value or header longer than 2^31 - 1 bytes causes a panic.
 pub fn write_record<'a>(
     body: &mut Writer,
-    place: RecordPlace,
+    deltas: RecordDeltas,
     key: Option<&[u8]>,
     value: Option<&[u8]>,
     headers: impl Iterator<Item = Header<'a>> + Clone,
@@ -250,9 +254,10 @@ pub fn write_record<'a>(
     // the fields are then moved by at most five bytes.
     let start = body.len();
     body.raw(&[0; VARINT_BYTES_MAX]);
+
     body.i8(0);
-    body.varlong(place.timestamp_delta);
-    body.varint(place.offset_delta);
+    body.varlong(deltas.timestamp_delta);
+    body.varint(deltas.offset_delta);
     write_bytes(body, key);
     write_bytes(body, value);
     body.varint(length_i32(headers.clone().count()));
@@ -260,6 +265,7 @@ pub fn write_record<'a>(
         write_bytes(body, Some(header.key));
         write_bytes(body, header.value);
     }
+
     let fields = start + VARINT_BYTES_MAX;
     let mut prefix = Writer::new();
     prefix.varint(length_i32(body.len() - fields));
@@ -281,9 +287,7 @@ fn write_bytes(body: &mut Writer, bytes: Option<&[u8]>) {
 }
 
 fn length_i32(length: usize) -> i32 {
-    let length = i32::try_from(length);
-    assert!(length.is_ok(), "a field of a record exceeds 2^31 - 1 bytes");
-    length.unwrap_or_default()
+    i32::try_from(length).expect("a field of a record exceeds 2^31 - 1 bytes")
 }
 
 #[cfg(test)]
@@ -295,14 +299,14 @@ mod tests {
     fn a_record_has_kafkas_bytes() {
         // Zig-zag: length 22 is 0x2c, delta 5 is 0x0a, offset 1 is 0x02, null is 0x01.
         let mut body = Writer::new();
-        let place = RecordPlace { timestamp_delta: 5, offset_delta: 1 };
+        let deltas = RecordDeltas { timestamp_delta: 5, offset_delta: 1 };
         let headers = [Header { key: b"h", value: Some(b"xy") }, Header { key: b"n", value: None }];
-        write_record(&mut body, place, Some(b"key"), Some(b"value"), headers.iter().copied());
+        write_record(&mut body, deltas, Some(b"key"), Some(b"value"), headers.iter().copied());
         let golden = b"\x2c\x00\x0a\x02\x06key\x0avalue\x04\x02h\x04xy\x02n\x01";
         assert_eq!(body.as_slice(), golden);
 
         let mut body = Writer::new();
-        write_record(&mut body, RecordPlace::default(), None, None, [].into_iter());
+        write_record(&mut body, RecordDeltas::default(), None, None, [].into_iter());
         assert_eq!(body.as_slice(), b"\x0c\x00\x00\x00\x01\x01\x00");
     }
 
@@ -310,9 +314,10 @@ mod tests {
     fn a_count_that_disagrees_with_the_bytes_is_an_error() {
         let mut body = Writer::new();
         for offset_delta in 0..3 {
-            let place = RecordPlace { timestamp_delta: 0, offset_delta };
-            write_record(&mut body, place, Some(b"k"), None, [].into_iter());
+            let deltas = RecordDeltas { timestamp_delta: 0, offset_delta };
+            write_record(&mut body, deltas, Some(b"k"), None, [].into_iter());
         }
+
         let walk = |count| RecordIter::new(body.as_slice(), count).last();
         assert!(matches!(walk(3), Some(Ok(Record { offset_delta: 2, .. }))));
         assert_eq!(walk(4), Some(Err(RecordError::Missing { index: 3 })));
@@ -350,13 +355,14 @@ mod tests {
         fn records_round_trip(records in proptest::collection::vec(any_record(), 0..20)) {
             let mut body = Writer::new();
             for (timestamp_delta, offset_delta, key, value, headers) in &records {
-                let place =
-                    RecordPlace { timestamp_delta: *timestamp_delta, offset_delta: *offset_delta };
+                let deltas =
+                    RecordDeltas { timestamp_delta: *timestamp_delta, offset_delta: *offset_delta };
                 let headers = headers
                     .iter()
                     .map(|(key, value)| Header { key, value: value.as_deref() });
-                write_record(&mut body, place, key.as_deref(), value.as_deref(), headers);
+                write_record(&mut body, deltas, key.as_deref(), value.as_deref(), headers);
             }
+
             let count = i32::try_from(records.len()).expect("few");
             let mut walk = RecordIter::new(body.as_slice(), count);
             for (timestamp_delta, offset_delta, key, value, headers) in &records {
@@ -376,7 +382,7 @@ mod tests {
         }
 
         #[test]
-        fn no_bytes_make_reading_panic(
+        fn reading_arbitrary_bytes_never_panics(
             bytes in proptest::collection::vec(any::<u8>(), 0..300),
             count in any::<i32>(),
         ) {

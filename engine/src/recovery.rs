@@ -23,8 +23,8 @@
 //!   contract that requires fsync, all data not known to be durable is rewritten as it is read, and
 //!   synced before the log opens.
 
+pub(crate) mod changes;
 pub(crate) mod damage;
-pub(crate) mod doubt;
 pub(crate) mod finish;
 pub(crate) mod listing;
 mod lost;
@@ -38,7 +38,8 @@ pub(crate) mod segments;
 pub(crate) mod state;
 pub(crate) mod swap;
 
-use crate::recovery::doubt::{change_since, has_swap};
+use std::path::Path;
+
 use bytes::Bytes;
 use millrace_io::{Details, DirEntry, IoError, IoErrorKind, Now, Op};
 
@@ -46,15 +47,19 @@ use crate::append::space::SPACE_RETRY_MS;
 use crate::checkpoint::{PartitionCheckpoint, SegmentCheckpoint};
 use crate::checkpoint_file::read_epochs;
 use crate::event::{AppendError, LogEvent};
+use crate::in_flight::{Outcome, Pending};
 use crate::inventory::Inventory;
 use crate::leader_epoch::LeaderEpochs;
+use crate::log::offsets::Offsets;
 use crate::log::{Log, Phase};
 use crate::producer_state::ProducerState;
+use crate::recovery::changes::{change_since, has_swap};
 use crate::recovery::state::{Failure, Opening, Previous, Progress, Recovery, Step};
+use crate::segment::Segment;
+use crate::segment::list::SegmentList;
 use crate::segment::{LOG_SUFFIX, SNAPSHOT_SUFFIX, file_name, log_name};
 use crate::sync::pass::SyncPass;
 use crate::txn_index::AbortedTxns;
-use crate::wires::{Outcome, Pending};
 use crate::{LeaderEpoch, Offset, producer_snapshot};
 
 pub use crate::recovery::report::DirectoryChange;
@@ -81,25 +86,36 @@ impl Log {
         previous: Previous,
         ops: &mut Vec<Op<M>>,
     ) {
-        self.cleaned_to = opening.cleaned_to;
+        self.compacted.restore_cleaned_to(opening.cleaned_to);
         self.aborted = AbortedTxns::unloaded();
-        let may_be_as_left = opening.is_clean
-            && opening.checkpoint.as_ref().is_some_and(|known| !known.segments.is_empty());
+
+        let has_clean_checkpoint = opening.is_clean
+            && opening
+                .checkpoint
+                .as_ref()
+                .is_some_and(|checkpoint| !checkpoint.segments.is_empty());
         let is_tiered = self.spec.config.tier.is_some();
         let recovery =
             Recovery { previous, is_tiered, ..Recovery::new(opening, self.appender.contract) };
         self.phase = Phase::Opening(Box::new(recovery));
-        if may_be_as_left {
-            let (path, details) = (self.spec.dir.clone(), Details::Ending(LOG_SUFFIX));
-            self.recovery_op(Step::Looked, ops, |token| Op::List { token, path, details });
+
+        if has_clean_checkpoint {
+            let path = self.spec.dir.clone();
+            let details = Details::Ending(LOG_SUFFIX);
+            self.submit_recovery_op(Step::QuickListed, ops, |token| Op::List {
+                token,
+                path,
+                details,
+            });
         } else {
-            self.list(ops);
+            self.list_directory(ops);
         }
     }
 
-    fn list<M>(&mut self, ops: &mut Vec<Op<M>>) {
-        let (path, details) = (self.spec.dir.clone(), Details::All);
-        self.recovery_op(Step::Listed, ops, |token| Op::List { token, path, details });
+    fn list_directory<M>(&mut self, ops: &mut Vec<Op<M>>) {
+        let path = self.spec.dir.clone();
+        let details = Details::All;
+        self.submit_recovery_op(Step::Listed, ops, |token| Op::List { token, path, details });
     }
 
     /// Recovers the log as after a crash, because the active segment's length changed since the
@@ -108,29 +124,33 @@ impl Log {
     ///
     /// It does nothing while another operation is in flight, whose completion calls it again.
     pub(crate) fn recover_again<M>(&mut self, length: u64, ops: &mut Vec<Op<M>>) {
-        if self.wires.count() > 0 {
+        if !self.in_flight_ops.is_empty() {
             return;
         }
+
         self.drop_compaction();
         self.fail_jobs();
         self.abandon_appends(AppendError::NotReady);
-        let active = self.active();
-        let (segment, position) = (active.base_offset, length.min(active.bytes));
+
+        let active = self.segments.active();
+        let segment = active.base_offset;
+        let position = length.min(active.bytes);
         let reason = "the file's length changed since the last shutdown; recovering the log";
         self.events.push(LogEvent::Corrupt { segment, position, reason });
+
         let opening = Opening {
             // The earlier segments are assumed to be unchanged.
-            recovery_point: segment.min(self.durable),
-            log_start: self.log_start,
-            high_watermark: self.high_watermark,
-            cleaned_to: self.cleaned_to,
+            recovery_point: segment.min(self.offsets.durable()),
+            log_start: self.offsets.log_start(),
+            high_watermark: self.offsets.high_watermark(),
+            cleaned_to: self.compacted.cleaned_to(),
             ..Opening::default()
         };
-        self.open_again(opening, ops);
+        self.reopen(opening, ops);
     }
 
     /// Reopens the log. No operation may be in flight.
-    pub(crate) fn open_again<M>(&mut self, opening: Opening, ops: &mut Vec<Op<M>>) {
+    pub(crate) fn reopen<M>(&mut self, opening: Opening, ops: &mut Vec<Op<M>>) {
         self.reader.forget_recent();
         self.reader.rebuilds.clear();
         self.appender.next = None;
@@ -142,15 +162,15 @@ impl Log {
             previous.inventory = Inventory {
                 segments: self.segment_checkpoints(),
                 log_start: opening.log_start,
-                end: self.written,
-                safe_end: opening.truncated_at.unwrap_or(self.written),
+                end: self.offsets.written(),
+                safe_end: opening.truncated_at.unwrap_or(self.offsets.written()),
                 // A compaction may have been interrupted.
                 is_exact: self.is_uncompacted(),
                 has_all_writes: false,
             };
             // An attempt that ran out of descriptors may already have removed later records.
             let inventory = &mut previous.inventory;
-            let affected = self.segment_index_of(inventory.safe_end);
+            let affected = self.segments.index_of(inventory.safe_end);
             for segment in inventory.segments.iter_mut().skip(affected) {
                 segment.synced_bytes = 0;
             }
@@ -159,29 +179,10 @@ impl Log {
         self.begin_recovery(opening, previous, ops);
     }
 
-    /// Opens the log from the checkpoint of a clean shutdown, if the directory still matches it.
-    fn open_as_left(&mut self, now: Now, recovery: &mut Recovery, entries: &[DirEntry]) -> bool {
-        let Some(checkpoint) = &recovery.opening.checkpoint else { return false };
-        if !recovery.opening.is_clean || checkpoint.segments.is_empty() || has_swap(entries) {
-            return false;
-        }
-        if let Some(change) = change_since(checkpoint, entries) {
-            recovery.on_changed(change, entries);
-            return false;
-        }
-        if !self.install(checkpoint) {
-            return false;
-        }
-        self.log_start = self.log_start.max(recovery.opening.log_start.min(self.written));
-        self.high_watermark = self.high_watermark.max(self.log_start);
-        self.become_ready(now, RecoveryReport::default());
-        true
-    }
-
     /// Adopts the state in a clean checkpoint. Returns false if the checkpoint is inconsistent.
-    fn install(&mut self, checkpoint: &PartitionCheckpoint) -> bool {
+    fn adopt_checkpoint(&mut self, checkpoint: &PartitionCheckpoint) -> bool {
         let bases = checkpoint.segments.iter().map(|segment| segment.base_offset);
-        let is_sane = !checkpoint.segments.is_empty()
+        let is_consistent = !checkpoint.segments.is_empty()
             && bases.is_sorted_by(|a, b| a < b)
             && checkpoint.log_start <= checkpoint.high_watermark
             && checkpoint.high_watermark <= checkpoint.written
@@ -190,18 +191,18 @@ impl Log {
                 .segments
                 .last()
                 .is_some_and(|last| last.base_offset <= checkpoint.written);
-        let producers = producer_snapshot::decode(&checkpoint.producers);
-        let (true, Ok(producers)) = (is_sane, producers) else {
+        if !is_consistent {
             return false;
-        };
+        }
+        let Ok(producers) = producer_snapshot::decode(&checkpoint.producers) else { return false };
+
         self.producers = producers;
-        self.segments = checkpoint.segments.iter().map(SegmentCheckpoint::to_segment).collect();
-        self.log_start = Offset(checkpoint.log_start);
-        self.high_watermark = Offset(checkpoint.high_watermark);
-        self.written = Offset(checkpoint.written);
-        self.log_end = self.written;
-        self.producers_stored = self.written;
-        self.durable = Offset(checkpoint.recovery_point).min(self.written);
+        let segments: Vec<Segment> =
+            checkpoint.segments.iter().map(SegmentCheckpoint::to_segment).collect();
+        self.segments = SegmentList::from(segments);
+        self.offsets = Offsets::from_checkpoint(checkpoint);
+        self.snapshots.restore_stored_end(self.offsets.written());
+
         // The shutdown may have skipped the directory sync, for lack of a file descriptor or
         // because nothing else needed a sync.
         self.sync.is_directory_dirty = true;
@@ -212,27 +213,33 @@ impl Log {
     fn become_ready(&mut self, now: Now, mut report: RecoveryReport) {
         if self.spec.config.tier.is_none() {
             // Tiering may have been disabled since the log start offset was stored.
-            self.log_start = self.local_start_offset();
+            self.offsets.restore_log_start(self.local_start_offset());
         }
-        (report.log_start, report.log_end) = (self.log_start, self.log_end);
+
+        report.log_start = self.offsets.log_start();
+        report.log_end = self.offsets.log_end();
         self.phase = Phase::Running;
+
         // The checkpoint does not record a compaction that was interrupted.
-        let active = self.segments.last().filter(|_| self.spec.config.cleanup_compact);
-        self.mapped_to = active.map_or(Offset(0), |it| it.base_offset);
+        let is_compacted = self.spec.config.cleanup_compact;
+        let mapped_to = if is_compacted { self.segments.active().base_offset } else { Offset(0) };
+        self.compacted.restore_mapped_to(mapped_to);
+
         self.appender.reset_tip(&self.segments);
-        self.reader.hot_from = self.log_end;
-        self.cover.own_end = self.written;
-        self.sync.dirty_since = (self.durable < self.written).then_some(now.mono);
+        self.reader.hot_from = self.offsets.log_end();
+        self.cover.uncovered_end = self.offsets.written();
+        self.sync.dirty_since = self.offsets.has_unsynced().then_some(now.mono);
+
         self.events.push(LogEvent::Ready(Box::new(report)));
     }
 
-    fn recovery_op<M>(
+    fn submit_recovery_op<M>(
         &mut self,
         step: Step,
         ops: &mut Vec<Op<M>>,
         op: impl FnOnce(millrace_io::Token) -> Op<M>,
     ) {
-        let token = self.wires.token(Pending::Recovery(step));
+        let token = self.in_flight_ops.register(Pending::Recovery(step));
         ops.push(op(token));
     }
 
@@ -244,90 +251,54 @@ impl Log {
         outcome: Outcome,
         ops: &mut Vec<Op<M>>,
     ) {
-        if !matches!(self.phase, Phase::Opening(_)) {
-            // The log failed or was deleted in the meantime, so the result is ignored.
-            return;
-        }
-        let Phase::Opening(mut recovery) = std::mem::replace(&mut self.phase, Phase::Failed) else {
-            return;
-        };
+        // If the log failed or was deleted in the meantime, the result is ignored.
+        let Some(mut recovery) = self.take_recovery() else { return };
+
         if let Some(error) = outcome.exhausted() {
-            self.note_exhausted("opening the log", error);
+            self.report_exhausted("opening the log", error);
             recovery.restart_later();
         }
         if recovery.is_exhausted {
             self.phase = Phase::Opening(recovery);
             return;
         }
-        if let (Step::Looked | Step::Listed, Outcome::Listed(Ok(entries))) = (step, &outcome)
+
+        if let (Step::QuickListed | Step::Listed, Outcome::Listed(Ok(entries))) = (step, &outcome)
             && recovery.opening.tails.is_empty()
-            && self.open_as_left(now, &mut recovery, entries)
+            && recovery.open_from_checkpoint(self, now, entries)
         {
             self.remove_leftovers(entries, ops);
-            self.remove_stale_markers(&recovery, entries, ops);
+            recovery.remove_stale_markers(self, entries, ops);
             return;
         }
-        let result = match step {
-            Step::Looked => {
-                self.list(ops);
-                Ok(())
-            }
-            Step::Listed => self.on_listed(now, &mut recovery, outcome.listed(), ops),
-            Step::Replay => self.on_replay(&mut recovery, outcome, ops).map_err(Failure::Replay),
-            Step::Epochs => self.on_epochs_read(&mut recovery, outcome.read(), ops),
-            Step::Snapshot => self.on_snapshot_read(&mut recovery, outcome.read(), ops),
-            Step::OffsetIndex => self.on_offset_index(&mut recovery, outcome.read(), ops),
-            Step::TimeIndex => self.on_time_index(&mut recovery, outcome.read(), ops),
-            Step::File => self.on_file_opened(&mut recovery, outcome.opened(), ops),
-            Step::Bytes => self.on_bytes(&mut recovery, outcome.read(), ops),
-            Step::Rewritten => self.on_rewritten(&mut recovery, outcome.done(), ops),
-            Step::SwapFile => self.on_swap_opened(&mut recovery, outcome.opened(), ops),
-            Step::SwapBytes => self.on_swap_bytes(&mut recovery, outcome.read(), ops),
-            Step::SwapTxnIndex(base) => {
-                self.on_swap_txn_index(&mut recovery, base, outcome.read(), ops)
-            }
-            Step::Rebased => rebase::on_step(&mut recovery, outcome.done()),
-            Step::Ended => outcome.done().map_err(Failure::Io),
-        };
+
+        let result = recovery.on_step_completed(self, now, step, outcome, ops);
         self.phase = Phase::Opening(recovery);
         if let Err(failure) = result {
-            let dir = self.spec.dir.display().to_string();
-            self.fail(match failure {
-                Failure::Io(error) => format!("recovery of {dir} failed: {error}"),
-                Failure::Replay(error) => format!(
-                    "cannot replay the write-ahead log into {dir}; it is kept for the next \
-                     startup: {error}"
-                ),
-                Failure::Missing { end } => format!(
-                    "{dir} is missing or empty, but it held records up to offset {end}, and no \
-                     other replica has them all; nothing was changed. Restore the directory, or \
-                     mount the disk that it links to, and restart. To discard the records, \
-                     create the directory with an empty file {} in it",
-                    log_name(end)
-                ),
-                Failure::Corrupt { segment, position } => format!(
-                    "{dir} has no valid batch at byte {position} of segment {segment}, below the \
-                     recovery point; nothing was changed. Restore the file from a copy, or move \
-                     it away to continue with the remaining segments"
-                ),
-                Failure::Format { segment, position, magic } => format!(
-                    "{dir} has batches of format {magic} from byte {position} of segment \
-                     {segment} on, which this version does not support; nothing was changed. \
-                     Start the version that wrote them"
-                ),
-            });
+            self.fail(failure.describe(&self.spec.dir));
         }
     }
-}
 
-impl Log {
+    /// Takes the state out of a log that is opening, so that the recovery can borrow the log. The
+    /// phase is `Failed` until the caller sets it again.
+    fn take_recovery(&mut self) -> Option<Box<Recovery>> {
+        let phase = std::mem::replace(&mut self.phase, Phase::Failed);
+        if let Phase::Opening(recovery) = phase {
+            return Some(recovery);
+        }
+        self.phase = phase;
+        None
+    }
+
     /// Pauses a recovery that ran out of file descriptors or memory, and releases its resources
     /// once nothing is in flight. Returns whether the recovery is paused.
     fn pause_recovery(&mut self, now: Now) -> bool {
         let Phase::Opening(recovery) = &mut self.phase else { return false };
-        if recovery.is_exhausted && recovery.retry_at.is_none() && self.wires.count() == 0 {
+        if recovery.is_exhausted && recovery.retry_at.is_none() && self.in_flight_ops.is_empty() {
             recovery.retry_at = Some(now.mono.plus_ms(SPACE_RETRY_MS));
-            (recovery.file, recovery.scanner, recovery.swap) = (None, None, None);
+            recovery.file = None;
+            recovery.scanner = None;
+            recovery.swap = None;
             recovery.replay = None;
             self.segments.clear();
         }
@@ -340,22 +311,235 @@ impl Log {
         if recovery.retry_at.is_none_or(|retry_at| now.mono < retry_at) {
             return;
         }
+
         let report = std::mem::take(&mut recovery.report);
         let opening = std::mem::take(&mut recovery.opening);
         let previous = std::mem::take(&mut recovery.previous);
-        let start = Offset(0);
-        (self.log_start, self.high_watermark, self.written) = (start, start, start);
-        (self.log_end, self.durable, self.producers_stored) = (start, start, start);
+
+        self.offsets = Offsets::empty_at(Offset(0));
+        self.snapshots.restart_recovery();
         self.epochs = LeaderEpochs::new();
         self.is_epochs_dirty = false;
-        self.loose_snapshot = None;
         // Changes to directory entries by the previous attempt are not durable yet.
         self.sync = SyncPass::default();
         self.sync.is_directory_dirty = true;
+
         self.begin_recovery(opening, previous, ops);
         if let Phase::Opening(recovery) = &mut self.phase {
             // Keep the report, because the new attempt will not see what was already removed.
             recovery.report = report;
+        }
+    }
+}
+
+impl Recovery {
+    /// Opens the log from the checkpoint of a clean shutdown, if the directory still matches it.
+    fn open_from_checkpoint(&mut self, log: &mut Log, now: Now, entries: &[DirEntry]) -> bool {
+        let Some(checkpoint) = &self.opening.checkpoint else { return false };
+        if !self.opening.is_clean || checkpoint.segments.is_empty() || has_swap(entries) {
+            return false;
+        }
+        if let Some(change) = change_since(checkpoint, entries) {
+            self.on_changed(change, entries);
+            return false;
+        }
+        if !log.adopt_checkpoint(checkpoint) {
+            return false;
+        }
+
+        let log_start =
+            log.offsets.log_start().max(self.opening.log_start.min(log.offsets.written()));
+        log.offsets.advance_high_watermark(log_start);
+        log.offsets.advance_log_start(log_start);
+        log.become_ready(now, RecoveryReport::default());
+        true
+    }
+
+    fn on_step_completed<M>(
+        &mut self,
+        log: &mut Log,
+        now: Now,
+        step: Step,
+        outcome: Outcome,
+        ops: &mut Vec<Op<M>>,
+    ) -> Progress {
+        match step {
+            Step::QuickListed => {
+                log.list_directory(ops);
+                Ok(())
+            }
+            Step::Listed => self.on_listed(log, now, outcome.listed(), ops),
+            Step::Replay => self.on_replay(log, outcome, ops).map_err(Failure::Replay),
+            Step::Epochs => self.on_epochs_read(log, outcome.read(), ops),
+            Step::Snapshot => self.on_snapshot_read(log, outcome.read(), ops),
+            Step::OffsetIndex => self.on_offset_index(log, outcome.read(), ops),
+            Step::TimeIndex => self.on_time_index(log, outcome.read(), ops),
+            Step::File => self.on_file_opened(log, outcome.opened(), ops),
+            Step::Bytes => self.on_bytes(log, outcome.read(), ops),
+            Step::Rewritten => self.on_rewritten(log, outcome.done(), ops),
+            Step::SwapFile => self.on_swap_opened(log, outcome.opened(), ops),
+            Step::SwapBytes => self.on_swap_bytes(log, outcome.read(), ops),
+            Step::SwapTxnIndex(base) => self.on_swap_txn_index(log, base, outcome.read(), ops),
+            Step::Rebased => self.on_rebase_step(outcome.done()),
+            Step::Ended => outcome.done().map_err(Failure::Io),
+        }
+    }
+
+    fn on_epochs_read<M>(
+        &mut self,
+        log: &mut Log,
+        result: Result<Bytes, IoError>,
+        ops: &mut Vec<Op<M>>,
+    ) -> Progress {
+        // An invalid epoch file is rebuilt from the scanned batches and the checkpoint, if there is
+        // one. A device error fails recovery instead, because the file may be readable later.
+        let result = unless_device_failed(result)?;
+        self.epoch_file = match result {
+            Err(error) if error.kind == IoErrorKind::NotFound => None,
+            result => Some(result.unwrap_or_default()),
+        };
+
+        // If the log is being reopened, the epochs in memory may be newer than the file.
+        let keeps_epochs = self.opening.truncated_at.is_some() && log.epochs.latest().is_some();
+        if !keeps_epochs {
+            self.load_epochs(log);
+        }
+        self.choose_producers(log, ops)
+    }
+
+    /// Loads the leader epochs from their file and from the checkpoint.
+    fn load_epochs(&self, log: &mut Log) {
+        let checkpoint = self.opening.checkpoint.as_ref();
+        let Some(Ok(epochs)) = self.epoch_file.as_deref().map(read_epochs) else {
+            if let Some(checkpoint) = checkpoint {
+                log.install_epochs(&checkpoint.epochs);
+            }
+            return;
+        };
+        log.epochs = epochs;
+
+        let Some(checkpoint) = checkpoint else { return };
+        // A checkpoint from before the log was rebased describes another log.
+        if self.is_tiered && checkpoint.written < log.segments[0].base_offset.0 {
+            return;
+        }
+
+        // A checkpoint can be newer than the file, and the scan skips what it covers.
+        let latest_in_file = log.epochs.latest().map_or(-1, |latest| latest.epoch.0);
+        for (epoch, start) in &checkpoint.epochs {
+            if *epoch > latest_in_file && *start >= 0 {
+                log.record_epoch(LeaderEpoch(*epoch), Offset(*start));
+            }
+        }
+    }
+
+    /// Selects the newest usable producer state, from the checkpoint or a snapshot file.
+    fn choose_producers<M>(&mut self, log: &mut Log, ops: &mut Vec<Op<M>>) -> Progress {
+        let limit = self.producers_limit;
+        log.producers = ProducerState::default();
+        log.aborted = AbortedTxns::unloaded();
+        self.snapshots.retain(|offset| *offset <= limit);
+        let newest_file = self.snapshots.last().copied();
+
+        // A snapshot newer than the checkpoint may be the only usable state, because the records
+        // between the two may have been deleted.
+        if let Some(checkpoint) = &self.opening.checkpoint
+            && let Some(offset) = self.checkpointed_producers()
+            && newest_file.is_none_or(|newest| offset >= newest)
+            && let Ok(producers) = producer_snapshot::decode(&checkpoint.producers)
+        {
+            log.producers = producers;
+            self.producers_from = offset;
+            return self.begin_scan(log, ops);
+        }
+
+        if let Some(offset) = newest_file {
+            let path = log.spec.dir.join(file_name(offset, SNAPSHOT_SUFFIX));
+            log.submit_recovery_op(Step::Snapshot, ops, |token| Op::ReadWhole {
+                token,
+                path,
+                length_max: SMALL_FILE_BYTES_MAX,
+            });
+            return Ok(());
+        }
+
+        // No stored state exists. After a clean shutdown none is assumed to be needed. Otherwise it
+        // is rebuilt from all records, as in Kafka.
+        let segment =
+            if self.opening.is_clean { log.segments.last() } else { log.segments.first() };
+        let base = segment.map_or(Offset(0), |segment| segment.base_offset);
+        self.producers_from = base.min(limit);
+        self.salvage_producers(log, ops);
+        self.begin_scan(log, ops)
+    }
+
+    /// Replaces the first segment's producer snapshot, which could not be written, with what a
+    /// later state knows about the deleted segments. The later snapshots are about to be removed.
+    fn salvage_producers<M>(&self, log: &mut Log, ops: &mut Vec<Op<M>>) {
+        let first = log.segments[0].base_offset;
+        let keeps_start = first.max(log.offsets.log_start()) <= self.producers_limit;
+        log.producers = match &self.previous.producers {
+            Some(later) if keeps_start => later.before(first),
+            Some(_) | None => ProducerState::default(),
+        };
+
+        if !log.producers.is_empty() {
+            let path = log.spec.dir.join(file_name(first, SNAPSHOT_SUFFIX));
+            let content = Bytes::from(producer_snapshot::encode(&log.producers));
+            let token = log.in_flight_ops.register(Pending::SnapshotWritten { offset: first });
+            ops.push(Op::WriteWhole { token, path, content });
+        }
+    }
+
+    fn on_snapshot_read<M>(
+        &mut self,
+        log: &mut Log,
+        result: Result<Bytes, IoError>,
+        ops: &mut Vec<Op<M>>,
+    ) -> Progress {
+        // A device error must not delete a snapshot that may be readable later.
+        let result = unless_device_failed(result)?;
+        let offset = self.snapshots.pop().unwrap_or_default();
+
+        let decoded = result.ok().and_then(|bytes| producer_snapshot::decode(&bytes).ok());
+        let Some(producers) = decoded else {
+            log.remove_quietly(log.spec.dir.join(file_name(offset, SNAPSHOT_SUFFIX)), ops);
+            return self.choose_producers(log, ops);
+        };
+
+        log.producers = producers;
+        self.producers_from = offset;
+        self.begin_scan(log, ops)
+    }
+}
+
+impl Failure {
+    /// Returns the message for the operator of the log in `dir`.
+    fn describe(&self, dir: &Path) -> String {
+        let dir = dir.display();
+        match *self {
+            Self::Io(error) => format!("recovery of {dir} failed: {error}"),
+            Self::Replay(error) => format!(
+                "cannot replay the write-ahead log into {dir}; it is kept for the next \
+                 startup: {error}"
+            ),
+            Self::Missing { end } => format!(
+                "{dir} is missing or empty, but it held records up to offset {end}, and no \
+                 other replica has them all; nothing was changed. Restore the directory, or \
+                 mount the disk that it links to, and restart. To discard the records, \
+                 create the directory with an empty file {} in it",
+                log_name(end)
+            ),
+            Self::Corrupt { segment, position } => format!(
+                "{dir} has no valid batch at byte {position} of segment {segment}, below the \
+                 recovery point; nothing was changed. Restore the file from a copy, or move \
+                 it away to continue with the remaining segments"
+            ),
+            Self::Format { segment, position, magic } => format!(
+                "{dir} has batches of format {magic} from byte {position} of segment \
+                 {segment} on, which this version does not support; nothing was changed. \
+                 Start the version that wrote them"
+            ),
         }
     }
 }
@@ -366,121 +550,5 @@ fn unless_device_failed<T>(result: Result<T, IoError>) -> Result<Result<T, IoErr
     match result {
         Err(error) if error.kind == IoErrorKind::Device => Err(Failure::Io(error)),
         other => Ok(other),
-    }
-}
-
-impl Log {
-    fn on_epochs_read<M>(
-        &mut self,
-        recovery: &mut Recovery,
-        result: Result<Bytes, IoError>,
-        ops: &mut Vec<Op<M>>,
-    ) -> Progress {
-        // An invalid epoch file is rebuilt from the scanned batches and the checkpoint, if there is
-        // one. A device error fails recovery instead, because the file may be readable later.
-        let result = unless_device_failed(result)?;
-        recovery.epoch_file = match result {
-            Err(error) if error.kind == IoErrorKind::NotFound => None,
-            result => Some(result.unwrap_or_default()),
-        };
-        let read = recovery.epoch_file.as_ref().and_then(|bytes| read_epochs(bytes).ok());
-        match (read, &recovery.opening.checkpoint) {
-            // The log is being reopened, and the epochs in memory may be newer than the file.
-            _ if recovery.opening.truncated_at.is_some() && self.epochs.latest().is_some() => {}
-            (Some(epochs), checkpoint) => {
-                self.epochs = epochs;
-                // A checkpoint can be newer than the file, and the scan skips what it covers.
-                let known = self.epochs.latest().map_or(-1, |latest| latest.epoch.0);
-                // One from before the log was rebased describes another log.
-                let first = self.segments[0].base_offset.0;
-                let current =
-                    checkpoint.iter().filter(|it| !recovery.is_tiered || it.written >= first);
-                for (epoch, start) in current.flat_map(|it| &it.epochs) {
-                    if *epoch > known && *start >= 0 {
-                        self.note_epoch(LeaderEpoch(*epoch), Offset(*start));
-                    }
-                }
-            }
-            (None, Some(checkpoint)) => {
-                let entries = checkpoint.epochs.clone();
-                self.install_epochs(&entries);
-            }
-            (None, None) => {}
-        }
-        self.choose_producers(recovery, ops)
-    }
-
-    /// Selects the newest usable producer state, from the checkpoint or a snapshot file.
-    fn choose_producers<M>(&mut self, recovery: &mut Recovery, ops: &mut Vec<Op<M>>) -> Progress {
-        let limit = recovery.producers_limit;
-        self.producers = ProducerState::default();
-        self.aborted = AbortedTxns::unloaded();
-        recovery.snapshots.retain(|offset| *offset <= limit);
-        let newest_file = recovery.snapshots.last().copied();
-        // A snapshot newer than the checkpoint may be the only usable state, because the records
-        // between the two may have been deleted.
-        if let Some(checkpoint) = &recovery.opening.checkpoint
-            && let Some(offset) = recovery.checkpointed_producers()
-            && newest_file.is_none_or(|newest| offset >= newest)
-            && let Ok(producers) = producer_snapshot::decode(&checkpoint.producers)
-        {
-            self.producers = producers;
-            recovery.producers_from = offset;
-            return self.begin_scan(recovery, ops);
-        }
-        if let Some(offset) = newest_file {
-            let path = self.spec.dir.join(file_name(offset, SNAPSHOT_SUFFIX));
-            self.recovery_op(Step::Snapshot, ops, |token| Op::ReadWhole {
-                token,
-                path,
-                length_max: SMALL_FILE_BYTES_MAX,
-            });
-            return Ok(());
-        }
-        // No stored state exists. After a clean shutdown none is assumed to be needed. Otherwise it
-        // is rebuilt from all records, as in Kafka.
-        let segment =
-            if recovery.opening.is_clean { self.segments.last() } else { self.segments.first() };
-        let base = segment.map_or(Offset(0), |segment| segment.base_offset);
-        recovery.producers_from = base.min(limit);
-        self.salvage_producers(recovery, ops);
-        self.begin_scan(recovery, ops)
-    }
-
-    /// Replaces the first segment's producer snapshot, which could not be written, with what a
-    /// later state knows about the deleted segments. The later snapshots are about to be removed.
-    fn salvage_producers<M>(&mut self, recovery: &Recovery, ops: &mut Vec<Op<M>>) {
-        let first = self.segments[0].base_offset;
-        let keeps_start = first.max(self.log_start) <= recovery.producers_limit;
-        let later = recovery.previous.producers.as_ref().filter(|_| keeps_start);
-        self.producers = later.map(|state| state.before(first)).unwrap_or_default();
-
-        if !self.producers.is_empty() {
-            let path = self.spec.dir.join(file_name(first, SNAPSHOT_SUFFIX));
-            let content = Bytes::from(producer_snapshot::encode(&self.producers));
-            let token = self.wires.token(Pending::SnapshotWritten { offset: first });
-            ops.push(Op::WriteWhole { token, path, content });
-        }
-    }
-
-    fn on_snapshot_read<M>(
-        &mut self,
-        recovery: &mut Recovery,
-        result: Result<Bytes, IoError>,
-        ops: &mut Vec<Op<M>>,
-    ) -> Progress {
-        // A device error must not delete a snapshot that may be readable later.
-        let result = unless_device_failed(result)?;
-        let offset = recovery.snapshots.pop().unwrap_or_default();
-        let decoded = result.ok().and_then(|bytes| producer_snapshot::decode(&bytes).ok());
-        let Some(producers) = decoded else {
-            let path = self.spec.dir.join(file_name(offset, SNAPSHOT_SUFFIX));
-            let token = self.wires.token(Pending::Housekeeping);
-            ops.push(Op::Remove { token, path });
-            return self.choose_producers(recovery, ops);
-        };
-        self.producers = producers;
-        recovery.producers_from = offset;
-        self.begin_scan(recovery, ops)
     }
 }

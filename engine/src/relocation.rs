@@ -14,27 +14,26 @@ use millrace_io::{Now, Op};
 
 use crate::Offset;
 use crate::append::queue::Storage;
-use crate::log::{Log, Moving};
-use crate::segment::LazyFile;
-use crate::sync::pass::Handed;
-use crate::wires::Pending;
+use crate::in_flight::Pending;
+use crate::log::{Log, MoveState};
+use crate::sync::pass::WalEntries;
 
 impl Log {
     /// Suspends compaction, so that segments only grow. After a pause, it lets writes continue.
     pub fn begin_move<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
-        self.moving = Moving::Copying;
-        self.give_up_compaction(now, ops);
+        self.move_state = MoveState::Copying;
+        self.cancel_compaction(now, ops);
     }
 
     /// Ends a move, whether or not it has succeeded. The caller must then end the log's turn.
     pub const fn end_move(&mut self) {
-        self.moving = Moving::No;
+        self.move_state = MoveState::No;
     }
 
     /// Returns whether the directory exists and no segment is being rewritten.
     pub fn can_be_copied(&self) -> bool {
         self.is_running()
-            && self.cutting.is_none()
+            && self.pending_truncation.is_none()
             && self.compaction.is_none()
             && !self.appender.is_directory_missing
     }
@@ -42,38 +41,38 @@ impl Log {
     /// Keeps new batches in the queue, and invalidates the log's entries in the write-ahead log,
     /// which stays in the old log directory. The caller must then end the log's turn.
     pub const fn pause_writes(&mut self) {
-        self.moving = Moving::Paused;
+        self.move_state = MoveState::Paused;
     }
 
     /// Ends the turn of a log whose writes are paused.
     #[cold]
     pub(crate) fn end_paused_turn<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         if self.appender.storage != Storage::Healthy {
-            self.pursue_space(now, ops);
+            self.advance_space_recovery(now, ops);
         }
         if self.appender.in_flight.is_empty() {
-            self.is_voided();
+            self.ensure_wal_writes_voided();
         }
-        self.maybe_follow(now, ops);
+        self.maybe_flush_held(now, ops);
         self.maybe_sync(now, ops);
     }
 
     /// Closes the files of a paused log if its directory has stopped changing.
     pub fn try_freeze(&mut self) -> bool {
-        let is_read =
-            |it: &Pending| matches!(it, Pending::JobRead { .. } | Pending::JobPrefetched { .. });
+        let is_read = |pending: &Pending| {
+            matches!(pending, Pending::JobRead { .. } | Pending::JobPrefetched { .. })
+        };
         let is_quiet = self.can_be_copied()
-            && !self.wires.has(|it| !is_read(it))
+            && !self.in_flight_ops.any(|pending| !is_read(pending))
             && self.appender.in_flight.is_empty()
             && self.appender.next.is_none()
             && matches!(self.appender.storage, Storage::Healthy | Storage::Full { .. })
             && self.sync.deferred.is_empty()
             && self.cover.held.is_empty()
-            && self.cover.handed == Handed::Nothing;
+            && self.cover.wal_entries == WalEntries::Nothing;
+
         if is_quiet {
-            for segment in &mut self.segments {
-                segment.file = LazyFile::Closed;
-            }
+            self.segments.close_files();
         }
         is_quiet
     }
@@ -81,21 +80,24 @@ impl Log {
     /// Continues in the log directory `to`, which has a synced copy of the frozen log's directory.
     pub fn relocate(&mut self, to: &Path) {
         let from = self.spec.dir.parent().map(Path::to_owned).unwrap_or_default();
-        for (_, pending) in &mut self.wires.pending {
-            if let Pending::Doomed { file: path } | Pending::DirectoryRenamed { to: path } = pending
+        for pending in self.in_flight_ops.iter_mut() {
+            if let Pending::DeletedFileRenamed { file: path }
+            | Pending::DirectoryRenamed { to: path } = pending
             {
                 rebase(path, &from, to);
             }
         }
-        let doomed = self.janitor.doomed.iter_mut().map(|(_, path)| path);
-        for path in doomed.chain(&mut self.janitor.removed_as).chain([&mut self.spec.dir]) {
+        for path in self.deletions.paths_mut() {
             rebase(path, &from, to);
         }
+        rebase(&mut self.spec.dir, &from, to);
+
         for segment in &mut self.segments {
-            (segment.reserved_bytes, segment.reserved_from) = (0, 0);
+            segment.reserved_bytes = 0;
+            segment.reserved_from = 0;
         }
         self.reader.forget_recent();
-        self.set_hot_mark(self.written);
+        self.set_hot_mark(self.offsets.written());
     }
 
     /// Fails the log, because only the next startup can tell which directory is the valid one.
@@ -105,7 +107,7 @@ impl Log {
 
     /// Returns the offset below which the log is compacted.
     pub const fn compacted_offset(&self) -> Offset {
-        self.cleaned_to
+        self.compacted.cleaned_to()
     }
 }
 

@@ -17,9 +17,8 @@ use millrace_io::{Now, Op};
 use crate::append::queue::{Ack, Queued};
 use crate::event::AppendError;
 use crate::log::{Log, Phase};
-use crate::recovery::state::{Cutting, Opening, TierEnd};
-use crate::retention::janitor::Doom;
-use crate::segment::{LazyFile, Segment};
+use crate::recovery::state::{Opening, PendingTruncation, TierEnd};
+use crate::segment::{DeletionMode, LazyFile, Segment};
 use crate::validate::ValidatedBatch;
 use crate::{BatchHeader, LeaderEpoch, Offset};
 
@@ -28,7 +27,8 @@ impl Log {
     /// log end, since compaction leaves gaps, or span the start offset of an empty log.
     pub fn takes(&self, header: &BatchHeader) -> bool {
         let is_empty = || self.segments.len() == 1 && self.appender.tip.bytes == 0;
-        header.base_offset >= self.log_end || header.next_offset() > self.log_end && is_empty()
+        header.base_offset >= self.offsets.log_end()
+            || header.next_offset() > self.offsets.log_end() && is_empty()
     }
 
     /// Queues a batch from the leader unchanged. [`Self::end_turn`] starts the write.
@@ -42,28 +42,32 @@ impl Log {
         ticket: u64,
         ops: &mut Vec<Op<M>>,
     ) -> Result<(), AppendError> {
-        if self.cutting.is_some() {
+        if self.pending_truncation.is_some() {
             return Err(AppendError::NotReady);
         }
         self.admit(batch)?;
+
         let header = batch.header;
         let base_offset = header.base_offset;
-        assert!(self.takes(&header), "{base_offset} lies below the end {}", self.log_end);
-        if base_offset < self.log_end {
+        assert!(self.takes(&header), "{base_offset} lies below the end {}", self.offsets.log_end());
+        if base_offset < self.offsets.log_end() {
             self.begin_below(base_offset, now, ops)?;
         }
+
         self.last_activity = now.mono;
         self.is_touched = true;
         let stamped = batch.stamp(base_offset, header.leader_epoch, now.wall);
         let rolls = self.must_roll(now, &header);
         self.advance_tip(now, &header, rolls);
-        self.log_end = header.next_offset();
-        let before = self.producers.entry(header.producer_id).map(|it| self.appender.boxed(it));
-        self.note_producer(&header, Some(&batch.bytes));
-        self.note_epoch(header.leader_epoch, base_offset);
-        let ack = Ack { ticket, base_offset, end: self.log_end, log_append_time_ms: -1 };
+        self.offsets.assign_until(header.next_offset());
+
+        let undo = self.producers.entry(header.producer_id).map(|entry| self.appender.boxed(entry));
+        self.record_producer(&header, Some(&batch.bytes));
+        self.record_epoch(header.leader_epoch, base_offset);
+
+        let ack = Ack { ticket, base_offset, end: self.offsets.log_end(), log_append_time_ms: -1 };
         let bytes = batch.bytes.clone();
-        self.appender.push(now.mono, Queued { stamped, bytes, rolls, before }, ack);
+        self.appender.push(now.mono, Queued { stamped, bytes, rolls, undo }, ack);
         Ok(())
     }
 
@@ -79,14 +83,17 @@ impl Log {
         if is_busy || matches!(self.segments[0].file, LazyFile::Opening) {
             return Err(AppendError::NotReady);
         }
+
         let segment = Segment::empty(base_offset, now.wall.0);
-        let before = std::mem::replace(&mut self.segments[0], segment);
+        let replaced_base = self.segments[0].base_offset;
+        self.segments.replace(0..1, segment);
         self.appender.reset_tip(&self.segments);
         self.appender.on_switched();
         self.reader.forget_recent();
+
         // The replaced segment may already have a file.
-        self.janitor.leaving.push_back((before.base_offset, Doom::Remove));
-        self.doom_next(ops);
+        self.deletions.enqueue(replaced_base, DeletionMode::Remove);
+        self.delete_next_segment(ops);
         Ok(())
     }
 
@@ -96,7 +103,7 @@ impl Log {
         self.become_leader(epoch);
         if self.is_running() && !self.spec.config.is_mirrored {
             self.is_elected = true;
-            self.note_epoch(epoch, self.log_end);
+            self.record_epoch(epoch, self.offsets.log_end());
             self.maybe_write_epochs(ops);
         }
     }
@@ -104,38 +111,43 @@ impl Log {
     /// Removes the records at and after `offset`. [`crate::LogEvent::Ready`] follows when that is
     /// done, and [`Self::is_running`] may return false until then.
     pub fn truncate_to<M>(&mut self, offset: Offset, ops: &mut Vec<Op<M>>) {
-        self.begin_cutting_to(Cutting::To(offset), ops);
+        self.request_truncation(PendingTruncation::To(offset), ops);
     }
 
     /// Removes all records and restarts the log at `offset`, which must not be below the written
     /// end. It completes like [`Self::truncate_to`].
     pub fn restart_at<M>(&mut self, offset: Offset, ops: &mut Vec<Op<M>>) {
-        assert!(offset >= self.written, "{offset} lies within the log");
-        self.begin_cutting_to(Cutting::Restart(offset), ops);
+        assert!(offset >= self.offsets.written(), "{offset} lies within the log");
+        self.request_truncation(PendingTruncation::Restart(offset), ops);
     }
 
     /// Returns whether [`Self::rebase_on`] may be called for a tier that ends at `offset`.
     pub fn can_rebase(&self, offset: Offset) -> bool {
-        offset > self.log_end && !self.appender.is_directory_missing
+        offset > self.offsets.log_end() && !self.appender.is_directory_missing
     }
 
     /// Removes all local records and continues at the end of the tier, which has them too. It
     /// completes like [`Self::truncate_to`].
     pub fn rebase_on<M>(&mut self, tier: TierEnd, ops: &mut Vec<Op<M>>) {
         assert!(self.can_rebase(tier.offset), "{} lies within the log", tier.offset);
-        self.begin_cutting_to(Cutting::Rebase(Box::new(tier)), ops);
+        self.request_truncation(PendingTruncation::Rebase(Box::new(tier)), ops);
     }
 
     /// Returns whether a truncation is pending or the log is being reopened.
     pub const fn is_being_truncated(&self) -> bool {
-        self.cutting.is_some() || matches!(self.phase, Phase::Opening(_))
+        self.pending_truncation.is_some() || matches!(self.phase, Phase::Opening(_))
     }
 
-    fn begin_cutting_to<M>(&mut self, cutting: Cutting, ops: &mut Vec<Op<M>>) {
+    fn request_truncation<M>(
+        &mut self,
+        pending_truncation: PendingTruncation,
+        ops: &mut Vec<Op<M>>,
+    ) {
         if !matches!(self.phase, Phase::Running) {
             return;
         }
-        self.cutting = Some(cutting);
+
+        self.pending_truncation = Some(pending_truncation);
         self.drop_compaction();
         self.fail_jobs();
         self.maybe_truncate(ops);
@@ -143,34 +155,37 @@ impl Log {
 
     /// Starts a pending truncation once no other operation is in flight.
     pub(crate) fn maybe_truncate<M>(&mut self, ops: &mut Vec<Op<M>>) {
-        let is_idle = self.wires.count() == 0 && matches!(self.phase, Phase::Running);
-        if self.cutting.is_none() || !is_idle || !self.is_voided() {
+        let is_idle = self.in_flight_ops.is_empty() && matches!(self.phase, Phase::Running);
+        if self.pending_truncation.is_none() || !is_idle || !self.ensure_wal_writes_voided() {
             return;
         }
-        let Some(cutting) = self.cutting.take() else { return };
+
+        let Some(pending_truncation) = self.pending_truncation.take() else { return };
         self.abandon_appends(AppendError::NotReady);
-        let (end, log_start) = match cutting {
-            Cutting::To(offset) => (offset, self.log_start.min(offset)),
-            Cutting::Restart(offset) => (self.segments[0].base_offset, offset),
-            Cutting::Rebase(tier) => {
+
+        let (end, log_start) = match pending_truncation {
+            PendingTruncation::To(offset) => (offset, self.offsets.log_start().min(offset)),
+            PendingTruncation::Restart(offset) => (self.segments[0].base_offset, offset),
+            PendingTruncation::Rebase(tier) => {
                 let opening = Opening {
                     recovery_point: tier.offset,
-                    log_start: self.log_start.max(tier.log_start),
+                    log_start: self.offsets.log_start().max(tier.log_start),
                     rebase: Some(tier),
                     ..Opening::default()
                 };
-                return self.open_again(opening, ops);
+                return self.reopen(opening, ops);
             }
         };
+
         let opening = Opening {
-            recovery_point: self.durable.min(end),
+            recovery_point: self.offsets.durable().min(end),
             log_start,
-            high_watermark: self.high_watermark,
-            cleaned_to: self.cleaned_to.min(end),
+            high_watermark: self.offsets.high_watermark(),
+            cleaned_to: self.compacted.cleaned_to().min(end),
             truncated_at: Some(end),
             guards_start: true,
             ..Opening::default()
         };
-        self.open_again(opening, ops);
+        self.reopen(opening, ops);
     }
 }

@@ -5,19 +5,19 @@
 //!   `file.delete.delay.ms`. Readers that hold the file open are not affected.
 //! - The time and size rules are Kafka's (`UnifiedLog.deleteOldSegments`).
 
-pub(crate) mod janitor;
+pub(crate) mod deletions;
 
-use std::collections::VecDeque;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use millrace_io::{IoError, IoErrorKind, Now, Op};
 
 use crate::Offset;
+use crate::append::queue::Storage;
 use crate::event::{AppendError, LogEvent};
-use crate::log::{Log, Phase, SnapshotRetry};
-use crate::retention::janitor::Doom;
-use crate::segment::{DELETED_SUFFIX, LOG_SUFFIX, LazyFile, SEGMENT_SUFFIXES, Segment, file_name};
-use crate::wires::Pending;
+use crate::in_flight::Pending;
+use crate::log::snapshots::SnapshotRetry;
+use crate::log::{Log, Phase};
+use crate::segment::{DeletionMode, LazyFile, Segment};
 
 /// The maximum number of segments deleted per retention check. The next check continues.
 pub const RETENTION_SEGMENTS_MAX: usize = 1024;
@@ -46,25 +46,34 @@ impl Log {
         if !matches!(self.phase, Phase::Running) {
             return Err(LogStartError::NotReady);
         }
-        if offset > self.high_watermark {
+        if offset > self.offsets.high_watermark() {
             return Err(LogStartError::OutOfRange);
         }
+
         self.last_activity = now.mono;
-        if offset > self.log_start {
-            self.log_start = offset;
+        if offset > self.offsets.log_start() {
+            self.offsets.advance_log_start(offset);
             self.events.push(LogEvent::LogStartAdvanced);
-            self.drop_below_start(ops);
+            self.delete_below_log_start(ops);
         }
-        self.check();
-        Ok(self.log_start)
+        self.check_invariants();
+        Ok(self.offsets.log_start())
     }
 
     /// Removes the segments that end at or below the log's start.
-    pub(crate) fn drop_below_start<M>(&mut self, ops: &mut Vec<Op<M>>) {
-        let sealed = self.segments.len() - 1;
-        let count = (0..sealed).take_while(|index| self.segment_end(*index) <= self.log_start);
-        let count = count.count();
-        self.drop_front(count, ops);
+    pub(crate) fn delete_below_log_start<M>(&mut self, ops: &mut Vec<Op<M>>) {
+        let sealed = self.segments.active_index();
+        let count = (0..sealed)
+            .take_while(|index| self.segment_end(*index) <= self.offsets.log_start())
+            .count();
+        self.delete_oldest_segments(count, ops);
+    }
+
+    /// Deletes the segments whose deletion had to wait for a compaction swap.
+    pub(crate) fn resume_after_swap<M>(&mut self, ops: &mut Vec<Op<M>>) {
+        if std::mem::take(&mut self.deletions.is_drop_waiting) && self.accepts_writes() {
+            self.delete_below_log_start(ops);
+        }
     }
 
     /// Deletes the segments that exceed `retention.ms` or `retention.bytes`.
@@ -74,13 +83,16 @@ impl Log {
         if !matches!(self.phase, Phase::Running) || !self.spec.config.cleanup_delete {
             return;
         }
-        self.janitor.is_retention_waiting = false;
+        self.deletions.is_retention_waiting = false;
+
         // The leader expires tiered records in the tier. Only a read-only tier can run out of them.
         let config = &self.spec.config;
-        let is_all_local = config.is_copy_disabled && self.log_start == self.local_start_offset();
+        let is_all_local =
+            config.is_copy_disabled && self.offsets.log_start() == self.local_start_offset();
         if config.tier.is_some() && !is_all_local {
             return;
         }
+
         let oversize = self.oversize_count(config.retention_bytes);
         let expired = self.expired_count(now, config.retention_ms, i64::MAX, ops);
         let mut count = expired.max(oversize).min(RETENTION_SEGMENTS_MAX);
@@ -90,25 +102,26 @@ impl Log {
         if count == 0 {
             return;
         }
+
         let end = self.segment_end(count - 1);
-        if end > self.log_start {
-            self.log_start = end;
+        if end > self.offsets.log_start() {
+            self.offsets.advance_log_start(end);
             self.events.push(LogEvent::LogStartAdvanced);
         }
-        self.drop_front(count, ops);
-        self.check();
+        self.delete_oldest_segments(count, ops);
+        self.check_invariants();
     }
 
     /// Resumes a retention check that was waiting for an index or a sync.
     pub(crate) fn maybe_resume_retention<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         let is_loading = |segment: &Segment| segment.is_loading || segment.is_flushing;
-        if self.janitor.is_retention_waiting && !self.segments.iter().any(is_loading) {
+        if self.deletions.is_retention_waiting && !self.segments.iter().any(is_loading) {
             self.enforce_retention(now, ops);
         }
     }
 
-    /// Counts the leading segments that are older than `retention_ms`. A timestamp after `latest_ms`
-    /// is ignored.
+    /// Counts the leading segments that are older than `retention_ms`. A timestamp after
+    /// `latest_ms` is ignored.
     pub(crate) fn expired_count<M>(
         &mut self,
         now: Now,
@@ -119,15 +132,18 @@ impl Log {
         let Some(retention_ms) = retention_ms else {
             return 0;
         };
+
         for index in 0..self.segments.len() {
             if !self.is_removable(index) {
                 return index;
             }
             if self.max_timestamp_of(index, ops).is_none() {
-                self.janitor.is_retention_waiting = true;
+                self.deletions.is_retention_waiting = true;
                 return index;
             }
+
             let youngest = self.segments[index].newest_ms(latest_ms);
+            // A timestamp in the future has the age 0.
             let age_ms = u64::try_from(now.wall.0.saturating_sub(youngest)).unwrap_or(0);
             if age_ms <= retention_ms {
                 return index;
@@ -141,6 +157,7 @@ impl Log {
         let Some(retention_bytes) = retention_bytes else {
             return 0;
         };
+
         let mut excess = self.size_bytes().saturating_sub(retention_bytes);
         let mut count = 0;
         for (index, segment) in self.segments.iter().enumerate() {
@@ -155,9 +172,10 @@ impl Log {
 
     /// Returns whether a segment is below the high watermark and is not an empty active segment.
     pub(crate) fn is_removable(&self, index: usize) -> bool {
-        let is_active = index + 1 == self.segments.len();
+        let is_active = self.segments.is_active(index);
         let segment = &self.segments[index];
-        self.segment_end(index) <= self.high_watermark && !(is_active && segment.bytes == 0)
+        self.segment_end(index) <= self.offsets.high_watermark()
+            && !(is_active && segment.bytes == 0)
     }
 
     /// Rolls to an empty segment so that the active one can be deleted. Returns false if it is in
@@ -165,176 +183,120 @@ impl Log {
     pub(crate) fn maybe_roll_for_retention<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) -> bool {
         let is_quiet = self.appender.is_idle()
             && self.appender.next.is_none()
-            && self.appender.storage == crate::append::queue::Storage::Healthy
-            && !matches!(self.active().file, LazyFile::Opening)
-            && self.log_end == self.written;
+            && self.appender.storage == Storage::Healthy
+            && !matches!(self.segments.active().file, LazyFile::Opening)
+            && self.offsets.log_end() == self.offsets.written();
         if !is_quiet {
             return false;
         }
-        if !self.stands_alone() {
-            self.janitor.is_retention_waiting = true;
+        if !self.ensure_wal_writes_synced() {
+            self.deletions.is_retention_waiting = true;
             return false;
         }
-        self.segments.push(Segment::empty(self.log_end, now.wall.0));
+
+        self.segments.push(Segment::empty(self.offsets.log_end(), now.wall.0));
         self.appender.reset_tip(&self.segments);
         self.appender.on_switched();
         self.reader.forget_recent();
-        self.open_segment(self.segments.len() - 1, ops);
+
+        self.open_segment(self.segments.active_index(), ops);
         self.sync.is_directory_dirty = true;
-        self.write_snapshot(self.log_end, ops);
+        self.write_snapshot(self.offsets.log_end(), ops);
         true
     }
 
     /// Deletes up to `count` leading segments. A segment is deleted only once the producer state at
     /// its end offset is stored, and the remaining ones follow when it is.
-    pub(crate) fn drop_front<M>(&mut self, count: usize, ops: &mut Vec<Op<M>>) {
+    pub(crate) fn delete_oldest_segments<M>(&mut self, count: usize, ops: &mut Vec<Op<M>>) {
         let bases = self.segments.iter().skip(1).map(|segment| segment.base_offset);
-        let stored = bases.take_while(|base| *base <= self.producers_stored).count();
+        let stored = bases.take_while(|base| *base <= self.snapshots.stored_end()).count();
         let count = count.min(stored);
         if count == 0 {
             return;
         }
         assert!(count < self.segments.len(), "the active segment stays");
-        match self.snapshot_retry {
+
+        match self.snapshots.retry() {
             SnapshotRetry::None => {}
             SnapshotRetry::Due => {
-                self.snapshot_retry = SnapshotRetry::InFlight;
-                self.write_snapshot(self.written, ops);
+                self.snapshots.begin_retry();
+                self.write_snapshot(self.offsets.written(), ops);
                 return;
             }
             SnapshotRetry::InFlight => return,
         }
         if self.is_swapping() {
-            self.janitor.is_drop_waiting = true;
+            self.deletions.is_drop_waiting = true;
             return;
         }
-        let gone: Vec<Segment> = self.segments.drain(..count).collect();
-        for segment in gone {
-            let how = if segment.bytes > 0 { Doom::Rename } else { Doom::RenameEmpty };
-            self.janitor.leaving.push_back((segment.base_offset, how));
+
+        for segment in self.segments.remove(..count) {
+            let mode =
+                if segment.bytes > 0 { DeletionMode::Rename } else { DeletionMode::RenameEmpty };
+            self.deletions.enqueue(segment.base_offset, mode);
         }
         let first = self.segments[0].base_offset;
-        if let Some(offset) = self.substitute_snapshot.take_if(|it| *it < first) {
+        if let Some(offset) = self.snapshots.take_substitute_below(first) {
             self.remove_loose_snapshot(offset, ops);
         }
-        self.doom_next(ops);
-        self.on_front_dropped(ops);
+
+        self.delete_next_segment(ops);
+        self.on_oldest_deleted(ops);
         self.drive_jobs(ops);
     }
 
-    /// Renames the files of a replaced segment to `.deleted` and schedules their removal.
-    pub(crate) fn doom<M>(&mut self, now: Now, base: Offset, ops: &mut Vec<Op<M>>) {
-        let deadline = now.mono.plus_ms(self.spec.config.file_delete_delay_ms);
-        for suffix in SEGMENT_SUFFIXES {
-            let from = self.spec.dir.join(file_name(base, suffix));
-            let to = with_suffix(&from, DELETED_SUFFIX);
-            let token = self.wires.token(Pending::Doomed { file: from.clone() });
-            ops.push(Op::Rename { token, from, to: to.clone() });
-            self.janitor.put_aside(deadline, to);
-        }
-    }
-
-    /// Removes a segment's files without delay, because recovery found it below the log start
-    /// offset.
-    pub(crate) fn doom_found<M>(&mut self, base: Offset, ops: &mut Vec<Op<M>>) {
-        self.janitor.leaving.push_back((base, Doom::Remove));
-        // This skips the phase check, because the phase is `Failed` during a recovery step.
-        self.doom_first(ops);
-    }
-
     /// Continues deleting queued segments, unless the log has failed or is being deleted.
-    pub(crate) fn doom_next<M>(&mut self, ops: &mut Vec<Op<M>>) {
+    pub(crate) fn delete_next_segment<M>(&mut self, ops: &mut Vec<Op<M>>) {
         if !matches!(self.phase, Phase::Failed | Phase::Deleting | Phase::Deleted) {
-            self.doom_first(ops);
+            self.deletions.start_next(&self.spec.dir, &mut self.in_flight_ops, ops);
         }
-    }
-
-    /// Renames or removes the `.log` file of the next queued segment. Segments go one at a time so
-    /// that a crash leaves no gap, which recovery would take for the end of the log.
-    fn doom_first<M>(&mut self, ops: &mut Vec<Op<M>>) {
-        if self.janitor.is_dooming {
-            return;
-        }
-        let Some((base, how)) = self.janitor.leaving.pop_front() else { return };
-        self.janitor.is_dooming = true;
-        let path = self.spec.dir.join(file_name(base, LOG_SUFFIX));
-        let token = self.wires.token(Pending::LogDoomed { base, how });
-        ops.push(match how {
-            Doom::Rename | Doom::RenameEmpty => {
-                Op::Rename { token, to: with_suffix(&path, DELETED_SUFFIX), from: path }
-            }
-            Doom::Remove => Op::Remove { token, path },
-        });
     }
 
     /// Deletes a segment's other files after its `.log` file, and continues with the next segment.
-    ///
-    /// A file that cannot be renamed is removed immediately. On a full disk the longer name may
-    /// need a new directory block, and keeping the file would keep the disk full.
-    pub(crate) fn on_log_doomed<M>(
+    pub(crate) fn on_segment_deleted<M>(
         &mut self,
         now: Now,
         base: Offset,
-        how: Doom,
+        mode: DeletionMode,
         result: Result<(), IoError>,
         ops: &mut Vec<Op<M>>,
     ) {
-        self.janitor.is_dooming = false;
         // If a power loss restored a segment above the active one, it would become the active one.
         self.sync.is_directory_dirty |=
-            self.segments.last().is_some_and(|it| it.base_offset < base);
-        if result.is_err() && how != Doom::Remove {
-            self.janitor.leaving.push_front((base, Doom::Remove));
-            self.doom_next(ops);
-            return;
+            self.segments.last().is_some_and(|active| active.base_offset < base);
+
+        match result {
+            Err(_) if mode != DeletionMode::Remove => self.deletions.on_rename_failed(base),
+            Ok(()) | Err(_) => self.deletions.on_log_deleted(
+                now.mono,
+                base,
+                mode,
+                &self.spec,
+                &mut self.in_flight_ops,
+                ops,
+            ),
         }
-        let deadline = now.mono.plus_ms(self.spec.config.file_delete_delay_ms);
-        for suffix in SEGMENT_SUFFIXES {
-            let file = self.spec.dir.join(file_name(base, suffix));
-            let to = with_suffix(&file, DELETED_SUFFIX);
-            match how {
-                Doom::Rename if suffix != LOG_SUFFIX => {
-                    let token = self.wires.token(Pending::Doomed { file: file.clone() });
-                    ops.push(Op::Rename { token, from: file, to: to.clone() });
-                    self.janitor.put_aside(deadline, to);
-                }
-                Doom::Rename | Doom::RenameEmpty => self.janitor.put_aside(deadline, to),
-                Doom::Remove if suffix != LOG_SUFFIX => {
-                    let token = self.wires.token(Pending::Housekeeping);
-                    ops.push(Op::Remove { token, path: file });
-                }
-                Doom::Remove => {}
-            }
-        }
-        self.doom_next(ops);
+        self.delete_next_segment(ops);
     }
 
     /// Removes a file immediately if renaming it failed. That includes a missing file, whose
     /// removal succeeds.
-    pub(crate) fn on_doomed<M>(
+    pub(crate) fn on_deleted_file_renamed<M>(
         &mut self,
         file: PathBuf,
         result: Result<(), IoError>,
         ops: &mut Vec<Op<M>>,
     ) {
         if result.is_err() && !matches!(self.phase, Phase::Deleting | Phase::Deleted) {
-            let token = self.wires.token(Pending::Housekeeping);
-            ops.push(Op::Remove { token, path: file });
+            self.remove_quietly(file, ops);
         }
     }
 
     /// Removes the files whose delay is over.
-    pub(crate) fn remove_doomed<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
-        while let Some((deadline, _)) = self.janitor.doomed.front() {
-            if *deadline > now.mono {
-                return;
-            }
-            if let Some((_, path)) = self.janitor.doomed.pop_front() {
-                let token = self.wires.token(Pending::Housekeeping);
-                ops.push(Op::Remove { token, path });
-            }
+    pub(crate) fn remove_due_files<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
+        while let Some(path) = self.deletions.pop_due(now.mono) {
+            self.remove_quietly(path, ops);
         }
-        self.janitor.doomed = VecDeque::new();
     }
 
     /// Deletes the log. Its directory is first renamed to Kafka's
@@ -344,14 +306,14 @@ impl Log {
     /// - `unique` is a random number that makes the name unique.
     /// - It may be called in any phase, and has no effect a second time. Pending work fails.
     pub fn delete<M>(&mut self, unique: u128, ops: &mut Vec<Op<M>>) {
-        self.leave_as(&format!(".{unique:032x}-delete"), ops);
+        self.begin_deletion(&format!(".{unique:032x}-delete"), ops);
     }
 
     /// Ends the log like [`Self::delete`], but keeps its directory as `<name>.<unique>-stray`.
     /// Returns that path.
     pub fn set_aside<M>(&mut self, unique: u128, ops: &mut Vec<Op<M>>) -> PathBuf {
         let suffix = format!(".{unique:032x}{STRAY_SUFFIX}");
-        self.leave_as(&suffix, ops);
+        self.begin_deletion(&suffix, ops);
         self.renamed_directory(&suffix)
     }
 
@@ -361,39 +323,41 @@ impl Log {
         self.spec.dir.with_file_name(format!("{kept}{suffix}"))
     }
 
-    fn leave_as<M>(&mut self, suffix: &str, ops: &mut Vec<Op<M>>) {
+    fn begin_deletion<M>(&mut self, suffix: &str, ops: &mut Vec<Op<M>>) {
         if matches!(self.phase, Phase::Deleting | Phase::Deleted) {
             return;
         }
+
         self.phase = Phase::Deleting;
         self.void_writes();
         self.drop_compaction();
         self.abandon_appends(AppendError::Closed);
         self.fail_jobs();
-        for segment in &mut self.segments {
-            segment.file = LazyFile::Closed;
-        }
-        self.janitor.removed_as = Some(self.renamed_directory(suffix));
-        self.maybe_leave_directory(ops);
+        self.segments.close_files();
+
+        self.deletions.renamed_directory = Some(self.renamed_directory(suffix));
+        self.maybe_rename_directory(ops);
         self.maybe_deleted();
     }
 
     /// Renames the directory once no operation is in flight. A new topic with the same name may
     /// recreate it immediately, and an in-flight operation on a path would affect that one.
-    pub(crate) fn maybe_leave_directory<M>(&mut self, ops: &mut Vec<Op<M>>) {
-        if self.wires.count() > 0 {
+    pub(crate) fn maybe_rename_directory<M>(&mut self, ops: &mut Vec<Op<M>>) {
+        if !self.in_flight_ops.is_empty() {
             return;
         }
-        let Some(to) = self.janitor.removed_as.take() else {
+        let Some(to) = self.deletions.renamed_directory.take() else {
             return;
         };
+
         if self.appender.is_directory_missing {
             // This log never had a directory, so any that exists belongs to another log.
             self.phase = Phase::Deleted;
             return;
         }
+
         let from = self.spec.dir.clone();
-        let token = self.wires.token(Pending::DirectoryRenamed { to: to.clone() });
+        let token = self.in_flight_ops.register(Pending::DirectoryRenamed { to: to.clone() });
         ops.push(Op::Rename { token, from, to });
     }
 
@@ -406,6 +370,7 @@ impl Log {
         if to.as_os_str().as_encoded_bytes().ends_with(STRAY_SUFFIX.as_bytes()) {
             return self.on_directory_removed(self.spec.dir.clone(), result);
         }
+
         let path = match result {
             Ok(()) => to,
             Err(error) if error.kind == IoErrorKind::NotFound => {
@@ -415,7 +380,7 @@ impl Log {
             // A directory that cannot be renamed is removed under its current name.
             Err(_) => self.spec.dir.clone(),
         };
-        let token = self.wires.token(Pending::DirectoryRemoved { path: path.clone() });
+        let token = self.in_flight_ops.register(Pending::DirectoryRemoved { path: path.clone() });
         ops.push(Op::Remove { token, path });
     }
 
@@ -432,16 +397,10 @@ impl Log {
     /// Emits `Deleted` once no operation is in flight. Only then may another log reuse the token
     /// owner.
     pub(crate) fn maybe_deleted(&mut self) {
-        if matches!(self.phase, Phase::Deleted) && self.wires.count() == 0 {
+        if matches!(self.phase, Phase::Deleted) && self.in_flight_ops.is_empty() {
             self.events.push(LogEvent::Deleted);
         }
     }
-}
-
-fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(suffix);
-    PathBuf::from(name)
 }
 
 /// The suffix of a directory that is kept for the operator to inspect.

@@ -13,7 +13,7 @@ use crate::legacy::{is_message, stored_header};
 use crate::log::Log;
 
 /// The size of each read in bytes, unless a batch is larger.
-const PIECE_BYTES: u32 = 512 << 10;
+const CHUNK_BYTES: u32 = 512 << 10;
 /// A batch length above this is treated as corrupt and not read.
 const BATCH_BYTES_MAX: u32 = 256 << 20;
 
@@ -60,7 +60,7 @@ pub struct Scrub {
     /// The start of the last batch, if it skipped offsets. No checksum covers a base offset, so
     /// only the following batch shows whether compaction left the gap.
     gap: Option<Boundary>,
-    piece_bytes: u32,
+    chunk_bytes: u32,
 }
 
 impl Scrub {
@@ -71,7 +71,7 @@ impl Scrub {
 
     /// Starts at a boundary within the segment.
     pub const fn at(segment: SegmentExtent, next: Boundary) -> Self {
-        Self { segment, next, gap: None, piece_bytes: PIECE_BYTES }
+        Self { segment, next, gap: None, chunk_bytes: CHUNK_BYTES }
     }
 
     /// The segment that is verified.
@@ -86,7 +86,7 @@ impl Scrub {
 
     /// The length of the next read, at [`Self::boundary`]; 0 once the whole segment is verified.
     pub fn read_bytes(&self) -> u32 {
-        u32::try_from(self.left()).unwrap_or(u32::MAX).min(self.piece_bytes)
+        u32::try_from(self.left()).unwrap_or(u32::MAX).min(self.chunk_bytes)
     }
 
     const fn left(&self) -> u64 {
@@ -94,8 +94,8 @@ impl Scrub {
     }
 
     /// Verifies the whole batches in the bytes that were read.
-    pub fn verify(mut self, piece: &[u8]) -> Result<Self, Damage> {
-        let mut batches = BatchIter::new(piece);
+    pub fn verify(mut self, chunk: &[u8]) -> Result<Self, Damage> {
+        let mut batches = BatchIter::new(chunk);
         for view in &mut batches {
             let header = &view.header;
             if !view.is_crc_right() {
@@ -108,27 +108,34 @@ impl Scrub {
                 let from = self.gap.unwrap_or(self.next);
                 return Err(Damage { from, reason: "an invalid offset" });
             }
+
             self.gap = (header.base_offset > self.next.offset).then_some(self.next);
             let position = self.next.position + view.bytes.len() as u64;
             self.next = Boundary { position, offset: header.next_offset() };
         }
+
         if batches.position() > 0 {
-            // If the rest is corrupt, the next piece starts with it.
-            return Ok(Self { piece_bytes: PIECE_BYTES, ..self });
+            // If the rest is corrupt, the next chunk starts with it.
+            return Ok(Self { chunk_bytes: CHUNK_BYTES, ..self });
         }
-        if piece.is_empty() {
+
+        // The chunk has no whole batch, so the next one is either corrupt or larger than the chunk.
+        if chunk.is_empty() {
             return Err(Damage { from: self.next, reason: "the file ends early" });
         }
         let Some(BatchEnd::Torn { batch_bytes: Some(bytes), .. }) = batches.end() else {
             return Err(Damage { from: self.next, reason: "an invalid batch header" });
         };
-        let is_possible = |bytes: &u32| {
-            (self.piece_bytes + 1..=BATCH_BYTES_MAX).contains(bytes)
+        let is_plausible = |bytes: &u32| {
+            (self.chunk_bytes + 1..=BATCH_BYTES_MAX).contains(bytes)
                 && u64::from(*bytes) <= self.left()
         };
-        let piece_bytes = u32::try_from(bytes).ok().filter(is_possible);
-        let damage = Damage { from: self.next, reason: "a batch that exceeds the file" };
-        piece_bytes.map(|piece_bytes| Self { piece_bytes, ..self }).ok_or(damage)
+        match u32::try_from(bytes) {
+            Ok(chunk_bytes) if is_plausible(&chunk_bytes) => Ok(Self { chunk_bytes, ..self }),
+            Ok(_) | Err(_) => {
+                Err(Damage { from: self.next, reason: "a batch that exceeds the file" })
+            }
+        }
     }
 }
 
@@ -160,27 +167,34 @@ impl Repair {
         let limit = self.segment.end.min(self.high_watermark);
         let mut batches =
             BatchIter::new(&self.fetched).take_while(BatchView::is_crc_right).peekable();
-        let (mut length, mut offset, mut is_identical) = (0, self.from.offset, self.is_uncompacted);
+
+        let mut length = 0;
+        let mut offset = self.from.offset;
+        let mut is_identical = self.is_uncompacted;
         while let Some(view) = batches.next() {
             let header = view.header;
             let end = view.position + view.bytes.len();
             if header.base_offset < offset || header.next_offset() > limit || end as u64 > room {
                 return None;
             }
+
             is_identical &= header.base_offset == offset;
-            (length, offset) = (end, header.next_offset());
-            let following = batches.peek().map_or(offset, |next| next.header.base_offset);
+            length = end;
+            offset = header.next_offset();
+
+            let next_base = batches.peek().map_or(offset, |next| next.header.base_offset);
             let is_aligned = if length as u64 == room {
-                following >= self.segment.end
+                next_base >= self.segment.end
             } else {
                 let local = self.local.get(length..).and_then(|rest| stored_header(rest).ok());
-                local.is_some_and(|local| local.base_offset == following)
+                local.is_some_and(|local| local.base_offset == next_base)
             };
             if is_aligned && self.differs(length) {
                 return Some(self.fetched.slice(..length));
             }
         }
-        (is_identical && self.differs(length)).then(|| self.fetched.slice(..length))
+
+        if is_identical && self.differs(length) { Some(self.fetched.slice(..length)) } else { None }
     }
 
     fn differs(&self, length: usize) -> bool {
@@ -196,21 +210,18 @@ impl Repair {
 impl Log {
     /// Returns the written part of the first segment that ends after `offset`.
     pub fn extent_from(&self, offset: Offset) -> Option<SegmentExtent> {
-        if !self.is_running() || self.is_being_truncated() || offset >= self.written {
+        if !self.is_running() || self.is_being_truncated() || offset >= self.offsets.written() {
             return None;
         }
 
         // The file of a pinned segment does not have its final name yet.
-        let mut indexes = self.segment_index_of(offset)..self.segments.len();
+        let mut indexes = self.segments.index_of(offset)..self.segments.len();
         let index = indexes.find(|index| !self.segments[*index].is_pinned)?;
-        let segment = &self.segments[index];
-        let is_active = index + 1 == self.segments.len();
-        let held_bytes = if is_active { self.cover.held.written_bytes as u64 } else { 0 };
         Some(SegmentExtent {
-            base: segment.base_offset,
+            base: self.segments[index].base_offset,
             end: self.segment_end(index),
-            bytes: segment.bytes - held_bytes,
-            is_active,
+            bytes: self.file_bytes(index),
+            is_active: self.segments.is_active(index),
             generation: self.generation,
         })
     }
@@ -230,7 +241,7 @@ impl Log {
 
     /// Whether no compaction is known to have changed the log.
     pub fn is_uncompacted(&self) -> bool {
-        !self.spec.config.cleanup_compact && self.cleaned_to == Offset(0)
+        !self.spec.config.cleanup_compact && self.compacted.cleaned_to() == Offset(0)
     }
 }
 
@@ -273,17 +284,19 @@ mod tests {
     fn repair(file: &mut [u8], replica: &[u8], is_uncompacted: bool) -> bool {
         let from = scrub(file).expect_err("it is corrupt").from;
         let position = usize::try_from(from.position).unwrap();
-        let first = BatchIter::new(replica).find(|it| it.header.next_offset() > from.offset);
+        let first = BatchIter::new(replica).find(|batch| batch.header.next_offset() > from.offset);
+
         let repair = Repair {
             segment: segment_of(file),
             from,
             fetched: Bytes::copy_from_slice(
-                &replica[first.map_or(replica.len(), |it| it.position)..],
+                &replica[first.map_or(replica.len(), |batch| batch.position)..],
             ),
             local: Bytes::copy_from_slice(&file[position..]),
             high_watermark: Offset(9),
             is_uncompacted,
         };
+
         let Some(patch) = repair.patch() else { return false };
         file[position..][..patch.len()].copy_from_slice(&patch);
         true
@@ -293,6 +306,7 @@ mod tests {
     fn every_flipped_bit_outside_the_leader_epoch_is_found_and_repaired() {
         let intact = batches(&[(0, 10), (1, 10), (2, 10), (3, 10)]);
         assert_eq!(scrub(&intact), Ok(()));
+
         let batch_bytes = intact.len() / 4;
         for at in (0..intact.len()).filter(|at| !(12..16).contains(&(at % batch_bytes))) {
             for bit in 0..8 {
@@ -305,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn batches_larger_than_a_piece_and_gaps_are_intact() {
+    fn batches_larger_than_a_chunk_and_gaps_are_intact() {
         assert_eq!(scrub(&batches(&[(0, 10), (2, 600 << 10), (3, 10)])), Ok(()));
     }
 
@@ -314,6 +328,7 @@ mod tests {
         let mut file = batches(&[(0, 10), (1, 10), (2, 10), (3, 10)]);
         file[70] ^= 1;
         let corrupt = file.clone();
+
         for replica in [batches(&[(1, 10), (2, 10), (3, 10)]), batches(&[(0, 5), (1, 10)]), corrupt]
         {
             assert!(!repair(&mut file, &replica, false));
@@ -324,6 +339,7 @@ mod tests {
     fn damage_that_is_longer_than_one_fetch_is_repaired_in_steps() {
         let intact = batches(&[(0, 10), (1, 10), (2, 10), (3, 10)]);
         let mut file = vec![0; intact.len()];
+
         assert!(repair(&mut file, &intact[..intact.len() / 2], true));
         assert!(repair(&mut file, &intact, true));
         assert_eq!(file, intact);

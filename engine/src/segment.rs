@@ -11,6 +11,8 @@
 //! Files and indexes are opened lazily, so an unused segment costs only its struct. File names
 //! follow Kafka's `LogFileUtils`.
 
+pub(crate) mod list;
+
 use std::path::{Path, PathBuf};
 
 use millrace_io::FileRef;
@@ -27,6 +29,16 @@ pub fn log_name(base_offset: Offset) -> String {
 /// Returns the name of the segment file with this base offset and suffix.
 pub fn file_name(base_offset: Offset, suffix: &str) -> String {
     format!("{:020}{suffix}", base_offset.0)
+}
+
+/// Returns the name of a segment file while compaction writes it.
+pub(crate) fn cleaned_name(base_offset: Offset, suffix: &str) -> String {
+    format!("{}{CLEANED_SUFFIX}", file_name(base_offset, suffix))
+}
+
+/// Returns the name of a compacted segment file that is about to replace others.
+pub(crate) fn swap_name(base_offset: Offset, suffix: &str) -> String {
+    format!("{}{SWAP_SUFFIX}", file_name(base_offset, suffix))
 }
 
 /// Splits a segment file name into its offset and its suffix, which starts at the first dot.
@@ -66,6 +78,17 @@ pub const SKIP_SUFFIX: &str = ".skip";
 /// The files a segment may have.
 pub(crate) const SEGMENT_SUFFIXES: [&str; 5] =
     [LOG_SUFFIX, OFFSET_INDEX_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX, SNAPSHOT_SUFFIX];
+
+/// How a segment's files are deleted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum DeletionMode {
+    /// The files are renamed to `.deleted` and removed later.
+    Rename,
+    /// Like `Rename`, for an empty segment, which has only a `.log` file.
+    RenameEmpty,
+    /// The files are removed immediately.
+    Remove,
+}
 
 /// A lazily opened file.
 #[derive(Debug, Default)]
@@ -134,9 +157,9 @@ pub(crate) struct Segment {
     /// The `.log` file.
     pub(crate) file: LazyFile,
     /// The offset index, stored in `.index`.
-    pub(crate) offsets: OffsetIndex,
+    pub(crate) offset_index: OffsetIndex,
     /// The time index, stored in `.timeindex`.
-    pub(crate) times: TimeIndex,
+    pub(crate) time_index: TimeIndex,
     /// Whether the indexes are being loaded or rebuilt.
     pub(crate) is_loading: bool,
     /// Whether the segment is sealed but its index files are not known to be durable.
@@ -173,8 +196,8 @@ impl Segment {
             first_timestamp: None,
             touched_ms: now_ms,
             file: LazyFile::Closed,
-            offsets: OffsetIndex::empty(),
-            times: TimeIndex::empty(),
+            offset_index: OffsetIndex::empty(),
+            time_index: TimeIndex::empty(),
             is_loading: false,
             is_index_unsynced: false,
             is_flushing: false,
@@ -187,13 +210,18 @@ impl Segment {
     }
 
     /// Creates the state of a segment found on disk, from the lengths of its files.
-    pub(crate) fn found(base_offset: Offset, bytes: u64, indexes: IndexBytes, now_ms: i64) -> Self {
+    pub(crate) fn on_disk(
+        base_offset: Offset,
+        bytes: u64,
+        indexes: IndexBytes,
+        now_ms: i64,
+    ) -> Self {
         Self {
             bytes,
             synced_bytes: bytes,
             max_timestamp: None,
-            offsets: OffsetIndex::stored(indexes.offsets),
-            times: TimeIndex::stored(indexes.times),
+            offset_index: OffsetIndex::stored(indexes.offsets),
+            time_index: TimeIndex::stored(indexes.times),
             ..Self::empty(base_offset, now_ms)
         }
     }
@@ -208,27 +236,29 @@ impl Segment {
     /// As in Kafka's `LogSegment.append`, a batch gets an entry if more than `interval_bytes`
     /// (`index.interval.bytes`) lie between it and the last indexed batch.
     #[inline]
-    pub(crate) fn take_in(&mut self, batch: BatchHeader, interval_bytes: u32) {
+    pub(crate) fn add_batch(&mut self, batch: BatchHeader, interval_bytes: u32) {
         let last_offset = batch.last_offset();
-        let known = self.max_timestamp.unwrap_or(MaxTimestamp::NONE);
+        let previous = self.max_timestamp.unwrap_or(MaxTimestamp::NONE);
         // A batch that compaction emptied still has the timestamp of its removed records.
-        let max = if batch.max_timestamp > known.timestamp && batch.record_count > 0 {
+        let max = if batch.max_timestamp > previous.timestamp && batch.record_count > 0 {
             MaxTimestamp { timestamp: batch.max_timestamp, offset: last_offset }
         } else {
-            known
+            previous
         };
         self.max_timestamp = Some(max);
         if self.bytes == 0 {
             self.first_timestamp = Some(batch.max_timestamp);
         }
+
         if self.unindexed_bytes > u64::from(interval_bytes) {
-            self.offsets.push(OffsetEntry {
+            self.offset_index.push(OffsetEntry {
                 relative: self.relative(last_offset),
                 position: u32::try_from(self.bytes).unwrap_or(u32::MAX),
             });
             self.index_time();
             self.unindexed_bytes = 0;
         }
+
         self.bytes += batch.bytes_total() as u64;
         self.unindexed_bytes += batch.bytes_total() as u64;
     }
@@ -237,7 +267,7 @@ impl Segment {
     pub(crate) fn index_time(&mut self) {
         let Some(max) = self.max_timestamp else { return };
         if max.timestamp > self.time_indexed {
-            self.times
+            self.time_index
                 .push(TimeEntry { timestamp: max.timestamp, relative: self.relative(max.offset) });
             self.time_indexed = max.timestamp;
         }
@@ -258,7 +288,7 @@ impl Segment {
 
     /// True if both indexes are in memory.
     pub(crate) const fn is_indexed(&self) -> bool {
-        self.offsets.is_loaded() && self.times.is_loaded()
+        self.offset_index.is_loaded() && self.time_index.is_loaded()
     }
 
     /// Returns whether the segment has unsynced data or an unsynced truncation.

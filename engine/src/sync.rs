@@ -9,10 +9,10 @@ use millrace_io::{FileRef, IoError, Mono, Now, Op};
 use crate::Offset;
 use crate::append::space::SPACE_RETRY_MS;
 use crate::config::Durability;
+use crate::in_flight::{Pending, is_exhausted, is_transient};
 use crate::log::{Log, Phase};
 use crate::segment::{SYNC_PENDING_FILE, Segment};
-use crate::sync::pass::Mark;
-use crate::wires::{Pending, is_exhausted, may_pass};
+use crate::sync::pass::SyncMarker;
 
 /// The unsynced bytes that trigger a background sync under the page-cache contract. This limits how
 /// much recovery has to scan.
@@ -25,63 +25,80 @@ impl Log {
     /// Requires the next appended record to be synced before it is committed, even under the
     /// page-cache contract. Later records wait for that sync too.
     pub fn demand_sync(&mut self) {
-        let (safe, demanded) = (self.safe_offset(), &mut self.cover.demanded);
-        let start = if safe < demanded.end { demanded.start } else { self.log_end };
-        *demanded = start.min(self.log_end)..self.log_end.next();
+        let safe = self.safe_offset();
+        let demanded = &mut self.cover.demanded;
+        let start = if safe < demanded.end { demanded.start } else { self.offsets.log_end() };
+        *demanded = start.min(self.offsets.log_end())..self.offsets.log_end().next();
     }
 
     /// Returns whether written data is waiting for a sync that `demand_sync` required.
     pub(crate) fn is_sync_demanded(&self) -> bool {
-        self.cover.demanded.start < self.written && self.safe_offset() < self.cover.demanded.end
+        self.cover.demanded.start < self.offsets.written()
+            && self.safe_offset() < self.cover.demanded.end
     }
 
     /// Starts a sync pass if the contract, `flush.*`, a roll or the limit on unsynced data requires
     /// it.
     pub(crate) fn maybe_sync<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
-        let is_clean = self.durable == self.written
+        let is_clean = self.offsets.durable() == self.offsets.written()
             && !self.sync.is_wanted
             && !self.segments.last().is_some_and(|active| active.is_truncated);
         let is_early = self.sync.retry_at.is_some_and(|retry_at| now.mono < retry_at);
+
         if self.sync.is_running() {
             return;
         }
-        if !self.sync.deferred.is_empty() && self.is_marked_for_sync(ops) {
+        if !self.sync.deferred.is_empty() && self.ensure_sync_marker(ops) {
             self.sync_deferred(ops);
         }
-        if self.is_cut_in_sync() {
+        if self.is_syncing_truncation() {
             return;
         }
+
         if is_clean || is_early || !self.is_sync_due(now) {
-            self.sync.retry_at = self.sync.retry_at.filter(|_| is_early);
+            if !is_early {
+                self.sync.retry_at = None;
+            }
             self.maybe_unmark_sync(ops);
             return;
         }
+
         self.sync.retry_at = None;
         let waits_for_held = self.cover.held.written_bytes > 0;
-        if waits_for_held || self.opens_for_sync(ops) || !self.is_marked_for_sync(ops) {
+        if waits_for_held || self.open_unsynced_files(ops) || !self.ensure_sync_marker(ops) {
             return;
         }
-        self.sync.is_settling =
+
+        self.begin_sync_pass(now, ops);
+    }
+
+    /// Syncs the directory if it has changed, and every segment with unsynced data.
+    fn begin_sync_pass<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
+        self.sync.syncs_metadata =
             std::mem::take(&mut self.sync.is_wanted) || self.sync.is_directory_dirty;
-        if !self.has_synced(self.written) {
+        if !self.has_synced(self.offsets.written()) {
             self.maybe_write_epochs(ops);
         }
-        self.sync.target = self.written;
+        self.sync.target = self.offsets.written();
         self.sync.began = now.mono;
+
         if std::mem::take(&mut self.sync.is_directory_dirty) {
             self.sync.outstanding += 1;
-            let token = self.wires.token(Pending::DirectorySynced);
+            let token = self.in_flight_ops.register(Pending::DirectorySynced);
             ops.push(Op::SyncDir { token, path: self.spec.dir.clone() });
         }
+
         for segment in &mut self.segments {
             let Some(file) = segment.file.get().cloned() else { continue };
             if !segment.is_unsynced() {
                 continue;
             }
+
             segment.is_truncated = false;
             self.sync.outstanding += 1;
-            let (base, bytes) = (segment.base_offset, segment.bytes);
-            let token = self.wires.token(Pending::Synced { base, bytes });
+            let base = segment.base_offset;
+            let bytes = segment.bytes;
+            let token = self.in_flight_ops.register(Pending::Synced { base, bytes });
             ops.push(Op::Sync { token, file });
         }
         self.maybe_end_sync();
@@ -89,8 +106,8 @@ impl Log {
 
     /// Syncs a file outside a sync pass, once the `sync-pending` marker exists.
     pub(crate) fn sync_file<M>(&mut self, pending: Pending, file: FileRef, ops: &mut Vec<Op<M>>) {
-        if self.is_marked_for_sync(ops) {
-            let token = self.wires.token(pending);
+        if self.ensure_sync_marker(ops) {
+            let token = self.in_flight_ops.register(pending);
             ops.push(Op::Sync { token, file });
         } else {
             self.sync.deferred.push((pending, file));
@@ -101,20 +118,21 @@ impl Log {
     ///
     /// Only the page-cache contract, where syncs are rare, uses the marker. The other contracts
     /// distrust the page cache after every unclean shutdown.
-    pub(crate) fn is_marked_for_sync<M>(&mut self, ops: &mut Vec<Op<M>>) -> bool {
+    pub(crate) fn ensure_sync_marker<M>(&mut self, ops: &mut Vec<Op<M>>) -> bool {
         if self.appender.contract != Durability::PageCache {
             return true;
         }
-        if self.sync.mark == Mark::Absent {
-            self.sync.mark = Mark::Making;
-            self.make_sync_mark(ops);
+
+        if self.sync.mark == SyncMarker::Absent {
+            self.sync.mark = SyncMarker::Creating;
+            self.create_sync_marker(ops);
         }
-        matches!(self.sync.mark, Mark::Made | Mark::Skipped)
+        matches!(self.sync.mark, SyncMarker::Present | SyncMarker::Skipped)
     }
 
-    fn make_sync_mark<M>(&mut self, ops: &mut Vec<Op<M>>) {
+    fn create_sync_marker<M>(&mut self, ops: &mut Vec<Op<M>>) {
         let path = self.spec.dir.join(SYNC_PENDING_FILE);
-        let token = self.wires.token(Pending::SyncMarked);
+        let token = self.in_flight_ops.register(Pending::SyncMarked);
         ops.push(Op::Touch { token, path });
     }
 
@@ -125,18 +143,19 @@ impl Log {
         ops: &mut Vec<Op<M>>,
     ) {
         match result {
-            Ok(()) => self.sync.mark = Mark::Made,
-            Err(error) if !may_pass(error) => {
+            Ok(()) => self.sync.mark = SyncMarker::Present,
+            Err(error) if !is_transient(error) => {
                 let dir = self.spec.dir.display();
                 self.fail(format!("creating the sync-pending marker in {dir} failed: {error}"));
             }
-            Err(_) if matches!(self.phase, Phase::Closing) => self.sync.mark = Mark::Skipped,
+            Err(_) if matches!(self.phase, Phase::Closing) => self.sync.mark = SyncMarker::Skipped,
             Err(_) => {
                 // A full disk accepts no more writes, so the delay cannot add unsynced data.
-                self.sync.mark = Mark::Absent;
+                self.sync.mark = SyncMarker::Absent;
                 self.sync.retry_at = Some(now.mono.plus_ms(SPACE_RETRY_MS));
             }
         }
+
         // Syncs outside a pass cannot wait for space, because some of them recover from a full
         // disk.
         self.sync_deferred(ops);
@@ -145,9 +164,9 @@ impl Log {
     fn sync_deferred<M>(&mut self, ops: &mut Vec<Op<M>>) {
         for (pending, file) in std::mem::take(&mut self.sync.deferred) {
             if matches!(pending, Pending::Truncation) {
-                self.truncation(file, ops);
+                self.truncate_active(file, ops);
             } else {
-                let token = self.wires.token(pending);
+                let token = self.in_flight_ops.register(pending);
                 ops.push(Op::Sync { token, file });
             }
         }
@@ -155,29 +174,29 @@ impl Log {
 
     pub(crate) fn on_sync_unmarked<M>(&mut self, ops: &mut Vec<Op<M>>) {
         // If the removal failed, the marker only causes extra work after an unclean shutdown.
-        self.sync.mark = Mark::Absent;
+        self.sync.mark = SyncMarker::Absent;
         if !self.sync.deferred.is_empty() {
-            self.is_marked_for_sync(ops);
+            self.ensure_sync_marker(ops);
         }
     }
 
     /// Removes the `sync-pending` marker once all syncs have succeeded.
     fn maybe_unmark_sync<M>(&mut self, ops: &mut Vec<Op<M>>) {
-        let is_needed = |pending: &Pending| pending.is_sync() || pending.is_of_cutting();
-        if self.sync.mark == Mark::Made && !self.wires.has(is_needed) {
-            self.sync.mark = Mark::Removing;
+        let is_needed = |pending: &Pending| pending.is_sync() || pending.is_write_cleanup();
+        if self.sync.mark == SyncMarker::Present && !self.in_flight_ops.any(is_needed) {
+            self.sync.mark = SyncMarker::Removing;
             let path = self.spec.dir.join(SYNC_PENDING_FILE);
-            let token = self.wires.token(Pending::SyncUnmarked);
+            let token = self.in_flight_ops.register(Pending::SyncUnmarked);
             ops.push(Op::Remove { token, path });
         }
     }
 
     /// Opens the closed files that the sync pass needs. Returns true if the pass must wait for
     /// them.
-    fn opens_for_sync<M>(&mut self, ops: &mut Vec<Op<M>>) -> bool {
-        let closed = |segment: &Segment| segment.is_unsynced() && segment.file.get().is_none();
+    fn open_unsynced_files<M>(&mut self, ops: &mut Vec<Op<M>>) -> bool {
+        let needs_open = |segment: &Segment| segment.is_unsynced() && segment.file.get().is_none();
         let waiting: Vec<usize> =
-            (0..self.segments.len()).filter(|index| closed(&self.segments[*index])).collect();
+            (0..self.segments.len()).filter(|index| needs_open(&self.segments[*index])).collect();
         for index in &waiting {
             self.open_segment(*index, ops);
         }
@@ -186,14 +205,17 @@ impl Log {
 
     pub(crate) fn is_sync_due(&self, now: Now) -> bool {
         let config = &self.spec.config;
-        if self.sync.is_wanted || self.durable < self.cover.requested_end {
+        if self.sync.is_wanted || self.offsets.durable() < self.cover.requested_end {
             return true;
         }
         if self.appender.contract != Durability::PageCache {
-            return self.durable < self.cover.own_end || self.active().is_truncated;
+            return self.offsets.durable() < self.cover.uncovered_end
+                || self.segments.active().is_truncated;
         }
-        let messages = u64::try_from(self.written.0 - self.durable.0).unwrap_or(0);
-        let segment = self.active();
+
+        let messages =
+            u64::try_from(self.offsets.written().0 - self.offsets.durable().0).unwrap_or(0);
+        let segment = self.segments.active();
         self.is_sync_demanded()
             || messages >= config.flush_messages
             || segment.bytes - segment.synced_bytes >= BACKGROUND_SYNC_BYTES
@@ -206,6 +228,7 @@ impl Log {
         if self.sync.is_running() || self.cover.held.written_bytes > 0 {
             return None;
         }
+
         let due = self.sync.dirty_since.map(|since| since.plus_ms(ms));
         due.max(self.sync.retry_at)
     }
@@ -220,11 +243,13 @@ impl Log {
     /// Leaves a marker that warns the next recovery that the page cache may hold data that the disk
     /// lacks. It matters only during this boot, so it needs no sync.
     pub(crate) fn maybe_mark_sync_failed<M>(&mut self, ops: &mut Vec<Op<M>>) {
-        if self.has_sync_failed && !matches!(self.sync.mark, Mark::Making | Mark::Removing) {
+        if self.has_sync_failed
+            && !matches!(self.sync.mark, SyncMarker::Creating | SyncMarker::Removing)
+        {
             self.has_sync_failed = false;
-            if self.sync.mark != Mark::Made {
-                self.sync.mark = Mark::Making;
-                self.make_sync_mark(ops);
+            if self.sync.mark != SyncMarker::Present {
+                self.sync.mark = SyncMarker::Creating;
+                self.create_sync_marker(ops);
             }
         }
     }
@@ -235,7 +260,8 @@ impl Log {
             self.fail_sync(format!("fsync of segment {base} in {dir} failed: {error}"));
             return;
         }
-        if let Some(segment) = self.segment_mut(base) {
+
+        if let Some(segment) = self.segments.find_mut(base) {
             // Compaction may have replaced the segment with a smaller one in the meantime.
             segment.synced_bytes = segment.synced_bytes.max(bytes).min(segment.bytes);
         }
@@ -246,7 +272,7 @@ impl Log {
     pub(crate) fn on_directory_synced(&mut self, now: Now, result: Result<(), IoError>) {
         if let Err(error) = result {
             if is_exhausted(error) {
-                self.postponed_directory_sync(now, error);
+                self.postpone_directory_sync(now, error);
                 return;
             }
             self.fail_sync(format!(
@@ -255,6 +281,7 @@ impl Log {
             ));
             return;
         }
+
         self.sync.outstanding -= 1;
         self.maybe_end_sync();
     }
@@ -262,10 +289,10 @@ impl Log {
     /// Postpones a directory sync because the directory could not be opened. No fsync was
     /// attempted, so this is not fatal. The pass's data is not durable until the directory is
     /// synced.
-    fn postponed_directory_sync(&mut self, now: Now, error: IoError) {
+    fn postpone_directory_sync(&mut self, now: Now, error: IoError) {
         // A closing log skips the retry, because its checkpoint records what is durable.
-        self.note_exhausted("syncing a directory", error);
-        self.sync.target = self.durable;
+        self.report_exhausted("syncing a directory", error);
+        self.sync.target = self.offsets.durable();
         self.sync.is_directory_dirty = true;
         self.sync.is_wanted = true;
         self.sync.retry_at = Some(now.mono.plus_ms(SPACE_RETRY_MS));
@@ -277,10 +304,13 @@ impl Log {
         if self.sync.outstanding > 0 {
             return;
         }
-        self.durable = self.durable.max(self.sync.target);
-        self.cover.advance(self.durable);
+
+        self.offsets.advance_durable(self.sync.target);
+        self.cover.advance(self.offsets.durable());
         // Data written during the pass keeps the older timestamp. Syncing it early is harmless,
         // whereas syncing it late would violate `flush.ms`.
-        self.sync.dirty_since = self.sync.dirty_since.filter(|_| self.durable < self.cover.own_end);
+        if self.offsets.durable() >= self.cover.uncovered_end {
+            self.sync.dirty_since = None;
+        }
     }
 }

@@ -14,11 +14,11 @@ use millrace_io::{FileRef, Now, Op};
 
 use crate::Offset;
 use crate::append::queue::Storage;
+use crate::in_flight::Pending;
 use crate::log::Log;
 use crate::read::jobs::Goal;
 use crate::segment::SNAPSHOT_SUFFIX;
 use crate::txn_index::AbortedTxn;
-use crate::wires::Pending;
 
 /// The local data from an offset on.
 #[derive(Clone, Copy, Debug)]
@@ -55,17 +55,19 @@ pub struct UploadSource {
 impl Log {
     /// Describes the local data from `offset` on. The log must be running.
     pub fn backlog(&self, now: Now, offset: Offset) -> Backlog {
-        let index = self.segment_index_of(offset);
-        let (segment, later) = (&self.segments[index], &self.segments[index + 1..]);
+        let index = self.segments.index_of(offset);
+        let segment = &self.segments[index];
+        let later = &self.segments[index + 1..];
         let segment_end = self.segment_end(index);
-        let all = segment.relative(segment_end);
-        let left = all.saturating_sub(segment.relative(offset));
+        let offset_count = segment.relative(segment_end);
+        let remaining = offset_count.saturating_sub(segment.relative(offset));
+
         Backlog {
             segment_end,
             newest_ms: segment.newest_ms(now.wall.0),
-            segment_bytes: segment.bytes * u64::from(left) / u64::from(all.max(1)),
+            segment_bytes: segment.bytes * u64::from(remaining) / u64::from(offset_count.max(1)),
             later_segments: later.len(),
-            later_bytes: later.iter().map(|it| it.bytes).sum(),
+            later_bytes: later.iter().map(|segment| segment.bytes).sum(),
         }
     }
 
@@ -80,11 +82,12 @@ impl Log {
     ) -> Option<UploadSource> {
         self.last_activity = now.mono;
         // After a power loss, the offsets of unsynced records are assigned again.
-        if self.durable < end {
+        if self.offsets.durable() < end {
             self.sync.is_wanted |= !self.sync.is_running();
             return None;
         }
-        let index = self.segment_index_of(from);
+
+        let index = self.segments.index_of(from);
         if self.segments[index].quarantined_from.is_some() {
             return None;
         }
@@ -96,10 +99,11 @@ impl Log {
         if !self.load_aborted(ops) || !self.aborted.is_known_at(from) {
             return None;
         }
+
         let segment = &self.segments[index];
         Some(UploadSource {
             file,
-            position: segment.offsets.position_before(segment.relative(from)).into(),
+            position: segment.offset_index.position_before(segment.relative(from)).into(),
             length: segment.bytes,
             end: end.min(self.segment_end(index)),
             aborted: self.aborted.within(from..end),
@@ -110,7 +114,7 @@ impl Log {
     /// Returns the end of the records in favor of which compaction may have removed older ones. It
     /// includes a compaction that is running or was interrupted.
     pub fn superseding_end(&self) -> Offset {
-        self.cleaned_to.max(self.mapped_to).min(self.last_stable_offset())
+        self.compacted.superseding_end().min(self.last_stable_offset())
     }
 
     /// Returns the producer snapshot at the first segment's base offset, which may not exist.
@@ -120,15 +124,21 @@ impl Log {
 
     /// Returns the largest local timestamp, or `None` while an index is loaded to find it.
     pub fn largest_timestamp<M>(&mut self, ops: &mut Vec<Op<M>>) -> Option<i64> {
-        (0..self.segments.len()).try_fold(-1, |largest: i64, index| {
-            Some(largest.max(self.max_timestamp_of(index, ops)?.timestamp))
-        })
+        let mut largest = -1;
+        for index in 0..self.segments.len() {
+            largest = self.max_timestamp_of(index, ops)?.timestamp.max(largest);
+        }
+        Some(largest)
     }
 
     /// Returns the end of the segments that exceed local retention, if any do.
     pub fn local_retention_end<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) -> Option<Offset> {
         let config = &self.spec.config;
-        let tier = config.tier.filter(|_| !config.is_copy_disabled)?;
+        if config.is_copy_disabled {
+            return None;
+        }
+        let tier = config.tier?;
+
         // A timestamp in the future must not keep an uploaded segment on the disk.
         let expired = self.expired_count(now, tier.local_retention_ms, now.wall.0, ops);
         let count = expired.max(self.oversize_count(tier.local_retention_bytes));
@@ -141,28 +151,32 @@ impl Log {
         let is_below = |index: &usize| self.segment_end(*index) <= end && self.is_removable(*index);
         let count = (0..self.segments.len()).take_while(is_below).count();
         // A search in progress would skip the deleted segments.
-        let is_searching = self.reader.jobs.iter().any(|it| matches!(it.goal, Goal::Timestamp(_)));
+        let is_searching =
+            self.reader.jobs.iter().any(|job| matches!(job.goal, Goal::Timestamp(_)));
         if count == 0 || is_searching {
             return;
         }
+
         // Recovery cannot rebuild epochs or producers from deleted segments, nor find the log's
         // end without a segment file.
-        let active = self.segments.len() - 1;
-        let is_storing =
-            |it: &Pending| matches!(it, Pending::EpochsWritten | Pending::SnapshotWritten { .. });
+        let active = self.segments.active_index();
+        let is_storing = |pending: &Pending| {
+            matches!(pending, Pending::EpochsWritten | Pending::SnapshotWritten { .. })
+        };
         // A full disk can store no new epoch until segments are deleted.
         let needs_epochs = self.is_epochs_dirty
             && self.appender.storage == Storage::Healthy
-            && self.epochs.latest().is_some_and(|it| it.start_offset < end);
-        if needs_epochs || self.wires.has(is_storing) {
+            && self.epochs.latest().is_some_and(|latest| latest.start_offset < end);
+
+        if needs_epochs || self.in_flight_ops.any(is_storing) {
             self.maybe_write_epochs(ops);
-        } else if self.active().bytes == 0 && self.active().file.get().is_none() {
+        } else if self.segments.active().bytes == 0 && self.segments.active().file.get().is_none() {
             self.last_activity = now.mono;
             self.open_segment(active, ops);
-        } else if self.producers_stored < self.segments[count.min(active)].base_offset {
-            self.write_snapshot(self.written, ops);
+        } else if self.snapshots.stored_end() < self.segments[count.min(active)].base_offset {
+            self.write_snapshot(self.offsets.written(), ops);
         } else {
-            self.drop_front(count.min(active), ops);
+            self.delete_oldest_segments(count.min(active), ops);
             if count > active {
                 self.maybe_roll_for_retention(now, ops);
             }

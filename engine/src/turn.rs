@@ -8,8 +8,8 @@ use millrace_io::{Completion, Mono, Now, Op};
 use crate::append::queue::Storage;
 use crate::event::LogEvent;
 use crate::idle::IDLE_MS;
-use crate::log::{Log, Moving, Phase};
-use crate::wires::{Outcome, Pending};
+use crate::in_flight::{Outcome, Pending};
+use crate::log::{Log, MoveState, Phase};
 
 impl Log {
     /// Handles the completion of one of this log's operations.
@@ -21,41 +21,46 @@ impl Log {
         events: &mut Vec<LogEvent>,
     ) {
         let Some((token, outcome)) = Outcome::of(completion) else {
+            // A log submits only file operations.
             return;
         };
-        let Some(pending) = self.wires.take(token) else {
+        let Some(pending) = self.in_flight_ops.take(token) else {
             panic!("a completion nobody waits for: {token:?}");
         };
+
         // Events use the caller's vector, so that thousands of logs do not each retain capacity.
         events.append(&mut self.events);
         std::mem::swap(events, &mut self.events);
+
         let committed = self.committed_offset();
         let was_syncing = self.sync.is_running();
         self.dispatch(now, pending, outcome, ops);
-        self.sync.note_end(was_syncing, now.mono);
+        self.sync.record_end(was_syncing, now.mono);
+
         self.maybe_mark_sync_failed(ops);
         self.maybe_end_recovery(now, ops);
         self.maybe_resume_retention(now, ops);
-        self.pursue_compaction(now, ops);
+        self.resume_swap(now, ops);
         self.end_turn(now, ops);
-        self.settle_acks(committed);
+        self.acknowledge_committed(committed);
         self.maybe_flush_for_close(now, ops);
         self.maybe_closed();
-        self.maybe_leave_directory(ops);
+        self.maybe_rename_directory(ops);
         self.maybe_deleted();
-        self.check();
+
+        self.check_invariants();
         std::mem::swap(events, &mut self.events);
     }
 
     fn dispatch<M>(&mut self, now: Now, pending: Pending, outcome: Outcome, ops: &mut Vec<Op<M>>) {
         match pending {
-            Pending::DirectoryLookedAt => self.on_directory_looked_at(now, outcome.read(), ops),
-            Pending::DirectoryMade => self.on_directory_made(now, outcome.done(), ops),
-            Pending::MetadataWritten => self.on_small_file(outcome.done()),
+            Pending::DirectoryOwnerRead => self.on_directory_owner_read(now, outcome.read(), ops),
+            Pending::DirectoryCreated => self.on_directory_created(now, outcome.done(), ops),
+            Pending::MetadataWritten => self.on_metadata_file_written(outcome.done()),
             Pending::EpochsWritten => {
                 let result = outcome.done();
                 self.is_epochs_dirty |= result.is_err() && self.is_running();
-                self.on_small_file(result);
+                self.on_metadata_file_written(result);
             }
             Pending::SnapshotWritten { offset } => {
                 self.on_snapshot(offset, outcome.done(), ops);
@@ -71,7 +76,7 @@ impl Log {
                 self.on_space_step(now, &pending, outcome.done(), ops);
             }
             Pending::Written => self.on_written(now, outcome, ops),
-            Pending::Followed => self.on_followed(now, outcome, ops),
+            Pending::HeldFlushed => self.on_held_flushed(now, outcome, ops),
             Pending::Synced { base, bytes } => self.on_synced(base, bytes, outcome.done()),
             Pending::DirectorySynced => self.on_directory_synced(now, outcome.done()),
             Pending::SyncMarked => self.on_sync_marked(now, outcome.done(), ops),
@@ -104,10 +109,12 @@ impl Log {
             }
             Pending::Recovery(step) => self.on_recovery(now, step, outcome, ops),
             Pending::Compaction(step) => self.on_compaction(now, step, outcome, ops),
-            Pending::LogDoomed { base, how } => {
-                self.on_log_doomed(now, base, how, outcome.done(), ops);
+            Pending::SegmentDeleted { base, mode } => {
+                self.on_segment_deleted(now, base, mode, outcome.done(), ops);
             }
-            Pending::Doomed { file } => self.on_doomed(file, outcome.done(), ops),
+            Pending::DeletedFileRenamed { file } => {
+                self.on_deleted_file_renamed(file, outcome.done(), ops);
+            }
             Pending::Trimmed { base } => self.on_trimmed(base),
             Pending::Housekeeping => {}
             Pending::DirectoryRenamed { to } => self.on_directory_renamed(to, outcome.done(), ops),
@@ -121,9 +128,7 @@ impl Log {
             events.extend(std::mem::take(&mut self.events));
         }
     }
-}
 
-impl Log {
     /// Returns when [`Self::on_timer`] must next be called, if at all.
     pub fn next_deadline(&self) -> Option<Mono> {
         if let Phase::Opening(recovery) = &self.phase {
@@ -132,15 +137,17 @@ impl Log {
         if !matches!(self.phase, Phase::Running) {
             return None;
         }
+
         let space = match self.appender.storage {
             Storage::Full { retry_at } => Some(retry_at),
-            Storage::Healthy | Storage::Cutting { .. } | Storage::Probing { .. } => None,
+            Storage::Healthy | Storage::Truncating { .. } | Storage::Probing { .. } => None,
         };
-        let idle = self.is_holding().then(|| self.last_activity.plus_ms(IDLE_MS));
-        let swap = self.compaction.as_ref().and_then(|run| run.retry_at);
-        let sync = self.sync.retry_at.filter(|_| !self.sync.is_running());
-        let write = self.follow_deadline().or_else(|| self.sync_deadline());
-        earliest([space, idle, swap, sync, write, self.janitor.deadline()])
+        let idle =
+            if self.holds_resources() { Some(self.last_activity.plus_ms(IDLE_MS)) } else { None };
+        let swap = self.compaction.as_ref().and_then(|run| run.retry_at());
+        let sync = if self.sync.is_running() { None } else { self.sync.retry_at };
+        let write = self.held_flush_deadline().or_else(|| self.sync_deadline());
+        earliest([space, idle, swap, sync, write, self.deletions.deadline()])
     }
 
     /// Runs the work that is due at [`Self::next_deadline`]. Calling it at other times is harmless.
@@ -149,42 +156,44 @@ impl Log {
         if !matches!(self.phase, Phase::Running) {
             return;
         }
-        self.remove_doomed(now, ops);
-        self.pursue_compaction(now, ops);
+
+        self.remove_due_files(now, ops);
+        self.resume_swap(now, ops);
         self.end_turn(now, ops);
-        if self.is_holding() && now.mono >= self.last_activity.plus_ms(IDLE_MS) {
+        if self.holds_resources() && now.mono >= self.last_activity.plus_ms(IDLE_MS) {
             self.become_idle(now, ops);
         }
     }
-}
 
-impl Log {
     /// Ends a turn. It submits the queued batches if no write is in flight, and starts any roll or
     /// sync that is due.
     pub fn end_turn<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         if !matches!(self.phase, Phase::Running | Phase::Closing) {
             return;
         }
-        if self.cutting.is_some() {
-            let stands_alone = self.stands_alone();
-            self.maybe_follow(now, ops);
-            if stands_alone {
+
+        if self.pending_truncation.is_some() {
+            let is_synced = self.ensure_wal_writes_synced();
+            self.maybe_flush_held(now, ops);
+            if is_synced {
                 self.maybe_truncate(ops);
             } else {
                 self.maybe_sync(now, ops);
             }
             return;
         }
+
         // A roll that has begun is finished first.
-        if self.moving == Moving::Paused && self.appender.next.is_none() {
+        if self.move_state == MoveState::Paused && self.appender.next.is_none() {
             return self.end_paused_turn(now, ops);
         }
+
         if self.appender.storage == Storage::Healthy {
             self.prepare_next(ops);
-            self.maybe_follow(now, ops);
+            self.maybe_flush_held(now, ops);
             self.maybe_write(now, ops);
         } else {
-            self.pursue_space(now, ops);
+            self.advance_space_recovery(now, ops);
         }
         self.maybe_sync(now, ops);
     }

@@ -64,8 +64,8 @@ impl AbortedTxn {
             self.last_offset.0,
             self.last_stable_offset.0,
         ];
-        for (place, field) in bytes[2..].chunks_exact_mut(8).zip(fields) {
-            place.copy_from_slice(&field.to_be_bytes());
+        for (slot, field) in bytes[2..].chunks_exact_mut(8).zip(fields) {
+            slot.copy_from_slice(&field.to_be_bytes());
         }
         bytes
     }
@@ -80,10 +80,11 @@ impl AbortedTxn {
             last_offset: Offset(fields.next()?),
             last_stable_offset: Offset(fields.next()?),
         };
-        let is_one = i16::from_be_bytes(*version) == ENTRY_VERSION
+
+        let is_valid = i16::from_be_bytes(*version) == ENTRY_VERSION
             && entry.first_offset >= Offset(0)
             && entry.first_offset <= entry.last_offset;
-        is_one.then_some(entry)
+        is_valid.then_some(entry)
     }
 
     /// Returns whether this entry can follow `before` in a file. This detects the zeros that a
@@ -104,7 +105,7 @@ pub(crate) enum TxnIndexStep {
         from: Offset,
     },
     /// The file was opened or appended to. `Stored` follows once it is synced.
-    Grown {
+    Appended {
         from: Offset,
     },
     Fixed,
@@ -114,7 +115,7 @@ pub(crate) enum TxnIndexStep {
 
 /// How much of the index is in memory.
 #[derive(Debug)]
-enum Presence {
+enum LoadState {
     /// The entries in the files are not in memory.
     Unloaded,
     Loading(Box<Loading>),
@@ -125,7 +126,7 @@ enum Presence {
 #[derive(Debug, Default)]
 struct Loading {
     /// The segments whose files remain to be read, in reverse order.
-    left: Vec<Offset>,
+    unread: Vec<Offset>,
     /// The file contents, kept if they must be compared with the expected entries.
     read: BTreeMap<Offset, Bytes>,
     rebuild: Option<Rebuild>,
@@ -142,7 +143,7 @@ struct Rebuild {
     offsets: Range<Offset>,
     source: Option<(FileRef, Scanner)>,
     finder: AbortFinder,
-    found: Vec<AbortedTxn>,
+    aborted: Vec<AbortedTxn>,
 }
 
 /// Derives the aborted transactions from a log's batches.
@@ -159,7 +160,8 @@ impl AbortFinder {
         Self { open: open.collect() }
     }
 
-    /// Takes the next batch, and returns the transaction that it aborts. A marker needs its `bytes`.
+    /// Takes the next batch, and returns the transaction that it aborts. A marker needs its
+    /// `bytes`.
     pub fn take(&mut self, header: &BatchHeader, bytes: &[u8]) -> Option<AbortedTxn> {
         let producer_id = header.producer_id;
         if !header.is_control() {
@@ -171,7 +173,10 @@ impl AbortFinder {
 
         let marker = end_txn_of(&BatchView::first(bytes).ok()?).ok()??;
         let first_offset = self.open.remove(&producer_id)?;
-        (marker.outcome == TxnOutcome::Aborted).then(|| AbortedTxn {
+        if marker.outcome != TxnOutcome::Aborted {
+            return None;
+        }
+        Some(AbortedTxn {
             producer_id,
             first_offset,
             last_offset: header.last_offset(),
@@ -189,52 +194,52 @@ struct Tail {
 
 /// The state of appending entries to an index file.
 #[derive(Debug)]
-enum Growing {
+enum FileAppend {
     Opening { position: u64, entries: Bytes },
     Writing(FileRef),
 }
 
 /// The aborted transactions of one log. A log without any costs only a pointer.
 #[derive(Debug)]
-pub(crate) struct AbortedTxns(Option<Box<Known>>);
+pub(crate) struct AbortedTxns(Option<Box<TxnIndex>>);
 
 /// The in-memory state of a log's transaction index.
 #[derive(Debug)]
-pub(crate) struct Known {
+pub(crate) struct TxnIndex {
     /// The entries, keyed by last offset.
     entries: BTreeMap<Offset, AbortedTxn>,
-    presence: Presence,
+    load_state: LoadState,
     /// The first offset that may not be written until its segment's index file is stored.
     unstored_from: Option<Offset>,
     /// Whether an index file is being written.
     is_storing: bool,
     /// The most recently stored file, while new entries can be appended to it.
     tail: Option<Tail>,
-    growing: Option<Growing>,
+    file_append: Option<FileAppend>,
     /// Whether a crash may have left files with missing or extra entries.
-    is_doubtful: bool,
+    needs_repair: bool,
     /// Entries below this offset are missing, and corrupt segments keep them from being rebuilt.
     unknown_below: Offset,
 }
 
-impl Known {
-    const fn new(presence: Presence) -> Self {
+impl TxnIndex {
+    const fn new(load_state: LoadState) -> Self {
         let entries = BTreeMap::new();
         Self {
             entries,
-            presence,
+            load_state,
             unstored_from: None,
             is_storing: false,
             tail: None,
-            growing: None,
-            is_doubtful: false,
+            file_append: None,
+            needs_repair: false,
             unknown_below: Offset(0),
         }
     }
 
     /// Returns whether all entries are in memory.
     pub(crate) const fn is_loaded(&self) -> bool {
-        matches!(self.presence, Presence::Loaded)
+        matches!(self.load_state, LoadState::Loaded)
     }
 
     /// Returns whether the loaded entries are complete for a read from `offset`.
@@ -256,16 +261,16 @@ impl Known {
 
     /// Returns the entries that overlap `range`, in marker order.
     pub(crate) fn within(&self, range: Range<Offset>) -> Vec<AbortedTxn> {
-        let mut found = Vec::new();
+        let mut overlapping = Vec::new();
         for entry in self.entries.range(range.start..).map(|(_, entry)| entry) {
             if entry.first_offset < range.end {
-                found.push(*entry);
+                overlapping.push(*entry);
             }
             if entry.last_stable_offset >= range.end {
                 break;
             }
         }
-        found
+        overlapping
     }
 
     /// Encodes the index file of the segment with this offset range.
@@ -276,19 +281,19 @@ impl Known {
 }
 
 /// The shared state of logs that are known to have no aborted transactions.
-static NONE: Known = Known::new(Presence::Loaded);
+static NONE: TxnIndex = TxnIndex::new(LoadState::Loaded);
 
 impl std::ops::Deref for AbortedTxns {
-    type Target = Known;
+    type Target = TxnIndex;
 
-    fn deref(&self) -> &Known {
+    fn deref(&self) -> &TxnIndex {
         self.0.as_deref().unwrap_or(&NONE)
     }
 }
 
 impl std::ops::DerefMut for AbortedTxns {
-    fn deref_mut(&mut self) -> &mut Known {
-        self.0.get_or_insert_with(|| Box::new(Known::new(Presence::Loaded)))
+    fn deref_mut(&mut self) -> &mut TxnIndex {
+        self.0.get_or_insert_with(|| Box::new(TxnIndex::new(LoadState::Loaded)))
     }
 }
 
@@ -300,14 +305,15 @@ impl AbortedTxns {
 
     /// Creates the index of an existing log, whose files are not loaded yet.
     pub(crate) fn unloaded() -> Self {
-        Self(Some(Box::new(Known::new(Presence::Unloaded))))
+        Self(Some(Box::new(TxnIndex::new(LoadState::Unloaded))))
     }
 
     /// Records a transaction that a marker ended, if it was aborted.
-    pub(crate) fn note(&mut self, txn: &CompletedTxn) {
+    pub(crate) fn record(&mut self, txn: &CompletedTxn) {
         if txn.outcome == TxnOutcome::Committed {
             return;
         }
+
         let CompletedTxn { producer_id, first_offset, last_offset, last_stable_offset, .. } = *txn;
         let entry = AbortedTxn { producer_id, first_offset, last_offset, last_stable_offset };
         self.entries.insert(last_offset, entry);
@@ -333,7 +339,7 @@ impl AbortedTxns {
     /// Keeps only the entries of `markers`, which is sorted, within a range that compaction
     /// rewrote.
     pub(crate) fn retain_within(&mut self, range: Range<Offset>, markers: &[Offset]) {
-        if self.is_holding() {
+        if self.holds_resources() {
             self.entries
                 .retain(|last, _| !range.contains(last) || markers.binary_search(last).is_ok());
         }
@@ -348,26 +354,27 @@ impl AbortedTxns {
         if self.entries.is_empty() && !has_files {
             *self = Self::none();
         } else if !self.entries.is_empty() || !is_clean {
-            self.is_doubtful = true;
+            self.needs_repair = true;
         }
     }
 
-    /// Makes the next use search for missing entries again, after a segment was repaired or deleted.
+    /// Makes the next use search for missing entries again, after a segment was repaired or
+    /// deleted.
     pub(crate) fn retry_unknown(&mut self) {
         if !self.is_known_at(Offset(0)) && self.is_loaded() {
-            self.presence = Presence::Unloaded;
+            self.load_state = LoadState::Unloaded;
         }
     }
 
     /// Frees the in-memory entries if they are all stored.
     pub(crate) fn shrink(&mut self) {
-        if self.is_holding() && self.is_loaded() && self.is_stored() {
+        if self.holds_resources() && self.is_loaded() && self.is_stored() {
             *self = Self::unloaded();
         }
     }
 
     /// Returns whether [`Self::shrink`] has memory to free.
-    pub(crate) fn is_holding(&self) -> bool {
+    pub(crate) fn holds_resources(&self) -> bool {
         !self.entries.is_empty()
     }
 }

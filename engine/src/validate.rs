@@ -245,23 +245,26 @@ pub fn validate_within(
     validate_in_order(records, origin, rules, now, effort)
 }
 
-/// Returns whether `records` is exactly one valid uncompressed batch that is stored unchanged, under
-/// full validation. This is the common case, and it needs no error to be built.
+/// Returns whether `records` is exactly one valid uncompressed batch that is stored unchanged,
+/// under full validation. This is the common case, and it needs no error to be built.
 #[inline(always)]
 fn is_ordinary(records: &[u8], rules: &ValidationRules, now: WallMs) -> bool {
     let Ok(header) = BatchHeader::parse(records) else { return false };
+
+    // Some clients leave the maximum timestamp unset. Checking for that here keeps their records
+    // from being read twice.
     rules.strictness == Strictness::Full
-&& rules.timestamp_type == TimestampType::CreateTime
-&& matches!(rules.compression, CompressionPolicy::Producer)
-&& matches!(header.codec(), Ok(Codec::None))
-// Some clients leave the maximum unset. Their batches must not be read twice.
-&& header.max_timestamp >= header.base_timestamp
-&& header.base_offset == Offset(0)
-&& header.bytes_total() == records.len()
-&& records.len() <= rules.message_bytes_max
-&& check_client_header(&header).is_ok()
-&& crc::crc32c(&records[ATTRIBUTES_AT..]) == header.crc
-&& accept_records(&header, &records[HEADER_BYTES..], rules, now).is_some_and(|found| found.max_timestamp.0 == header.max_timestamp)
+        && rules.timestamp_type == TimestampType::CreateTime
+        && matches!(rules.compression, CompressionPolicy::Producer)
+        && matches!(header.codec(), Ok(Codec::None))
+        && header.max_timestamp >= header.base_timestamp
+        && header.base_offset == Offset(0)
+        && header.bytes_total() == records.len()
+        && records.len() <= rules.message_bytes_max
+        && check_client_header(&header).is_ok()
+        && crc::crc32c(&records[ATTRIBUTES_AT..]) == header.crc
+        && accept_records(&header, &records[HEADER_BYTES..], rules, now)
+            .is_some_and(|checked| checked.max_timestamp.0 == header.max_timestamp)
 }
 
 /// Validates any batch, and returns the error that Kafka finds first.
@@ -279,21 +282,24 @@ fn validate_in_order(
         return Err(ProduceError::BaseOffset { base_offset: header.base_offset });
     }
     check_size(view.bytes.len(), rules)?;
+
     let computed = view.crc_computed();
     if computed != header.crc {
         return Err(ProduceError::Crc { stored: header.crc, computed });
     }
+
     let codec = header.codec().map_err(|id| ProduceError::UnknownCodec { id })?;
     if matches!(origin, Origin::Client { .. }) {
         check_client_header(&header)?;
     }
+
     let target = target_of(&header, codec, rules);
-    let must_open = rules.strictness == Strictness::Full
+    let must_decode = rules.strictness == Strictness::Full
         || rules.keys == Keys::Required
-        || target.0 != codec
+        || target.codec != codec
         || (codec != Codec::None && rules.record_bytes_max < RECORD_BYTES_UNLIMITED)
-        || is_time_doubtful(&header, rules, now);
-    if !must_open {
+        || has_suspect_timestamps(&header, rules, now);
+    if !must_decode {
         return Ok(ValidatedBatch {
             header,
             bytes: records.slice(..view.bytes.len()),
@@ -304,16 +310,17 @@ fn validate_in_order(
             producer_rules: ProducerRules::Numbered,
         });
     }
+
     if codec == Codec::None {
-        return open(records, &view, view.records(), target, rules, now, effort);
+        return validate_records(records, &view, view.records(), target, rules, now, effort);
     }
 
     let limit_bytes = effort.decompressed_bytes_max(codec);
-    let opened = compression::with_decompressed(codec, view.records(), limit_bytes, |body| {
+    let validated = compression::with_decompressed(codec, view.records(), limit_bytes, |body| {
         effort.add_decompression(codec, body.len());
-        open(records, &view, body, target, rules, now, effort)
+        validate_records(records, &view, body, target, rules, now, effort)
     });
-    opened.map_err(|error| {
+    validated.map_err(|error| {
         // The decoder may have failed at its last byte.
         effort.add_decompression(codec, limit_bytes);
         ProduceError::Compression(error)
@@ -327,6 +334,7 @@ fn single_batch(records: &Bytes, origin: Origin) -> Result<BatchView<'_>, Produc
     if magic != MAGIC {
         return Err(ProduceError::OldMagic { magic });
     }
+
     // This fails for a length that is valid in an older format but shorter than a v2 header.
     let view = BatchView::first(&records[..length]).map_err(ProduceError::Corrupt);
     if let (Ok(view), Origin::Client { produce_version }) = (&view, origin)
@@ -335,6 +343,7 @@ fn single_batch(records: &Bytes, origin: Origin) -> Result<BatchView<'_>, Produc
     {
         return Err(ProduceError::ZstdTooEarly { produce_version });
     }
+
     if next_batch_bytes(&records[length..])?.is_some() {
         return Err(ProduceError::ManyBatches);
     }
@@ -345,18 +354,20 @@ fn single_batch(records: &Bytes, origin: Origin) -> Result<BatchView<'_>, Produc
 /// truncated.
 #[inline]
 fn next_batch_bytes(bytes: &[u8]) -> Result<Option<usize>, ProduceError> {
-    let Some(front) = bytes.first_chunk::<LOG_OVERHEAD_BYTES>() else { return Ok(None) };
-    let [.., a, b, c, d] = *front;
+    let Some(prefix) = bytes.first_chunk::<LOG_OVERHEAD_BYTES>() else { return Ok(None) };
+    let [.., a, b, c, d] = *prefix;
     let batch_length = i32::from_be_bytes([a, b, c, d]);
     let length = usize::try_from(batch_length).unwrap_or(0);
     if batch_length < BATCH_LENGTH_ANY_MIN {
         return Err(ProduceError::Corrupt(BatchError::Length { batch_length }));
     }
+
     let Some(magic) = bytes.get(MAGIC_AT) else { return Ok(None) };
     let magic = i8::from_be_bytes([*magic]);
     if !(0..=MAGIC).contains(&magic) {
         return Err(ProduceError::Corrupt(BatchError::Magic { magic }));
     }
+
     let total = LOG_OVERHEAD_BYTES + length;
     Ok((total <= bytes.len()).then_some(total))
 }
@@ -387,20 +398,29 @@ fn check_client_header(header: &BatchHeader) -> Result<(), ProduceError> {
     Ok(())
 }
 
+/// The compression with which a batch is stored.
+#[derive(Clone, Copy)]
+struct TargetCompression {
+    codec: Codec,
+    level: Level,
+}
+
 /// Returns the codec in which to store the batch. Uncompressed control batches stay uncompressed.
-fn target_of(header: &BatchHeader, codec: Codec, rules: &ValidationRules) -> (Codec, Level) {
+fn target_of(header: &BatchHeader, codec: Codec, rules: &ValidationRules) -> TargetCompression {
     match rules.compression {
         CompressionPolicy::Topic { codec: target, level }
             if !(codec == Codec::None && header.is_control()) =>
         {
-            (target, level)
+            TargetCompression { codec: target, level }
         }
-        CompressionPolicy::Topic { .. } | CompressionPolicy::Producer => (codec, None),
+        CompressionPolicy::Topic { .. } | CompressionPolicy::Producer => {
+            TargetCompression { codec, level: None }
+        }
     }
 }
 
 /// Returns whether the header's timestamp fields look invalid, so the records must be checked.
-fn is_time_doubtful(header: &BatchHeader, rules: &ValidationRules, now: WallMs) -> bool {
+fn has_suspect_timestamps(header: &BatchHeader, rules: &ValidationRules, now: WallMs) -> bool {
     if header.timestamp_type() == TimestampType::LogAppendTime {
         return true;
     }
@@ -419,45 +439,49 @@ fn is_outside(timestamp: i64, rules: &ValidationRules, now: WallMs) -> bool {
 }
 
 /// Checks every record, and rebuilds the batch if the topic's codec or its offsets require it.
-fn open(
+fn validate_records(
     records: &Bytes,
     view: &BatchView<'_>,
     body: &[u8],
-    target: (Codec, Level),
+    target: TargetCompression,
     rules: &ValidationRules,
     now: WallMs,
     effort: &mut Effort,
 ) -> Result<ValidatedBatch, ProduceError> {
     let header = view.header;
-    let found = match accept_records(&header, body, rules, now) {
-        Some(found) => found,
+    let checked = match accept_records(&header, body, rules, now) {
+        Some(checked) => checked,
         None => check_records(&header, body, rules, now)?,
     };
+
     let timestamps = match rules.timestamp_type {
         TimestampType::LogAppendTime => TimestampPlan::LogAppendTime,
         TimestampType::CreateTime => {
-            let is_right = header.timestamp_type() == TimestampType::CreateTime
-                && header.max_timestamp == found.max_timestamp.0;
-            let times = Timestamps { kind: TimestampType::CreateTime, max: found.max_timestamp };
-            if is_right { TimestampPlan::Keep } else { TimestampPlan::Repair(times) }
+            let is_correct = header.timestamp_type() == TimestampType::CreateTime
+                && header.max_timestamp == checked.max_timestamp.0;
+            let times = Timestamps { kind: TimestampType::CreateTime, max: checked.max_timestamp };
+            if is_correct { TimestampPlan::Keep } else { TimestampPlan::Repair(times) }
         }
     };
+
     // Kafka renumbers the offsets in a compressed batch that has gaps, and never checks those of an
     // uncompressed batch.
-    let keeps_offsets = target.0 == Codec::None || found.offsets == InnerOffsets::Consecutive;
-    if header.codec() == Ok(target.0) && keeps_offsets {
+    let keeps_offsets = target.codec == Codec::None || checked.offsets == InnerOffsets::Consecutive;
+    if header.codec() == Ok(target.codec) && keeps_offsets {
         let bytes = records.slice(..view.bytes.len());
         let producer_rules = ProducerRules::Numbered;
         return Ok(ValidatedBatch { header, bytes, timestamps, producer_rules });
     }
-    effort.add_compression(target.0, target.1, body.len())?;
+
+    effort.add_compression(target.codec, target.level, body.len())?;
     let bytes = rebuild(&header, body, target)?;
     check_size(bytes.len(), rules)?;
     let header = BatchHeader::parse(&bytes).map_err(ProduceError::Corrupt)?;
+
     let timestamps = match timestamps {
         // The new header was computed from the records, so it is correct.
         TimestampPlan::Keep => TimestampPlan::Keep,
-        TimestampPlan::Repair(_) if header.max_timestamp == found.max_timestamp.0 => {
+        TimestampPlan::Repair(_) if header.max_timestamp == checked.max_timestamp.0 => {
             TimestampPlan::Keep
         }
         plan @ (TimestampPlan::Repair(_) | TimestampPlan::LogAppendTime) => plan,
@@ -474,7 +498,7 @@ enum InnerOffsets {
 
 /// The facts about a batch that were collected from its records.
 #[derive(Debug, PartialEq, Eq)]
-struct Found {
+struct CheckedRecords {
     max_timestamp: WallMs,
     offsets: InnerOffsets,
 }
@@ -486,20 +510,22 @@ fn accept_records(
     body: &[u8],
     rules: &ValidationRules,
     now: WallMs,
-) -> Option<Found> {
+) -> Option<CheckedRecords> {
     if header.timestamp_type() == TimestampType::LogAppendTime
         || (body.len() > rules.record_bytes_max && header.codec() != Ok(Codec::None))
     {
         return None;
     }
+
     let summary = Summary::of(body, header.record_count)?;
     let earliest = header.base_timestamp.checked_add(summary.timestamp_delta_min)?;
     let latest = header.base_timestamp.checked_add(summary.timestamp_delta_max)?;
+
     let is_in_window = rules.timestamp_type == TimestampType::LogAppendTime
         || (now.0.checked_sub(earliest)? <= rules.timestamp_before_max_ms
             && latest.checked_sub(now.0)? <= rules.timestamp_after_max_ms);
     let lacks_key = summary.has_null_key && rules.keys == Keys::Required;
-    (is_in_window && !lacks_key).then_some(Found {
+    (is_in_window && !lacks_key).then_some(CheckedRecords {
         max_timestamp: WallMs(latest.max(NO_TIMESTAMP)),
         offsets: InnerOffsets::Consecutive,
     })
@@ -512,28 +538,32 @@ fn check_records(
     body: &[u8],
     rules: &ValidationRules,
     now: WallMs,
-) -> Result<Found, ProduceError> {
-    let mut found =
-        Found { max_timestamp: WallMs(NO_TIMESTAMP), offsets: InnerOffsets::Consecutive };
+) -> Result<CheckedRecords, ProduceError> {
+    let mut checked =
+        CheckedRecords { max_timestamp: WallMs(NO_TIMESTAMP), offsets: InnerOffsets::Consecutive };
     let mut rejections = Vec::new();
     let mut count = 0_usize;
     let mut is_about_time = false;
-    let is_packed = header.codec() != Ok(Codec::None);
+    let is_compressed = header.codec() != Ok(Codec::None);
+
     let mut records = RecordIter::new(body, header.record_count);
     let mut index = -1;
     while let Some(record) = records.next() {
         index += 1;
         let record = record.map_err(ProduceError::Body)?;
-        let (bytes, bytes_max) = (records.record_bytes(), rules.record_bytes_max);
-        if is_packed && bytes > bytes_max {
+        let bytes = records.record_bytes();
+        let bytes_max = rules.record_bytes_max;
+        if is_compressed && bytes > bytes_max {
             return Err(ProduceError::RecordTooLarge { index, bytes, bytes_max });
         }
+
         let timestamp = timestamp_of(header, &record);
-        found.max_timestamp = found.max_timestamp.max(WallMs(timestamp));
+        checked.max_timestamp = checked.max_timestamp.max(WallMs(timestamp));
         if record.offset_delta != index {
-            found.offsets = InnerOffsets::Other;
+            checked.offsets = InnerOffsets::Other;
         }
-        if let Some(reason) = rejection_of(header, &record, timestamp, (rules, now)) {
+
+        if let Some(reason) = rejection_of(header, &record, timestamp, rules, now) {
             count += 1;
             is_about_time |= reason != RejectionReason::NoKey;
             if rejections.len() < REJECTIONS_MAX {
@@ -541,17 +571,19 @@ fn check_records(
             }
         }
     }
+
     if count > 0 {
         return Err(ProduceError::Rejected { rejections, count, is_about_time });
     }
-    Ok(found)
+    Ok(checked)
 }
 
 fn rejection_of(
     header: &BatchHeader,
     record: &Record<'_>,
     timestamp: i64,
-    (rules, now): (&ValidationRules, WallMs),
+    rules: &ValidationRules,
+    now: WallMs,
 ) -> Option<RejectionReason> {
     if rules.keys == Keys::Required && record.key.is_none() {
         return Some(RejectionReason::NoKey);
@@ -572,13 +604,13 @@ fn rejection_of(
 fn rebuild(
     header: &BatchHeader,
     body: &[u8],
-    (codec, level): (Codec, Level),
+    target: TargetCompression,
 ) -> Result<Bytes, ProduceError> {
     let mut builder = BatchBuilder::new(BatchSpec {
         base_offset: header.base_offset,
         leader_epoch: header.leader_epoch,
-        codec,
-        level,
+        codec: target.codec,
+        level: target.level,
         timestamp_type: TimestampType::CreateTime,
         flags: BatchFlags {
             transactional: header.is_transactional(),
@@ -592,12 +624,12 @@ fn rebuild(
         },
         base_timestamp: None,
     });
+
     for (record, index) in RecordIter::new(body, header.record_count).zip(0..) {
         let record = record.map_err(ProduceError::Body)?;
         let timestamp = timestamp_of(header, &record);
-        let content = (record.key, record.value);
         let headers: Vec<_> = record.headers.iter().collect();
-        builder.append_at(index, timestamp, content, headers.iter().copied());
+        builder.append_at(index, timestamp, record.key, record.value, headers.iter().copied());
     }
     builder.build().map_err(ProduceError::Compression)
 }

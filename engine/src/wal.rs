@@ -15,9 +15,9 @@
 //!
 //! | Phase | Until | Then |
 //! | --- | --- | --- |
-//! | `Making` | the file is allocated and durable | `Open`; after an error `Ending` |
+//! | `Creating` | the file is allocated and durable | `Open`; after an error `Ending` |
 //! | `Open` | an error, or [`Wal::close`] | `Ending` |
-//! | `Ending` | its logs are synced and the file is removed | `Gone`; after an error `Left` |
+//! | `Ending` | its logs are synced and the file is removed | `Removed`; after an error `RemovalFailed` |
 //!
 //! `wal/cover.rs` and `wal/held.rs` implement the partition log's side, and `wal/scan.rs` and
 //! `wal/replay.rs` implement crash recovery. `docs/FORMAT.md` explains why no record is lost.
@@ -36,12 +36,13 @@ use bytes::Bytes;
 use millrace_io::{Completion, FileRef, IoError, Mono, Op, OpenMode, Token};
 
 use crate::Offset;
+use crate::in_flight::Outcome;
 use crate::wal::format::{
-    ENTRY_FRONT_BYTES, GROUP_FRONT_BYTES, Group, HEAD_BYTES, Head, LogId, Place, bytes_of,
+    ENTRY_HEADER_BYTES, FileHeader, GROUP_HEADER_BYTES, Group, HEADER_PAGE_BYTES, LogId, Place,
+    bytes_of,
 };
 pub use crate::wal::held::HeldBatches;
 use crate::wal::linger::Linger;
-use crate::wires::Outcome;
 
 /// The location and parameters of a new write-ahead log.
 #[derive(Clone, Debug)]
@@ -79,7 +80,7 @@ pub struct Wal {
     step: Option<Step>,
     file: Option<FileRef>,
     /// The last header that is known to be durable.
-    head: Head,
+    header: FileHeader,
     /// The generation being written, which is the header's oldest generation or the next.
     generation: u64,
     /// The number of bytes used in the current half.
@@ -102,17 +103,17 @@ pub struct Wal {
     current: BTreeMap<LogId, Offset>,
     previous: BTreeMap<LogId, Offset>,
     /// The logs that must sync before a half can be reused or the file removed.
-    behind: BTreeMap<LogId, Offset>,
+    unsynced_logs: BTreeMap<LogId, Offset>,
 }
 
 /// The lifecycle phase of the file. The module documentation lists the transitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    Making,
+    Creating,
     Open,
     Ending,
-    Gone,
-    Left(IoError),
+    Removed,
+    RemovalFailed(IoError),
 }
 
 /// The operation in flight.
@@ -123,10 +124,10 @@ enum Step {
     Extend,
     /// Writing zeros, which continues up to this position.
     Fill(u64),
-    Head(Head),
+    FileHeader(FileHeader),
     Group,
     /// Syncing a header, or a group if it is `None`.
-    Sync(Option<Head>),
+    Sync(Option<FileHeader>),
     SyncName,
     Remove,
     SyncRemoval,
@@ -142,13 +143,13 @@ impl Wal {
     pub fn create<M>(spec: WalSpec, ops: &mut Vec<Op<M>>) -> Self {
         assert!(spec.bytes <= WAL_BYTES_MAX, "a write-ahead log of {} bytes", spec.bytes);
         let wal = Self {
-            phase: Phase::Making,
+            phase: Phase::Creating,
             step: Some(Step::Create),
             file: None,
-            head: Head { salt: spec.salt, half_bytes: spec.bytes / 2, oldest: 0 },
+            header: FileHeader { salt: spec.salt, half_bytes: spec.bytes / 2, oldest: 0 },
             generation: 0,
             used_bytes: 0,
-            filled: 2 * HEAD_BYTES,
+            filled: 2 * HEADER_PAGE_BYTES,
             has_refused: false,
             gathered: Group::default(),
             last_group: Bytes::new(),
@@ -158,9 +159,10 @@ impl Wal {
             responses: Vec::new(),
             current: BTreeMap::new(),
             previous: BTreeMap::new(),
-            behind: BTreeMap::new(),
+            unsynced_logs: BTreeMap::new(),
             spec,
         };
+
         ops.push(Op::Open { token: wal.spec.token, path: wal.path(), mode: OpenMode::Create });
         wal
     }
@@ -182,7 +184,7 @@ impl Wal {
 
     /// Returns whether the file is still being created, so that writes are rejected.
     pub fn is_making(&self) -> bool {
-        self.phase == Phase::Making
+        self.phase == Phase::Creating
     }
 
     /// Returns whether a sync of the open file is in flight.
@@ -207,7 +209,7 @@ impl Wal {
 
     /// Returns whether the file has been durably removed.
     pub fn is_gone(&self) -> bool {
-        self.phase == Phase::Gone
+        self.phase == Phase::Removed
     }
 
     /// Adds a copy of a write that ends at `end`. `Safe` or `Refused` follows. Returns false if the
@@ -222,12 +224,13 @@ impl Wal {
     ) -> bool {
         let bytes = bytes_of(chunks);
         let is_open = self.phase == Phase::Open;
-        let is_other_free = self.generation == self.head.oldest;
+        let is_other_free = self.generation == self.header.oldest;
         if is_open && is_other_free && self.used_bytes > 0 && !self.has_room_for(bytes) {
             self.switch_halves();
         }
-        let is_taken = is_open && self.has_room_for(bytes);
-        if is_taken {
+
+        let is_accepted = is_open && self.has_room_for(bytes);
+        if is_accepted {
             self.gathered.push(log, place, chunks);
             self.linger.on_gathered(now, bytes);
             self.current.insert(log, end);
@@ -236,47 +239,58 @@ impl Wal {
             self.has_refused = true;
             self.responses.push((log, WalResponse::Refused(end)));
         }
-        is_taken
+        is_accepted
     }
 
     /// Returns whether a write fits. Space is reserved for one void entry per log, because those
     /// cannot be rejected.
     fn has_room_for(&self, bytes: u64) -> bool {
         let entries = self.current.len() + self.previous.len() + 2;
-        let kept = (entries * (GROUP_FRONT_BYTES + ENTRY_FRONT_BYTES)) as u64;
-        self.used_bytes + self.gathered.bytes() + bytes + kept <= self.head.half_bytes
+        let reserved_bytes = (entries * (GROUP_HEADER_BYTES + ENTRY_HEADER_BYTES)) as u64;
+        self.used_bytes + self.gathered.bytes() + bytes + reserved_bytes <= self.header.half_bytes
     }
 
     fn switch_halves(&mut self) {
         self.generation += 1;
-        (self.used_bytes, self.has_refused) = (0, false);
+        self.used_bytes = 0;
+        self.has_refused = false;
         self.previous = std::mem::take(&mut self.current);
-        self.behind.clone_from(&self.previous);
+        self.unsynced_logs.clone_from(&self.previous);
+
         // The collected group will be written to the new half.
         for (log, response) in &self.waiting {
             if let WalResponse::Safe(end) = response {
                 self.current.insert(*log, *end);
             }
         }
+        self.check_invariants();
+    }
+
+    /// Checks that no half is overfilled, or reused before the header has freed it.
+    fn check_invariants(&self) {
+        let oldest = self.header.oldest;
+        debug_assert!((oldest..=oldest + 1).contains(&self.generation), "only two generations fit");
+        debug_assert!(self.used_bytes <= self.header.half_bytes, "the groups exceed their half");
     }
 
     /// Invalidates all writes of a log that has synced them or is being deleted. `Voided` follows,
     /// and the log's other pending responses are dropped.
     pub fn void(&mut self, log: LogId) {
-        let is_named = self.current.remove(&log).or(self.previous.remove(&log)).is_some();
-        self.behind.remove(&log);
+        let has_entries = self.current.remove(&log).or(self.previous.remove(&log)).is_some();
+        self.unsynced_logs.remove(&log);
         for responses in [&mut self.waiting, &mut self.in_flight, &mut self.responses] {
             responses.retain(|(other, _)| *other != log);
         }
-        let done = (log, WalResponse::Voided(Ok(())));
-        match (self.phase, is_named) {
-            (_, false) | (Phase::Making | Phase::Gone, true) => self.responses.push(done),
+
+        let voided = (log, WalResponse::Voided(Ok(())));
+        match (self.phase, has_entries) {
+            (_, false) | (Phase::Creating | Phase::Removed, true) => self.responses.push(voided),
             (Phase::Open, true) => {
                 self.gathered.push_void(log);
-                self.waiting.push(done);
+                self.waiting.push(voided);
             }
-            (Phase::Ending, true) => self.waiting.push(done),
-            (Phase::Left(error), true) => {
+            (Phase::Ending, true) => self.waiting.push(voided),
+            (Phase::RemovalFailed(error), true) => {
                 self.responses.push((log, WalResponse::Voided(Err(error))));
             }
         }
@@ -284,11 +298,13 @@ impl Wal {
 
     /// Stops accepting writes. The file is removed once its logs have synced all its content.
     pub fn close(&mut self) {
-        if !matches!(self.phase, Phase::Making | Phase::Open) {
+        if !matches!(self.phase, Phase::Creating | Phase::Open) {
             return;
         }
+
         self.phase = Phase::Ending;
-        self.behind.extend(&self.current);
+        self.unsynced_logs.extend(&self.current);
+
         self.in_flight.append(&mut self.waiting);
         for (log, response) in self.in_flight.drain(..) {
             match response {
@@ -313,36 +329,42 @@ impl Wal {
         if self.is_busy() {
             return;
         }
-        let mut places =
-            self.behind.len().saturating_sub(self.logs_not_due()).min(SYNCING_LOGS_MAX);
+
+        let mut free_slots =
+            self.unsynced_logs.len().saturating_sub(self.logs_not_due()).min(SYNCING_LOGS_MAX);
         let mut synced = Vec::new();
-        for (log, end) in &self.behind {
-            if places == 0 {
+        for (log, end) in &self.unsynced_logs {
+            if free_slots == 0 {
                 break;
             } else if has_synced(*log, *end) {
                 synced.push(*log);
             } else {
-                places -= 1;
+                free_slots -= 1;
             }
         }
+
         for log in synced {
-            self.behind.remove(&log);
+            self.unsynced_logs.remove(&log);
         }
     }
 
     /// Returns how many logs of the full half may still postpone their sync. With many logs and
     /// little space, the other half rejects writes early and fills no further, so all are due.
     fn logs_not_due(&self) -> usize {
-        let way = self.head.half_bytes / 4 * 3;
+        let paced_bytes = self.header.half_bytes / 4 * 3;
         let is_filling = self.phase == Phase::Open && !self.has_refused;
-        let left = if is_filling { way.saturating_sub(self.used_bytes) } else { 0 };
-        let logs = self.previous.len() as u64 * left / way.max(1);
+        let remaining_bytes =
+            if is_filling { paced_bytes.saturating_sub(self.used_bytes) } else { 0 };
+        let logs = self.previous.len() as u64 * remaining_bytes / paced_bytes.max(1);
         usize::try_from(logs).expect("no more than there are")
     }
 
     /// Returns when [`Self::end_turn`] must be called even if nothing happens.
     pub fn next_deadline(&self) -> Option<Mono> {
-        self.linger.deadline().filter(|_| self.phase == Phase::Open && !self.is_busy())
+        if self.phase != Phase::Open || self.is_busy() {
+            return None;
+        }
+        self.linger.deadline()
     }
 
     /// Starts the next operation if none is in flight.
@@ -350,45 +372,61 @@ impl Wal {
         if self.is_busy() {
             return;
         }
-        let position = self.head.start_of(self.generation) + self.used_bytes;
+
+        let position = self.header.start_of(self.generation) + self.used_bytes;
         let end = position + self.gathered.bytes();
         match self.phase {
-            Phase::Open if self.generation > self.head.oldest && self.behind.is_empty() => {
-                self.write_head(Head { oldest: self.generation, ..self.head }, ops);
+            Phase::Open
+                if self.generation > self.header.oldest && self.unsynced_logs.is_empty() =>
+            {
+                self.write_header(FileHeader { oldest: self.generation, ..self.header }, ops);
             }
             Phase::Open if !self.gathered.is_empty() && self.filled < end => {
-                // Zeros ahead of a large group would cost more bandwidth than they save journal commits.
+                // Zeros ahead of a large group would cost more bandwidth than they save journal
+                // commits.
                 let is_large = self.gathered.bytes() >= FILL_AHEAD_BYTES / 4;
                 let step =
                     if is_large { FILL_BYTES.max(self.spec.page_bytes) } else { FILL_AHEAD_BYTES };
-                self.fill(end.next_multiple_of(step).min(self.head.file_bytes()), ops);
+                self.fill(end.next_multiple_of(step).min(self.header.file_bytes()), ops);
             }
             Phase::Open if !self.gathered.is_empty() && !self.linger.waits(now) => {
-                self.linger.on_sent(now);
-                self.used_bytes += self.gathered.bytes();
-                assert!(self.used_bytes <= self.head.half_bytes, "{} in a half", self.used_bytes);
-                let buffer = std::mem::take(&mut self.last_group).into();
-                let group = self.gathered.take(buffer).seal(self.head, self.generation);
-                self.last_group = group.clone();
-                self.in_flight.append(&mut self.waiting);
-                let padding = self.padding_from(end);
-                let (token, file) = self.begin(Step::Group);
-                ops.push(Op::Write { token, file, position, chunks: vec![group, padding] });
+                self.write_group(now, position, ops);
             }
-            Phase::Ending if self.behind.is_empty() => {
+            Phase::Ending if self.unsynced_logs.is_empty() => {
                 self.file = None;
                 self.step = Some(Step::Remove);
                 ops.push(Op::Remove { token: self.spec.token, path: self.path() });
             }
-            Phase::Making | Phase::Open | Phase::Ending | Phase::Gone | Phase::Left(_) => {}
+            Phase::Creating
+            | Phase::Open
+            | Phase::Ending
+            | Phase::Removed
+            | Phase::RemovalFailed(_) => {}
         }
+    }
+
+    /// Writes the collected group at `position`.
+    fn write_group<M>(&mut self, now: Mono, position: u64, ops: &mut Vec<Op<M>>) {
+        let end = position + self.gathered.bytes();
+        self.linger.on_sent(now);
+        self.used_bytes += self.gathered.bytes();
+        assert!(self.used_bytes <= self.header.half_bytes, "{} in a half", self.used_bytes);
+
+        let buffer = std::mem::take(&mut self.last_group).into();
+        let group = self.gathered.take(buffer).seal(self.header, self.generation);
+        self.last_group = group.clone();
+        self.in_flight.append(&mut self.waiting);
+
+        let padding = self.padding_from(end);
+        let (token, file) = self.begin(Step::Group);
+        ops.push(Op::Write { token, file, position, chunks: vec![group, padding] });
     }
 
     /// Returns zeros that pad a write to the end of its page, within the half. For a partial write
     /// to an uncached page the kernel would read the page first, which would block the shard.
     fn padding_from(&self, end: u64) -> Bytes {
         let bytes = end.next_multiple_of(self.spec.page_bytes) - end;
-        let bytes = bytes.min(self.head.half_bytes - self.used_bytes).min(ZEROS.len() as u64);
+        let bytes = bytes.min(self.header.half_bytes - self.used_bytes).min(ZEROS.len() as u64);
         Bytes::from_static(&ZEROS[..usize::try_from(bytes).expect("less than a page")])
     }
 
@@ -406,16 +444,18 @@ impl Wal {
         ops: &mut Vec<Op<M>>,
     ) -> Result<(), IoError> {
         let step = self.step.take().expect("a completion has its operation");
-        let (_, outcome) = Outcome::of(completion).expect("it is of a file");
+        let (_, outcome) =
+            Outcome::of(completion).expect("a write-ahead log only operates on files");
         let result = if step == Step::Create {
             outcome.opened().map(|(file, _)| self.file = Some(file))
         } else {
             outcome.done()
         };
+
         match (step, result) {
             (Step::Remove, Ok(())) => self.sync_dir(Step::SyncRemoval, ops),
             (Step::Remove | Step::SyncRemoval, _) => {
-                self.phase = result.map_or_else(Phase::Left, |()| Phase::Gone);
+                self.phase = result.map_or_else(Phase::RemovalFailed, |()| Phase::Removed);
                 let voided =
                     self.waiting.drain(..).map(|(log, _)| (log, WalResponse::Voided(result)));
                 self.responses.extend(voided);
@@ -424,20 +464,26 @@ impl Wal {
             (_, Ok(())) if self.phase == Phase::Ending => {}
             (Step::Create, Ok(())) => {
                 let (token, file) = self.begin(Step::Allocate);
-                ops.push(Op::Allocate { token, file, position: 0, length: self.head.file_bytes() });
+                ops.push(Op::Allocate {
+                    token,
+                    file,
+                    position: 0,
+                    length: self.header.file_bytes(),
+                });
             }
             (Step::Allocate, Ok(())) => {
                 let (token, file) = self.begin(Step::Extend);
-                ops.push(Op::Truncate { token, file, length: self.head.file_bytes() });
+                ops.push(Op::Truncate { token, file, length: self.header.file_bytes() });
             }
-            (Step::Extend, Ok(())) => self.write_head(self.head, ops),
+            (Step::Extend, Ok(())) => self.write_header(self.header, ops),
             (Step::Fill(end), Ok(())) => self.fill(end, ops),
-            (Step::Head(head), Ok(())) => self.sync(Some(head), ops),
+            (Step::FileHeader(header), Ok(())) => self.sync(Some(header), ops),
             (Step::Group, Ok(())) => self.sync(None, ops),
             (Step::Sync(Some(_)), Ok(())) if self.is_making() => self.sync_dir(Step::SyncName, ops),
-            (Step::Sync(Some(head)), Ok(())) => {
-                self.head = head;
+            (Step::Sync(Some(header)), Ok(())) => {
+                self.header = header;
                 self.previous.clear();
+                self.check_invariants();
             }
             (Step::Sync(None), Ok(())) => {
                 self.linger.on_synced(now);
@@ -459,8 +505,8 @@ impl Wal {
         }
     }
 
-    fn write_head<M>(&mut self, head: Head, ops: &mut Vec<Op<M>>) {
-        self.write(Step::Head(head), head.position(), Bytes::from(head.encode()), ops);
+    fn write_header<M>(&mut self, header: FileHeader, ops: &mut Vec<Op<M>>) {
+        self.write(Step::FileHeader(header), header.position(), Bytes::from(header.encode()), ops);
     }
 
     fn write<M>(&mut self, step: Step, position: u64, bytes: Bytes, ops: &mut Vec<Op<M>>) {
@@ -468,8 +514,8 @@ impl Wal {
         ops.push(Op::Write { token, file, position, chunks: vec![bytes] });
     }
 
-    fn sync<M>(&mut self, head: Option<Head>, ops: &mut Vec<Op<M>>) {
-        let (token, file) = self.begin(Step::Sync(head));
+    fn sync<M>(&mut self, header: Option<FileHeader>, ops: &mut Vec<Op<M>>) {
+        let (token, file) = self.begin(Step::Sync(header));
         ops.push(Op::Sync { token, file });
     }
 
@@ -520,21 +566,24 @@ mod tests {
             bytes: 8_000,
             page_bytes: 4096,
         };
+
         let mut wal = Wal::create(spec, &mut Vec::<Op<()>>::new());
-        (wal.phase, wal.step) = (Phase::Open, None);
+        wal.phase = Phase::Open;
+        wal.step = None;
         wal.current = (0..300).map(|index| (log(index), Offset(1))).collect();
         wal.switch_halves();
         wal
     }
 
     #[test]
-    fn a_half_that_refuses_early_has_the_other_freed() {
+    fn a_rejected_write_makes_all_logs_of_the_full_half_sync() {
         let mut wal = half_full();
         let place = Place { segment: Offset(0), position: 0 };
         wal.append(Mono(0), log(0), place, Offset(2), &["batch"]);
         assert_eq!(wal.responses, [(log(0), WalResponse::Refused(Offset(2)))]);
+
         wal.urge(|_, _| true);
-        assert!(wal.behind.is_empty(), "{} are left", wal.behind.len());
+        assert!(wal.unsynced_logs.is_empty(), "{} are left", wal.unsynced_logs.len());
     }
 
     #[test]
@@ -549,16 +598,18 @@ mod tests {
             });
             requested
         };
+
         assert_eq!([0, 1, 100, 2_000].map(|used| requested_at(&mut wal, used)), [0, 1, 10, 32]);
+
         wal.used_bytes = 3_000;
         wal.urge(|_, _| true);
-        assert!(wal.behind.is_empty(), "{} are left", wal.behind.len());
+        assert!(wal.unsynced_logs.is_empty(), "{} are left", wal.unsynced_logs.len());
     }
 
     #[test]
     fn writes_are_padded_to_the_page_size_of_the_system() {
         let mut wal = half_full();
-        wal.head.half_bytes = 1 << 20;
+        wal.header.half_bytes = 1 << 20;
         for page_bytes in [4 << 10, 16 << 10, 64 << 10] {
             wal.spec.page_bytes = page_bytes;
             assert_eq!(wal.padding_from(100).len() as u64, page_bytes - 100);

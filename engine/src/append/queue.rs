@@ -10,16 +10,17 @@ use crate::Offset;
 use crate::batch::{BatchHeader, StampedHeader};
 use crate::config::{Durability, LogConfig};
 use crate::producer_state::ProducerEntry;
-use crate::segment::{LazyFile, Segment};
+use crate::segment::LazyFile;
+use crate::segment::list::SegmentList;
 
 /// A log whose batches arrive further apart than this on average, in nanoseconds, frees its queues
 /// between batches. Many thousands of such logs then hold little memory, and busier logs do not
 /// allocate.
-const SELDOM_NS: u64 = 1_000_000_000;
+const INFREQUENT_NS: u64 = 1_000_000_000;
 
 /// The producer's state before a batch, if it had any. It is boxed because it would otherwise make
 /// up half the size of every queued batch.
-pub(crate) type Before = Option<Box<ProducerEntry>>;
+pub(crate) type ProducerUndo = Option<Box<ProducerEntry>>;
 
 /// The immediate result of an accepted append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,7 +49,7 @@ pub(crate) struct Queued {
     /// Whether the batch starts a new segment.
     pub(crate) rolls: bool,
     /// The producer's previous state, which is restored if the write fails.
-    pub(crate) before: Before,
+    pub(crate) undo: ProducerUndo,
 }
 
 /// An acknowledgement that is due once `end` is committed.
@@ -67,7 +68,7 @@ pub(crate) struct Tip {
     pub(crate) base: Offset,
     pub(crate) bytes: u64,
     pub(crate) first_timestamp: Option<i64>,
-    pub(crate) made_ms: i64,
+    pub(crate) created_ms: i64,
 }
 
 /// Whether the disk accepts writes, or the current step of recovering from a full disk.
@@ -75,7 +76,7 @@ pub(crate) struct Tip {
 pub(crate) enum Storage {
     Healthy,
     /// The segment is being truncated to the written end, and the next segment's file removed.
-    Cutting {
+    Truncating {
         retry_at: Mono,
     },
     /// The log is waiting to probe for free space.
@@ -94,7 +95,7 @@ pub(crate) struct Appender {
     pub(crate) contract: Durability,
     pub(crate) queue: VecDeque<Queued>,
     /// The headers of the batches in the in-flight write. Empty if there is no such write.
-    pub(crate) in_flight: Vec<(BatchHeader, Before)>,
+    pub(crate) in_flight: Vec<(BatchHeader, ProducerUndo)>,
     /// Pending acknowledgements, in ascending order of `end`.
     pub(crate) acks: VecDeque<Ack>,
     pub(crate) tip: Tip,
@@ -105,14 +106,15 @@ pub(crate) struct Appender {
     /// When the directory was first seen without a `partition.metadata` file naming its topic.
     pub(crate) directory_unclaimed_since: Option<Mono>,
     /// The vector of write chunks, kept for reuse.
-    pub(crate) pieces: Vec<Bytes>,
-    /// The boxes of [`Before`] states that are no longer needed, kept for reuse.
+    pub(crate) spare_chunks: Vec<Bytes>,
+    /// The boxes of [`ProducerUndo`] states that are no longer needed, kept for reuse.
     #[expect(clippy::vec_box, reason = "the boxes are reused")]
     pub(crate) spare_entries: Vec<Box<ProducerEntry>>,
     /// The position in the active segment up to which early writeback has been started.
     pub(crate) writeback_from: u64,
-    /// The active segment's length and the time when a write last triggered an index flush.
-    pub(crate) index_flushed: (u64, Mono),
+    /// The active segment's length when a write last triggered an index flush.
+    pub(crate) index_flushed_bytes: u64,
+    pub(crate) index_flushed_at: Mono,
     /// When a batch last arrived while no other was pending.
     woken_at: Mono,
     /// The interval between the last two such arrivals, in nanoseconds.
@@ -131,10 +133,11 @@ impl Appender {
             storage: Storage::Healthy,
             is_directory_missing: false,
             directory_unclaimed_since: None,
-            pieces: Vec::new(),
+            spare_chunks: Vec::new(),
             spare_entries: Vec::new(),
             writeback_from: 0,
-            index_flushed: (0, Mono(0)),
+            index_flushed_bytes: 0,
+            index_flushed_at: Mono(0),
             woken_at: Mono(0),
             gap_ns: u64::MAX,
         }
@@ -148,8 +151,10 @@ impl Appender {
     #[inline]
     pub(crate) fn push(&mut self, now: Mono, queued: Queued, ack: Ack) {
         if self.acks.is_empty() {
-            self.gap_ns = now.since(std::mem::replace(&mut self.woken_at, now));
+            self.gap_ns = now.since(self.woken_at);
+            self.woken_at = now;
         }
+
         self.queue.reserve_first();
         self.acks.reserve_first();
         self.queue.push_back(queued);
@@ -166,22 +171,22 @@ impl Appender {
 
     /// Moves the first `count` queued batches into flight, and appends their bytes to `buffer`.
     pub(crate) fn copy_into_flight(&mut self, count: usize, buffer: &mut Vec<u8>) {
-        for Queued { stamped, bytes, before, .. } in self.queue.range_mut(..count) {
+        for Queued { stamped, bytes, undo, .. } in self.queue.range_mut(..count) {
             buffer.extend_from_slice(stamped.as_slice());
             buffer.extend_from_slice(&bytes[stamped.resume_at()..]);
-            self.in_flight.push((stamped.header, before.take()));
+            self.in_flight.push((stamped.header, undo.take()));
         }
         self.queue.drain(..count);
     }
 
     /// Resets the tip to the written state of the active segment, ignoring queued batches.
-    pub(crate) fn reset_tip(&mut self, segments: &[Segment]) {
-        let active = segments.last().expect("a running log has an active segment");
+    pub(crate) fn reset_tip(&mut self, segments: &SegmentList) {
+        let active = segments.active();
         self.tip = Tip {
             base: active.base_offset,
             bytes: active.bytes,
             first_timestamp: active.first_timestamp,
-            made_ms: active.touched_ms,
+            created_ms: active.touched_ms,
         };
     }
 
@@ -203,7 +208,7 @@ impl Appender {
     /// Resets the per-segment counters after a roll.
     pub(crate) const fn on_switched(&mut self) {
         self.writeback_from = 0;
-        self.index_flushed.0 = 0;
+        self.index_flushed_bytes = 0;
     }
 
     pub(crate) const fn has_next_file(&self) -> bool {
@@ -212,16 +217,16 @@ impl Appender {
 
     pub(crate) fn memory_bytes(&self) -> usize {
         self.queue.capacity() * size_of::<Queued>()
-            + self.in_flight.capacity() * size_of::<(BatchHeader, Before)>()
+            + self.in_flight.capacity() * size_of::<(BatchHeader, ProducerUndo)>()
             + self.acks.capacity() * size_of::<Ack>()
-            + self.pieces.capacity() * size_of::<Bytes>()
+            + self.spare_chunks.capacity() * size_of::<Bytes>()
             + self.spare_entries.len() * size_of::<ProducerEntry>()
     }
 
     /// Frees the queues after an acknowledgement if batches arrive rarely.
     pub(crate) fn on_acknowledged(&mut self) {
-        let is_seldom = self.gap_ns >= SELDOM_NS * self.acks.capacity() as u64;
-        if is_seldom && self.acks.is_empty() {
+        let is_infrequent = self.gap_ns >= INFREQUENT_NS * self.acks.capacity() as u64;
+        if is_infrequent && self.acks.is_empty() {
             self.shrink();
         }
     }
@@ -231,7 +236,7 @@ impl Appender {
         if self.is_idle() {
             self.queue = VecDeque::new();
             self.in_flight = Vec::new();
-            self.pieces = Vec::new();
+            self.spare_chunks = Vec::new();
             self.spare_entries = Vec::new();
         }
         if self.acks.is_empty() {

@@ -39,23 +39,25 @@ fn stamped_whole(stamp: &StampedHeader, batch: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn a_torn_tail_is_told_from_a_clean_end() {
+fn a_torn_tail_is_distinguished_from_a_clean_end() {
     // No field starts with a zero byte, which could be mistaken for unwritten space.
     let one = batch(BatchHeader { base_offset: Offset(1 << 60), ..header() }, b"records");
     let two = [one.clone(), one.clone()].concat();
-    for truncation in 0..=two.len() {
-        let mut walk = BatchIter::new(&two[..truncation]);
-        assert_eq!(walk.by_ref().count(), truncation / one.len());
-        let position = truncation / one.len() * one.len();
+
+    for length in 0..=two.len() {
+        let mut walk = BatchIter::new(&two[..length]);
+        assert_eq!(walk.by_ref().count(), length / one.len());
+        let position = length / one.len() * one.len();
         assert_eq!(walk.position(), position);
-        let inside = truncation - position;
+
+        let inside = length - position;
         let expected = if inside == 0 {
             BatchEnd::Clean
         } else {
             let batch_bytes = (inside >= HEADER_BYTES).then_some(one.len());
             BatchEnd::Torn { position, batch_bytes }
         };
-        assert_eq!(walk.end(), Some(expected), "cut at {truncation}");
+        assert_eq!(walk.end(), Some(expected), "truncated at {length}");
     }
 }
 
@@ -67,7 +69,7 @@ fn fewer_zeros_than_a_header_are_a_torn_batch() {
 }
 
 #[test]
-fn zeros_behind_the_last_batch_are_blank_and_other_bytes_are_corrupt() {
+fn trailing_zeros_are_blank_and_other_trailing_bytes_are_corrupt() {
     let one = batch(header(), b"records");
     let blank = [one.clone(), vec![0; 500]].concat();
     let mut walk = BatchIter::new(&blank);
@@ -91,29 +93,31 @@ fn a_length_below_a_header_is_refused() {
         assert_eq!(BatchHeader::parse(&bytes), Err(BatchError::Length { batch_length }));
     }
     let bytes = BatchHeader { batch_length: i32::MAX, ..header() }.encode();
-    assert_eq!(BatchHeader::parse(&bytes).map(|h| h.bytes_total()), Ok(2_147_483_659));
+    assert_eq!(BatchHeader::parse(&bytes).map(|header| header.bytes_total()), Ok(2_147_483_659));
 }
 
 #[test]
 fn the_last_sequence_wraps_to_zero_after_the_largest() {
-    let at = |base_sequence, last_offset_delta| {
+    let last_sequence = |base_sequence, last_offset_delta| {
         BatchHeader { last_offset_delta, base_sequence, ..header() }.last_sequence()
     };
-    assert_eq!(at(0, 9), 9);
-    assert_eq!(at(i32::MAX, 0), i32::MAX);
-    assert_eq!(at(i32::MAX, 1), 0);
-    assert_eq!(at(i32::MAX - 1, 4), 2);
-    assert_eq!(at(-1, 4), -1);
+    assert_eq!(last_sequence(0, 9), 9);
+    assert_eq!(last_sequence(i32::MAX, 0), i32::MAX);
+    assert_eq!(last_sequence(i32::MAX, 1), 0);
+    assert_eq!(last_sequence(i32::MAX - 1, 4), 2);
+    assert_eq!(last_sequence(-1, 4), -1);
 }
 
 #[test]
 fn a_create_time_stamp_changes_sixteen_bytes_and_keeps_the_crc_right() {
-    let one = batch(header(), b"some records");
-    let parsed = BatchHeader::parse(&one).expect("header");
+    let original = batch(header(), b"some records");
+    let parsed = BatchHeader::parse(&original).expect("header");
+
     let stamp = StampedHeader::create_time(&parsed, Offset(77), LeaderEpoch(5));
+
     assert_eq!(stamp.as_slice().len(), 16);
-    let whole = stamped_whole(&stamp, &one);
-    assert_eq!(whole[16..], one[16..]);
+    let whole = stamped_whole(&stamp, &original);
+    assert_eq!(whole[16..], original[16..]);
     let view = BatchView::first(&whole).expect("batch");
     assert!(view.is_crc_right());
     assert_eq!(view.header, stamp.header);
@@ -155,7 +159,7 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_make_a_walk_panic_or_pass_its_end(
+    fn iteration_never_panics_or_passes_the_end(
         mut bytes in proptest::collection::vec(any::<u8>(), 0..400),
         magic in any::<bool>(),
         length in -5_i32..400,
@@ -165,10 +169,12 @@ proptest! {
             bytes[16] = 2;
             bytes[8..12].copy_from_slice(&length.to_be_bytes());
         }
+
         let mut walk = BatchIter::new(&bytes);
         for view in walk.by_ref() {
             let _ = view.is_crc_right();
         }
+
         prop_assert!(walk.position() <= bytes.len());
         prop_assert!(walk.end().is_some());
     }
@@ -180,11 +186,13 @@ proptest! {
         offset in 0..i64::MAX,
         now in any::<i64>(),
     ) {
-        let one = batch(header, &records);
-        let parsed = BatchHeader::parse(&one).expect("header");
+        let original = batch(header, &records);
+        let parsed = BatchHeader::parse(&original).expect("header");
+
         let stamp =
             StampedHeader::log_append_time(&parsed, Offset(offset), LeaderEpoch(3), WallMs(now));
-        let whole = stamped_whole(&stamp, &one);
+
+        let whole = stamped_whole(&stamp, &original);
         let view = BatchView::first(&whole).expect("batch");
         prop_assert!(view.is_crc_right());
         prop_assert_eq!(view.header.timestamp_type(), TimestampType::LogAppendTime);
@@ -195,7 +203,7 @@ proptest! {
         let times = Timestamps { kind: TimestampType::CreateTime, max: WallMs(now) };
         let fixed =
             StampedHeader::with_timestamps(&parsed, Offset(1), LeaderEpoch(0), times);
-        let whole = stamped_whole(&fixed, &one);
+        let whole = stamped_whole(&fixed, &original);
         prop_assert!(BatchView::first(&whole).expect("batch").is_crc_right());
         prop_assert_eq!(fixed.header.timestamp_type(), TimestampType::CreateTime);
         prop_assert_eq!(fixed.header.max_timestamp, now);

@@ -19,19 +19,21 @@ impl<'a> BatchView<'a> {
     #[inline]
     pub fn first(bytes: &'a [u8]) -> Result<Self, BatchError> {
         let header = BatchHeader::parse(bytes)?;
-        let total = header.bytes_total();
-        bytes.get(..total).map_or(Err(BatchError::Short { bytes: bytes.len() }), |bytes| {
-            Ok(Self { header, bytes, position: 0 })
-        })
+        Self::with_header(header, bytes)
     }
 
     /// Like [`Self::first`], but for segment data, which may also be a message of format 0 or 1.
     pub fn stored(bytes: &'a [u8]) -> Result<Self, BatchError> {
         let header = legacy::stored_header(bytes)?;
-        let total = header.bytes_total();
-        bytes.get(..total).map_or(Err(BatchError::Short { bytes: bytes.len() }), |bytes| {
-            Ok(Self { header, bytes, position: 0 })
-        })
+        Self::with_header(header, bytes)
+    }
+
+    #[inline]
+    fn with_header(header: BatchHeader, bytes: &'a [u8]) -> Result<Self, BatchError> {
+        match bytes.get(..header.bytes_total()) {
+            Some(bytes) => Ok(Self { header, bytes, position: 0 }),
+            None => Err(BatchError::Short { bytes: bytes.len() }),
+        }
     }
 
     /// Returns the records as stored, which may be compressed.
@@ -116,6 +118,7 @@ impl<'a> BatchIter<'a> {
                 BatchEnd::Blank { position }
             });
         }
+
         let header = match legacy::stored_header(rest) {
             Ok(header) => header,
             Err(BatchError::Short { .. }) => {
@@ -123,11 +126,12 @@ impl<'a> BatchIter<'a> {
             }
             Err(error) => return Err(BatchEnd::Corrupt { position, error }),
         };
+
         let total = header.bytes_total();
-        rest.get(..total)
-            .map_or(Err(BatchEnd::Torn { position, batch_bytes: Some(total) }), |bytes| {
-                Ok(BatchView { header, bytes, position })
-            })
+        match rest.get(..total) {
+            Some(bytes) => Ok(BatchView { header, bytes, position }),
+            None => Err(BatchEnd::Torn { position, batch_bytes: Some(total) }),
+        }
     }
 }
 
@@ -138,6 +142,7 @@ impl<'a> Iterator for BatchIter<'a> {
         if self.end.is_some() {
             return None;
         }
+
         match self.step() {
             Ok(view) => {
                 self.position += view.bytes.len();

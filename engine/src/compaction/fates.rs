@@ -32,10 +32,12 @@ impl Aborted {
         if !header.is_transactional() || header.is_control() {
             return BatchFate::Live;
         }
+
         let id = header.producer_id;
         let next = self.0.range((id, header.base_offset)..).next();
-        let is_aborted =
-            next.is_some_and(|((of, _), first)| *of == id && *first <= header.base_offset);
+        let is_aborted = next.is_some_and(|((producer_id, _), first)| {
+            *producer_id == id && *first <= header.base_offset
+        });
         if is_aborted { BatchFate::Aborted } else { BatchFate::Live }
     }
 
@@ -67,6 +69,7 @@ impl Fates {
             self.with_records.insert(header.producer_id);
             return self.aborted.fate_of(header);
         }
+
         let has_records = self.with_records.remove(&header.producer_id);
         // A replica that is built later needs the reset marker to forget the earlier producers.
         if has_records || is_last || header.producer_id == ProducerId::RESET {
@@ -74,7 +77,7 @@ impl Fates {
         } else if self.aborted.has_marker(header) {
             BatchFate::IndexedMarker
         } else {
-            BatchFate::MarkerOfNothing
+            BatchFate::OrphanMarker
         }
     }
 }
@@ -118,12 +121,13 @@ mod tests {
 
     #[test]
     fn records_between_the_first_of_an_aborted_transaction_and_its_marker_are_aborted() {
-        let known = Aborted::of([aborted(7, 10, 14), aborted(7, 20, 29)].into_iter());
-        let fates = [9, 10, 13, 15, 19, 20, 28, 30].map(|at| known.fate_of(&data(7, at)));
-        let (live, gone) = (BatchFate::Live, BatchFate::Aborted);
-        assert_eq!(fates, [live, gone, gone, live, live, gone, gone, live]);
-        assert_eq!(known.fate_of(&data(6, 12)), live, "of another producer");
-        assert_eq!(known.fate_of(&data(8, 12)), live, "of another producer");
+        let index = Aborted::of([aborted(7, 10, 14), aborted(7, 20, 29)].into_iter());
+        let fates = [9, 10, 13, 15, 19, 20, 28, 30].map(|offset| index.fate_of(&data(7, offset)));
+        let live = BatchFate::Live;
+        let removed = BatchFate::Aborted;
+        assert_eq!(fates, [live, removed, removed, live, live, removed, removed, live]);
+        assert_eq!(index.fate_of(&data(6, 12)), live, "of another producer");
+        assert_eq!(index.fate_of(&data(8, 12)), live, "of another producer");
     }
 
     #[test]
@@ -134,15 +138,15 @@ mod tests {
     }
 
     #[test]
-    fn a_marker_is_of_nothing_if_no_records_are_before_it_and_nobody_needs_it() {
+    fn an_unneeded_marker_without_records_is_an_orphan() {
         let mut fates = Fates::new(Aborted::of([aborted(2, 1, 6)].into_iter()));
-        let nothing = BatchFate::MarkerOfNothing;
+        let orphan = BatchFate::OrphanMarker;
         assert_eq!(fates.next(&data(1, 0), false), BatchFate::Live);
         assert_eq!(fates.next(&marker(1, 3), false), BatchFate::Live);
-        assert_eq!(fates.next(&marker(1, 4), false), nothing, "the one before ended the records");
+        assert_eq!(fates.next(&marker(1, 4), false), orphan, "the one before ended the records");
         assert_eq!(fates.next(&marker(2, 6), false), BatchFate::IndexedMarker);
         assert_eq!(fates.next(&marker(3, 7), true), BatchFate::Live, "the producer's last");
-        assert_eq!(fates.next(&marker(3, 8), false), nothing);
+        assert_eq!(fates.next(&marker(3, 8), false), orphan);
         assert_eq!(fates.next(&marker(ProducerId::RESET.0, 9), false), BatchFate::Live);
     }
 }

@@ -18,7 +18,7 @@ const GROW_AT_PERCENT: usize = 70;
 
 /// The number of keys prefetched together. It is enough to saturate a core's outstanding loads and
 /// small enough for its cache.
-const FETCHED_AT_ONCE: usize = 32;
+const PREFETCH_KEYS: usize = 32;
 
 const _: () = assert!(size_of::<Slot>() == SLOT_BYTES);
 
@@ -68,8 +68,8 @@ impl KeyTable {
 
     /// Inserts key offsets, replacing earlier ones. The table grows beyond its limit if necessary.
     pub(super) fn put_all(&mut self, keys: &[(KeyHash, Offset)]) {
-        for keys in keys.chunks(FETCHED_AT_ONCE) {
-            self.fetch(keys.iter().map(|(hash, _)| *hash));
+        for keys in keys.chunks(PREFETCH_KEYS) {
+            self.prefetch(keys.iter().map(|(hash, _)| *hash));
             for (hash, offset) in keys {
                 self.put(*hash, *offset);
             }
@@ -89,9 +89,10 @@ impl KeyTable {
         if self.len == 0 {
             return vec![None; hashes.len()];
         }
+
         let mut offsets = Vec::with_capacity(hashes.len());
-        for hashes in hashes.chunks(FETCHED_AT_ONCE) {
-            self.fetch(hashes.iter().copied());
+        for hashes in hashes.chunks(PREFETCH_KEYS) {
+            self.prefetch(hashes.iter().copied());
             offsets.extend(hashes.iter().map(|hash| {
                 let slot = self.slots[find(&self.slots, *hash)];
                 (slot.offset >= 0).then_some(Offset(slot.offset))
@@ -103,7 +104,7 @@ impl KeyTable {
     /// Prefetches the home slots of the hashes. These loads are independent, so the CPU overlaps
     /// their cache misses, whereas sequential lookups each wait for memory. With 1,000,000 keys and
     /// 16 at a time, a lookup took 73 ns instead of 320 ns.
-    fn fetch(&self, hashes: impl Iterator<Item = KeyHash>) {
+    fn prefetch(&self, hashes: impl Iterator<Item = KeyHash>) {
         if !self.slots.is_empty() {
             let offsets = hashes.map(|hash| self.slots[home(&self.slots, hash)].offset);
             std::hint::black_box(offsets.fold(0, i64::wrapping_add));
@@ -111,15 +112,20 @@ impl KeyTable {
     }
 
     fn make_room(&mut self) {
-        let now = self.slots.len();
-        let is_bounded = now >= self.slots_max;
-        let fill_max = if is_bounded { now - now / 20 } else { now * GROW_AT_PERCENT / 100 };
-        if self.len < fill_max.min(now.saturating_sub(1)) {
+        let slot_count = self.slots.len();
+        let is_at_limit = slot_count >= self.slots_max;
+        let fill_max = if is_at_limit {
+            slot_count - slot_count / 20
+        } else {
+            slot_count * GROW_AT_PERCENT / 100
+        };
+        if self.len < fill_max.min(slot_count.saturating_sub(1)) {
             return;
         }
-        let doubled = (now * 2).max(SLOTS_MIN);
+
+        let doubled = (slot_count * 2).max(SLOTS_MIN);
         // At its limit the table grows only for a first batch that does not fit.
-        let wanted = if is_bounded { doubled } else { doubled.min(self.slots_max.max(SLOTS_MIN)) };
+        let wanted = if is_at_limit { doubled } else { doubled.min(self.slots_max.max(SLOTS_MIN)) };
         let old = std::mem::replace(&mut self.slots, vec![FREE; wanted]);
         for slot in old.into_iter().filter(|slot| slot.offset >= 0) {
             let index = find(&self.slots, slot.hash);
@@ -131,7 +137,7 @@ impl KeyTable {
 /// Returns the slot at which probing for a hash starts.
 fn home(slots: &[Slot], hash: KeyHash) -> usize {
     let index = (u128::from(hash.0) * slots.len() as u128) >> 64;
-    usize::try_from(index).unwrap_or(0)
+    usize::try_from(index).expect("the index is below the number of slots")
 }
 
 /// Returns the slot that holds the hash, or the free slot for it. At least one slot is always free.
@@ -155,6 +161,7 @@ fn hash128(secret: (u64, u64), key: &[u8]) -> KeyHash {
         secret.0 ^ 0x6c79_6765_6e65_7261,
         secret.1 ^ 0x7465_6462_7974_6573,
     ];
+
     let (words, rest) = key.as_chunks::<8>();
     for word in words {
         absorb(&mut state, u64::from_le_bytes(*word));
@@ -162,6 +169,7 @@ fn hash128(secret: (u64, u64), key: &[u8]) -> KeyHash {
     let mut last = [0; 8];
     last[..rest.len()].copy_from_slice(rest);
     absorb(&mut state, u64::from_le_bytes(last) | ((key.len() as u64) << 56));
+
     state[2] ^= 0xee;
     rounds(&mut state, 4);
     let first = state[0] ^ state[1] ^ state[2] ^ state[3];
@@ -218,33 +226,39 @@ mod tests {
         let rules = MapRules { bytes_max: 1000 * SLOT_BYTES, load_percent: 90, secret: (1, 2) };
         let mut table = KeyTable::new(rules);
         let mut model = BTreeMap::new();
+
         for step in 0..3000_i64 {
             let key = (step * 7919 % 1500).to_string();
             assert_eq!(table.has_room(1), model.len() < 900);
             table.put_all(&[(table.hash(key.as_bytes()), Offset(step))]);
             model.insert(key, step);
         }
+
         assert_eq!(table.len(), model.len());
         let mut hashes: Vec<_> = model.keys().map(|key| table.hash(key.as_bytes())).collect();
         let mut offsets: Vec<_> = model.values().map(|offset| Some(Offset(*offset))).collect();
         assert_eq!(table.get_all(&hashes), offsets);
+
         hashes.push(table.hash(b"never"));
         offsets.push(None);
         assert_eq!(table.get_all(&hashes), offsets);
     }
 
     #[test]
-    fn keys_that_come_together_are_as_keys_one_by_one() {
+    fn bulk_insertion_equals_single_insertions() {
         let rules = MapRules { bytes_max: 1000 * SLOT_BYTES, load_percent: 90, secret: (1, 2) };
-        let (mut together, mut single) = (KeyTable::new(rules), KeyTable::new(rules));
+        let mut together = KeyTable::new(rules);
+        let mut single = KeyTable::new(rules);
         // Some keys appear twice in one call, and the table grows during the call.
         let keys: Vec<_> = (0..700_i64)
             .map(|step| (together.hash(&(step * 31 % 500).to_le_bytes()), Offset(step)))
             .collect();
+
         together.put_all(&keys);
         for key in &keys {
             single.put_all(&[*key]);
         }
+
         assert_eq!((together.len(), single.len()), (500, 500));
         let hashes: Vec<_> = keys.iter().map(|(hash, _)| *hash).collect();
         assert_eq!(together.get_all(&hashes), single.get_all(&hashes));
@@ -256,10 +270,12 @@ mod tests {
         let rules = MapRules { bytes_max: 10_000 * SLOT_BYTES, load_percent: 90, secret: (1, 2) };
         let mut table = KeyTable::new(rules);
         let mut count = 0_i64;
+
         while table.has_room(1) {
             table.put_all(&[(table.hash(&count.to_be_bytes()), Offset(count))]);
             count += 1;
         }
+
         assert_eq!(count, 9000);
         assert!(table.slots.capacity() <= 10_000, "{}", table.slots.capacity());
     }

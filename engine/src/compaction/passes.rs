@@ -16,7 +16,7 @@ use crate::batch::BatchHeader;
 use crate::batch::walk::{BatchEnd, BatchIter, BatchView};
 use crate::compaction::fates::{Aborted, Fates};
 use crate::compaction::{
-    BatchFate, CleanRules, Cleaned, KeyOffsets, Taken, WhenEmpty, clean_batch,
+    BatchFate, BatchPolicy, CleanRules, Cleaned, KeyOffsets, MapOutcome, WhenEmpty, clean_batch,
 };
 use crate::ids::ProducerId;
 use crate::legacy::is_message;
@@ -26,16 +26,26 @@ pub(super) type LastOffsets = Arc<BTreeMap<ProducerId, Offset>>;
 
 /// The reason that a pass stopped within its chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum PieceEnd {
-    /// The next batch starts at `used`, and the chunk holds at most a part of it.
+pub(super) enum ChunkEnd {
+    /// The chunk holds at most a part of the next batch.
     Next {
         /// The length of the next batch in bytes, if known.
         batch_bytes: Option<usize>,
     },
-    /// The offset map is full. The batch at `used` is left for the next round.
+    /// The offset map is full. The next batch is left for the next round.
     Full,
-    /// The batch at `used` cannot be processed, for the given reason.
+    /// The next batch cannot be processed, for the given reason.
     Bad(&'static str),
+}
+
+/// How far a pass got in its chunk.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Consumed {
+    /// The number of bytes of complete batches consumed from the chunk.
+    pub(super) bytes: usize,
+    /// The offset after the last consumed batch.
+    pub(super) next_offset: Offset,
+    pub(super) end: ChunkEnd,
 }
 
 /// The offset range within which all batches of a chunk must lie.
@@ -43,7 +53,7 @@ pub(super) type Bounds = Range<Offset>;
 
 /// The input of pass 1.
 #[derive(Debug)]
-pub(super) struct MapPiece {
+pub(super) struct MapChunk {
     pub(super) keys: KeyOffsets,
     pub(super) bytes: Bytes,
     pub(super) bounds: Bounds,
@@ -57,32 +67,28 @@ pub(super) struct MapPiece {
 #[derive(Debug)]
 pub(super) struct Mapped {
     pub(super) keys: KeyOffsets,
-    /// The number of bytes of complete batches consumed from the chunk.
-    pub(super) used: usize,
-    /// The offset after the last consumed batch.
-    pub(super) next: Offset,
-    pub(super) end: PieceEnd,
+    pub(super) consumed: Consumed,
 }
 
 /// Runs pass 1 over a chunk, adding the keys of its batches to the offset map.
-pub(super) fn map_piece(piece: MapPiece) -> Mapped {
-    let MapPiece { mut keys, bytes, bounds, from, aborted, limit_bytes } = piece;
-    let (used, next, end) = walk(&bytes, bounds, |view| {
+pub(super) fn map_chunk(chunk: MapChunk) -> Mapped {
+    let MapChunk { mut keys, bytes, bounds, from, aborted, limit_bytes } = chunk;
+    let consumed = walk(&bytes, bounds, |view| {
         if view.header.next_offset() <= from {
             return Ok(());
         }
         match keys.take(view, aborted.fate_of(&view.header), limit_bytes) {
-            Ok(Taken::Yes) => Ok(()),
-            Ok(Taken::Full) => Err(PieceEnd::Full),
-            Err(_) => Err(PieceEnd::Bad("a batch that cannot be decoded")),
+            Ok(MapOutcome::Added) => Ok(()),
+            Ok(MapOutcome::Full) => Err(ChunkEnd::Full),
+            Err(_) => Err(ChunkEnd::Bad("a batch that cannot be decoded")),
         }
     });
-    Mapped { keys, used, next, end }
+    Mapped { keys, consumed }
 }
 
 /// The input of pass 2.
 #[derive(Debug)]
-pub(super) struct CleanPiece {
+pub(super) struct CleanChunk {
     pub(super) keys: KeyOffsets,
     pub(super) bytes: Bytes,
     pub(super) bounds: Bounds,
@@ -94,12 +100,10 @@ pub(super) struct CleanPiece {
 
 /// The output of pass 2.
 #[derive(Debug)]
-pub(super) struct Swept {
+pub(super) struct Filtered {
     pub(super) keys: KeyOffsets,
     pub(super) fates: Fates,
-    pub(super) used: usize,
-    pub(super) next: Offset,
-    pub(super) end: PieceEnd,
+    pub(super) consumed: Consumed,
     /// The headers of the retained batches, in order.
     pub(super) kept: Vec<BatchHeader>,
     /// Offsets of the markers whose entries in the transaction index are still needed, ascending.
@@ -113,100 +117,108 @@ pub(super) struct Swept {
 }
 
 /// Runs pass 2 over a chunk, filtering obsolete records out of its batches.
-pub(super) fn clean_piece(piece: CleanPiece) -> Swept {
-    let CleanPiece { keys, bytes, bounds, last_offsets, mut fates, rules } = piece;
-    let (mut kept, mut changed, mut removed_records) = (Vec::new(), 0, 0);
-    let (mut chunks, mut markers) = (Vec::new(), Vec::new());
+pub(super) fn clean_chunk(chunk: CleanChunk) -> Filtered {
+    let CleanChunk { keys, bytes, bounds, last_offsets, mut fates, rules } = chunk;
+    let mut kept = Vec::new();
+    let mut changed = 0;
+    let mut removed_records = 0;
+    let mut chunks = Vec::new();
+    let mut markers = Vec::new();
     // This is the range of unchanged input that has not been added to `chunks` yet.
-    let mut run = 0..0;
-    let (used, next, end) = walk(&bytes, bounds, |view| {
+    let mut unchanged = 0..0;
+
+    let consumed = walk(&bytes, bounds, |view| {
         let header = view.header;
         // For a producer known only by a marker, a snapshot lacks that marker's offset, so any of
         // its markers may be the last.
-        let is_it =
+        let ends_at =
             |last: &Offset| *last == header.last_offset() || last.0 < 0 && header.is_control();
-        let is_last = last_offsets.get(&header.producer_id).is_some_and(is_it);
+        let is_last = last_offsets.get(&header.producer_id).is_some_and(ends_at);
         let when_empty = if is_last { WhenEmpty::KeepHeader } else { WhenEmpty::Remove };
-        let before = u64::from(header.record_count.unsigned_abs());
+        let records_before = u64::from(header.record_count.unsigned_abs());
         let fate = fates.next(&header, is_last);
         if header.is_control() && fate == BatchFate::Live {
             markers.push(header.base_offset);
         }
-        match clean_batch(view, &keys, (fate, when_empty), rules) {
+
+        match clean_batch(view, &keys, BatchPolicy { fate, when_empty }, rules) {
             Ok(Cleaned::Keep) => {
-                if run.end != view.position {
-                    flush(&bytes, &run, &mut chunks);
-                    run.start = view.position;
+                if unchanged.end != view.position {
+                    push_unchanged(&bytes, &unchanged, &mut chunks);
+                    unchanged.start = view.position;
                 }
-                run.end = view.position + view.bytes.len();
+                unchanged.end = view.position + view.bytes.len();
                 kept.push(header);
             }
-            Ok(Cleaned::Rewrite(again)) => {
-                let header = BatchHeader::parse(&again)
-                    .map_err(|_| PieceEnd::Bad("a batch that is invalid after compaction"))?;
+            Ok(Cleaned::Rewrite(rewritten)) => {
+                let header = BatchHeader::parse(&rewritten)
+                    .map_err(|_| ChunkEnd::Bad("a batch that is invalid after compaction"))?;
                 changed += 1;
-                removed_records += before - u64::from(header.record_count.unsigned_abs());
-                flush(&bytes, &run, &mut chunks);
-                run = 0..0;
+                removed_records += records_before - u64::from(header.record_count.unsigned_abs());
+                push_unchanged(&bytes, &unchanged, &mut chunks);
+                unchanged = 0..0;
                 kept.push(header);
-                chunks.push(again);
+                chunks.push(rewritten);
             }
             Ok(Cleaned::Remove) => {
                 changed += 1;
-                removed_records += before;
+                removed_records += records_before;
             }
-            Err(_) => return Err(PieceEnd::Bad("a batch that cannot be decoded")),
+            Err(_) => return Err(ChunkEnd::Bad("a batch that cannot be decoded")),
         }
         Ok(())
     });
-    flush(&bytes, &run, &mut chunks);
-    Swept { keys, fates, used, next, end, kept, markers, chunks, changed, removed_records }
+
+    push_unchanged(&bytes, &unchanged, &mut chunks);
+    Filtered { keys, fates, consumed, kept, markers, chunks, changed, removed_records }
 }
 
-fn flush(bytes: &Bytes, run: &Range<usize>, chunks: &mut Vec<Bytes>) {
-    if !run.is_empty() {
-        chunks.push(bytes.slice(run.clone()));
+fn push_unchanged(bytes: &Bytes, unchanged: &Range<usize>, chunks: &mut Vec<Bytes>) {
+    if !unchanged.is_empty() {
+        chunks.push(bytes.slice(unchanged.clone()));
     }
 }
 
-/// Passes each complete, valid batch of a chunk to `take` until that returns an error. Returns the
-/// bytes consumed, the next offset and the reason for stopping.
+/// Passes each complete, valid batch of a chunk to `visit` until that returns an error.
 fn walk(
     bytes: &[u8],
     mut bounds: Bounds,
-    mut take: impl FnMut(&BatchView<'_>) -> Result<(), PieceEnd>,
-) -> (usize, Offset, PieceEnd) {
+    mut visit: impl FnMut(&BatchView<'_>) -> Result<(), ChunkEnd>,
+) -> Consumed {
     let mut batches = BatchIter::new(bytes);
-    loop {
-        let at = batches.position();
-        let Some(view) = batches.next() else { break };
-        let header = &view.header;
-        let is_within = header.base_offset >= bounds.start
-            && header.last_offset_delta >= 0
-            && header.next_offset() <= bounds.end;
-        if !is_within {
-            return (at, bounds.start, PieceEnd::Bad("a batch with invalid offsets"));
+    for view in &mut batches {
+        if let Err(end) = check_batch(&view, &bounds).and_then(|()| visit(&view)) {
+            return Consumed { bytes: view.position, next_offset: bounds.start, end };
         }
-        if !view.is_crc_right() {
-            return (at, bounds.start, PieceEnd::Bad("a batch with a CRC mismatch"));
-        }
-        if is_message(view.bytes) {
-            // Kafka compacts legacy messages too, but such logs are old and gain little from it.
-            return (at, bounds.start, PieceEnd::Bad("legacy messages of format 0 or 1"));
-        }
-        if let Err(end) = take(&view) {
-            return (at, bounds.start, end);
-        }
-        bounds.start = header.next_offset();
+        bounds.start = view.header.next_offset();
     }
+
     let end = match batches.end() {
-        Some(BatchEnd::Torn { batch_bytes, .. }) => PieceEnd::Next { batch_bytes },
+        Some(BatchEnd::Torn { batch_bytes, .. }) => ChunkEnd::Next { batch_bytes },
         Some(BatchEnd::Blank { .. } | BatchEnd::Corrupt { .. }) => {
-            PieceEnd::Bad("data that is not a record batch")
+            ChunkEnd::Bad("data that is not a record batch")
         }
-        Some(BatchEnd::Clean) | None => PieceEnd::Next { batch_bytes: None },
+        Some(BatchEnd::Clean) | None => ChunkEnd::Next { batch_bytes: None },
     };
-    (batches.position(), bounds.start, end)
+    Consumed { bytes: batches.position(), next_offset: bounds.start, end }
+}
+
+fn check_batch(view: &BatchView<'_>, bounds: &Bounds) -> Result<(), ChunkEnd> {
+    let header = &view.header;
+    let is_within = header.base_offset >= bounds.start
+        && header.last_offset_delta >= 0
+        && header.next_offset() <= bounds.end;
+    if !is_within {
+        return Err(ChunkEnd::Bad("a batch with invalid offsets"));
+    }
+    if !view.is_crc_right() {
+        return Err(ChunkEnd::Bad("a batch with a CRC mismatch"));
+    }
+    if is_message(view.bytes) {
+        // Kafka compacts legacy messages too, but such logs are old and gain little from it.
+        return Err(ChunkEnd::Bad("legacy messages of format 0 or 1"));
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -233,31 +245,36 @@ mod tests {
     }
 
     fn map(bytes: Bytes) -> Mapped {
-        let (bounds, from) = (Offset(0)..Offset(9), Offset(0));
+        let bounds = Offset(0)..Offset(9);
+        let from = Offset(0);
         let aborted = Aborted::default();
-        map_piece(MapPiece { keys: keys(), bytes, bounds, from, aborted, limit_bytes: LIMIT })
+        map_chunk(MapChunk { keys: keys(), bytes, bounds, from, aborted, limit_bytes: LIMIT })
     }
 
     #[test]
-    fn a_piece_that_ends_within_a_batch_is_used_up_to_it() {
-        let (first, second) = (batch(0, "a"), batch(1, "b"));
+    fn a_chunk_is_consumed_up_to_its_incomplete_batch() {
+        let first = batch(0, "a");
+        let second = batch(1, "b");
         let all = [first.clone(), second.clone()].concat();
         let bytes = Bytes::from(all).slice(..first.len() + 30);
-        let mapped = map(bytes);
-        assert_eq!(mapped.used, first.len());
-        assert_eq!(mapped.end, PieceEnd::Next { batch_bytes: None });
-        let front = map(second.slice(..second.len() - 1));
+
+        let consumed = map(bytes).consumed;
+        assert_eq!(consumed.bytes, first.len());
+        assert_eq!(consumed.end, ChunkEnd::Next { batch_bytes: None });
+
+        let consumed = map(second.slice(..second.len() - 1)).consumed;
         let batch_bytes = Some(second.len());
-        assert_eq!((front.used, front.end), (0, PieceEnd::Next { batch_bytes }));
+        assert_eq!((consumed.bytes, consumed.end), (0, ChunkEnd::Next { batch_bytes }));
     }
 
     #[test]
     fn offsets_that_go_back_or_beyond_the_segment_end_the_pass() {
-        let bad = PieceEnd::Bad("a batch with invalid offsets");
-        let back = Bytes::from([batch(5, "a"), batch(4, "b")].concat());
-        let mapped = map(back);
-        assert_eq!((mapped.next, mapped.end), (Offset(6), bad));
-        assert_eq!(map(batch(9, "a")).end, bad);
+        let bad = ChunkEnd::Bad("a batch with invalid offsets");
+        let descending = Bytes::from([batch(5, "a"), batch(4, "b")].concat());
+
+        let consumed = map(descending).consumed;
+        assert_eq!((consumed.next_offset, consumed.end), (Offset(6), bad));
+        assert_eq!(map(batch(9, "a")).consumed.end, bad);
     }
 
     #[test]
@@ -267,9 +284,11 @@ mod tests {
         let last = all.len() - 1;
         all[last] ^= 1;
         let bytes = Bytes::from(all);
+
         let mapped = map(bytes.clone());
-        let bad = PieceEnd::Bad("a batch with a CRC mismatch");
-        assert_eq!((mapped.used, mapped.end), (first.len(), bad));
+        let bad = ChunkEnd::Bad("a batch with a CRC mismatch");
+        assert_eq!((mapped.consumed.bytes, mapped.consumed.end), (first.len(), bad));
+
         let rules = CleanRules {
             now: WallMs(0),
             delete_retention_ms: 0,
@@ -278,8 +297,10 @@ mod tests {
         };
         let last_offsets = LastOffsets::default();
         let bounds = Offset(0)..Offset(9);
-        let (keys, fates) = (mapped.keys, Fates::default());
-        let swept = clean_piece(CleanPiece { keys, bytes, bounds, last_offsets, fates, rules });
-        assert_eq!((swept.used, swept.end, swept.kept.len()), (first.len(), bad, 1));
+        let keys = mapped.keys;
+        let fates = Fates::default();
+        let Filtered { consumed, kept, .. } =
+            clean_chunk(CleanChunk { keys, bytes, bounds, last_offsets, fates, rules });
+        assert_eq!((consumed.bytes, consumed.end, kept.len()), (first.len(), bad, 1));
     }
 }

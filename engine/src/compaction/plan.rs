@@ -12,7 +12,7 @@
 use millrace_io::Now;
 
 use crate::Offset;
-use crate::log::{Log, Moving, Phase};
+use crate::log::{Log, MoveState, Phase};
 use crate::segment::Segment;
 
 /// The part of a log that can be compacted now.
@@ -37,7 +37,7 @@ impl Cleanable {
     pub fn dirty_ppm(&self) -> u64 {
         let total = u128::from(self.clean_bytes) + u128::from(self.dirty_bytes);
         let ppm = u128::from(self.dirty_bytes) * 1_000_000 / total.max(1);
-        u64::try_from(ppm).unwrap_or(u64::MAX)
+        u64::try_from(ppm).expect("the ratio is at most one million")
     }
 }
 
@@ -45,26 +45,30 @@ impl Log {
     /// Returns the offset below which the log is compacted, as in `cleaner-offset-checkpoint`.
     pub fn first_dirty_offset(&self) -> Offset {
         // As in Kafka, compaction restarts if truncation or deletion put the offset out of range.
-        let is_within = self.cleaned_to >= self.log_start && self.cleaned_to <= self.log_end;
-        if is_within { self.cleaned_to } else { self.log_start }
+        let cleaned_to = self.compacted.cleaned_to();
+        let is_within = (self.offsets.log_start()..=self.offsets.log_end()).contains(&cleaned_to);
+        if is_within { cleaned_to } else { self.offsets.log_start() }
     }
 
     /// Returns what can be compacted now. It returns `None` if there is nothing, or if compaction
     /// is disabled or already running.
     pub fn cleanable(&self, now: Now) -> Option<Cleanable> {
         let is_wanted = matches!(self.phase, Phase::Running) && self.spec.config.cleanup_compact;
-        if !is_wanted || self.compaction.is_some() || self.moving != Moving::No {
+        if !is_wanted || self.compaction.is_some() || self.move_state != MoveState::No {
             return None;
         }
         if self.quarantined_segments().next().is_some() {
             return None;
         }
+
         let first_dirty = self.first_dirty_offset();
         let stable = self.last_stable_offset();
-        let (mut clean_bytes, mut dirty_bytes) = (0, 0);
+        let mut clean_bytes = 0;
+        let mut dirty_bytes = 0;
         let mut end = first_dirty;
         let mut earliest = i64::MAX;
-        for index in 0..self.segments.len() - 1 {
+
+        for index in 0..self.segments.active_index() {
             let segment = &self.segments[index];
             let segment_end = self.segment_end(index);
             if segment_end <= first_dirty {
@@ -74,6 +78,7 @@ impl Log {
             if segment_end > stable || segment.is_unsynced() || self.is_too_young(now, segment) {
                 break;
             }
+
             dirty_bytes += segment.bytes;
             end = segment_end;
             earliest = earliest.min(segment.first_timestamp.unwrap_or(0).max(0));
@@ -81,9 +86,11 @@ impl Log {
         if end == first_dirty {
             return None;
         }
+
+        // A timestamp in the future has the age 0.
         let age_ms = u64::try_from(now.wall.0.saturating_sub(earliest)).unwrap_or(0);
         let config = &self.spec.config;
-        let found = Cleanable {
+        let cleanable = Cleanable {
             first_dirty,
             end,
             clean_bytes,
@@ -91,15 +98,14 @@ impl Log {
             is_overdue: age_ms > config.max_compaction_lag_ms,
             is_dirty_enough: false,
         };
-        let is_dirty_enough = found.dirty_ppm() > u64::from(config.min_dirty_ratio_ppm);
-        Some(Cleanable { is_dirty_enough, ..found })
+        let is_dirty_enough = cleanable.dirty_ppm() > u64::from(config.min_dirty_ratio_ppm);
+        Some(Cleanable { is_dirty_enough, ..cleanable })
     }
 
     /// Whether `min.compaction.lag.ms` protects a segment.
     fn is_too_young(&self, now: Now, segment: &Segment) -> bool {
         let lag_ms = i64::try_from(self.spec.config.min_compaction_lag_ms).unwrap_or(i64::MAX);
-        let largest = segment.max_timestamp.map(|max| max.timestamp).filter(|time| *time >= 0);
-        lag_ms > 0 && largest.unwrap_or(segment.touched_ms) > now.wall.0.saturating_sub(lag_ms)
+        lag_ms > 0 && segment.newest_ms(i64::MAX) > now.wall.0.saturating_sub(lag_ms)
     }
 
     /// Groups the sealed segments below `end`. Each group is merged into one segment.
@@ -107,28 +113,33 @@ impl Log {
         let config = &self.spec.config;
         let mut groups: Vec<Vec<Offset>> = Vec::new();
         let mut base = Offset(0);
-        let (mut bytes, mut offset_bytes, mut time_bytes) = (0_u64, 0_usize, 0_usize);
-        for index in 0..self.segments.len() - 1 {
+        let mut bytes = 0_u64;
+        let mut offset_bytes = 0_usize;
+        let mut time_bytes = 0_usize;
+
+        for index in 0..self.segments.active_index() {
             let segment = &self.segments[index];
             if segment.base_offset >= end {
                 break;
             }
+
             bytes += segment.bytes;
-            offset_bytes += segment.offsets.bytes_total();
-            time_bytes += segment.times.bytes_total();
+            offset_bytes += segment.offset_index.bytes_total();
+            time_bytes += segment.time_index.bytes_total();
             let index_bytes_max = config.segment_index_bytes as usize;
             let fits = bytes <= u64::from(config.segment_bytes)
                 && offset_bytes <= index_bytes_max
                 && time_bytes <= index_bytes_max
                 && self.segment_end(index).0 - 1 - base.0 <= i64::from(i32::MAX);
+
             match groups.last_mut() {
                 Some(group) if fits => group.push(segment.base_offset),
                 Some(_) | None => {
                     groups.push(vec![segment.base_offset]);
                     base = segment.base_offset;
                     bytes = segment.bytes;
-                    offset_bytes = segment.offsets.bytes_total();
-                    time_bytes = segment.times.bytes_total();
+                    offset_bytes = segment.offset_index.bytes_total();
+                    time_bytes = segment.time_index.bytes_total();
                 }
             }
         }

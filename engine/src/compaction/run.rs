@@ -1,7 +1,7 @@
 //! Runs a compaction: reads segments, filters them, and writes the result to `.cleaned` files.
 //!
 //! ```text
-//!            ┌────────── a piece ──────────┐                ┌────────── a piece ─────────┐
+//!            ┌────────── a chunk ──────────┐                ┌────────── a chunk ─────────┐
 //!  begin ─▶ Map: read ─▶ compute (pass 1) ─┴▶ groups ─▶ Clean: read ─▶ compute ─▶ write ─┴▶ Seal
 //!                                              ▲                                             │
 //!                                    next group│        indexes, sync of `.cleaned`          │
@@ -15,10 +15,13 @@
 //! [`Log::advance_compaction`]. The log does not change until a swap begins, so the run can be
 //! cancelled at any time before that.
 //!
+//! A step that finds its source or target missing ends the run with `RunError::Cancelled`.
+//!
 //! Data is evicted from the page cache after it is read or written. Other reads of the range are
 //! treated as cold meanwhile ([`Log::set_hot_mark`]), so they cannot block the shard.
 
 use std::collections::VecDeque;
+use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -26,24 +29,22 @@ use millrace_io::{Computed, FileRef, IoError, Now, Op, OpenMode, Token, Work};
 
 use crate::Offset;
 use crate::compaction::fates::{Aborted, Fates};
-use crate::compaction::joined::TxnIndexes;
 use crate::compaction::passes::{
-    CleanPiece, MapPiece, Mapped, PieceEnd, Swept, clean_piece, map_piece,
+    ChunkEnd, CleanChunk, Consumed, Filtered, MapChunk, Mapped, clean_chunk, map_chunk,
 };
 use crate::compaction::state::{
-    Compaction, CompactionEvent, CompactionLimits, CompactionReport, Next, Progress, Source, Stage,
-    Step, Swap, Target, Then, Trouble,
+    AfterDiscard, Compaction, CompactionEvent, CompactionLimits, CompactionReport, Next, Progress,
+    RunError, Source, Stage, Step, Swap, Target,
 };
-use crate::compaction::txn_index::on_txn_index_read;
+use crate::compaction::txn_merge::TxnIndexMerge;
 use crate::compaction::{CleanRules, KeyOffsets};
 use crate::event::LogEvent;
-use crate::log::{Log, Phase};
+use crate::in_flight::{Outcome, Pending, is_transient};
+use crate::log::Log;
 use crate::segment::{
-    CLEANED_SUFFIX, LOG_SUFFIX, OFFSET_INDEX_SUFFIX, SWAP_SUFFIX, Segment, TIME_INDEX_SUFFIX,
-    file_name, log_name,
+    LOG_SUFFIX, OFFSET_INDEX_SUFFIX, Segment, TIME_INDEX_SUFFIX, cleaned_name, log_name, swap_name,
 };
 use crate::validate::UNPACKED_BYTES_MAX;
-use crate::wires::{Outcome, Pending, may_pass};
 
 /// A dirty part up to this size stays in the page cache between the passes.
 const CACHED_BYTES_MAX: u64 = 64 << 20;
@@ -58,6 +59,7 @@ impl Log {
         ops: &mut Vec<Op<M>>,
     ) -> bool {
         let Some(cleanable) = self.cleanable(now) else { return false };
+
         let retention_ms = self.spec.config.delete_retention_ms;
         let last_offsets = self.producers.iter().map(|(id, entry)| {
             (id, entry.last_batch().map_or(entry.last_seen(), |batch| batch.last_offset))
@@ -68,7 +70,7 @@ impl Log {
                 now: now.wall,
                 delete_retention_ms: i64::try_from(retention_ms).unwrap_or(i64::MAX),
                 limit_bytes: UNPACKED_BYTES_MAX,
-                tombstones_below: self.tombstones_kept_from,
+                tombstones_below: self.compacted.tombstones_kept_from,
             },
             first_dirty: cleanable.first_dirty,
             end: cleanable.end,
@@ -83,11 +85,13 @@ impl Log {
             target: None,
             has_op: false,
             retry_at: None,
-            is_given_up: false,
+            is_cancelled: false,
             drops_mapped: cleanable.dirty_bytes > CACHED_BYTES_MAX,
             report: CompactionReport::default(),
-            moved: (0, 0),
+            unreported_bytes_read: 0,
+            unreported_bytes_written: 0,
         }));
+
         let hot_mark = self.hot_mark().max(cleanable.end);
         self.set_hot_mark(hot_mark);
         self.advance_compaction(now, ops);
@@ -98,7 +102,7 @@ impl Log {
     /// tombstones expire normally. A caller that holds a snapshot of the log up to that offset
     /// needs this, because it would otherwise miss deletions.
     pub fn keep_tombstones_from(&mut self, offset: Option<Offset>) {
-        self.tombstones_kept_from = offset.unwrap_or(Offset(i64::MAX));
+        self.compacted.tombstones_kept_from = offset.unwrap_or(Offset(i64::MAX));
     }
 
     /// Returns whether a compaction is in progress.
@@ -107,32 +111,32 @@ impl Log {
     }
 
     /// Resumes a compaction after loading the aborted transactions has succeeded or failed.
-    pub(crate) fn on_aborted_known<M>(
+    pub(crate) fn on_aborted_loaded<M>(
         &mut self,
         now: Now,
         result: Result<(), IoError>,
         ops: &mut Vec<Op<M>>,
     ) {
         if self.compaction.as_ref().is_some_and(|run| run.waits_for_aborted()) {
-            self.with_compaction(now, ops, |_, _, _, _| done(result, "reading a .txnindex"));
+            self.with_compaction(now, ops, |_, _, _| continue_after(result, "reading a .txnindex"));
         }
     }
 
     /// Processes the next chunk. It does nothing if a chunk is in progress or no compaction is
     /// running.
     pub fn advance_compaction<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
-        self.with_compaction(now, ops, |log, run, now, ops| {
-            if run.has_op { Ok(Next::Wait) } else { log.go_on(run, now, ops) }
+        self.with_compaction(now, ops, |log, run, ops| {
+            if run.has_op { Ok(Next::Wait) } else { run.advance(log, now, ops) }
         });
     }
 
     /// Cancels the compaction, unless it is already swapping segments.
-    pub(crate) fn give_up_compaction<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
+    pub(crate) fn cancel_compaction<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         if let Some(run) = &mut self.compaction {
-            run.is_given_up = true;
+            run.is_cancelled = true;
         }
         self.advance_compaction(now, ops);
-        self.pursue_compaction(now, ops);
+        self.resume_swap(now, ops);
     }
 
     /// Discards the compaction state because the log has stopped.
@@ -147,67 +151,18 @@ impl Log {
         &mut self,
         now: Now,
         ops: &mut Vec<Op<M>>,
-        step: impl FnOnce(&mut Self, &mut Compaction, Now, &mut Vec<Op<M>>) -> Progress,
+        step: impl FnOnce(&mut Self, &mut Compaction, &mut Vec<Op<M>>) -> Progress,
     ) {
+        // The compaction may have been dropped while its operation was in flight.
         let Some(mut run) = self.compaction.take() else { return };
-        let mut progress = step(self, &mut run, now, ops);
-        loop {
-            let may_stop = !run.is_swapping() && !matches!(run.stage, Stage::Discard(..));
-            progress = match progress {
-                Ok(Next::Pause | Next::Go) if run.is_given_up && may_stop => Err(Trouble::Gone),
-                Ok(Next::Go) => self.go_on(&mut run, now, ops),
-                Ok(Next::Pause) => {
-                    let (bytes_read, bytes_written) = std::mem::take(&mut run.moved);
-                    let moved = CompactionEvent::Moved { bytes_read, bytes_written };
-                    self.events.push(LogEvent::Compaction(moved));
-                    break;
-                }
-                Ok(Next::Wait) => break,
-                Ok(Next::End(event)) => {
-                    self.events.push(LogEvent::Compaction(event));
-                    return;
-                }
-                Err(trouble) => {
-                    let event = self.event_of(trouble);
-                    discard(&mut run, Then::End(event));
-                    Ok(Next::Go)
-                }
-            };
-        }
-        // A step may have put the log into the failed state.
-        if matches!(self.phase, Phase::Running | Phase::Closing) {
-            self.compaction = Some(run);
-        } else {
-            self.events.push(LogEvent::Compaction(CompactionEvent::GivenUp));
-        }
-    }
 
-    fn event_of(&self, trouble: Trouble) -> CompactionEvent {
-        let dir = self.spec.dir.display();
-        let (reason, has_worker_died) = match trouble {
-            Trouble::Gone => return CompactionEvent::GivenUp,
-            Trouble::Io(error, _) if may_pass(error) => return CompactionEvent::Postponed(error),
-            Trouble::Io(error, what) => (format!("{what} in {dir} failed: {error}"), false),
-            Trouble::Bad { segment, position, reason } => {
-                let place = format!("byte {position} of segment {segment} in {dir}");
-                (format!("found {reason} at {place}"), false)
-            }
-            Trouble::Worker => (format!("the compaction worker for {dir} panicked"), true),
-        };
-        CompactionEvent::Failed { reason, has_worker_died }
-    }
-
-    pub(super) fn compaction_op<M>(
-        &mut self,
-        run: &mut Compaction,
-        step: Step,
-        ops: &mut Vec<Op<M>>,
-        op: impl FnOnce(Token) -> Op<M>,
-    ) -> Progress {
-        run.has_op = true;
-        let token = self.wires.token(Pending::Compaction(step));
-        ops.push(op(token));
-        Ok(Next::Wait)
+        let progress = step(self, &mut run, ops);
+        match run.run_until_blocked(self, progress, now, ops) {
+            Some(last_event) => self.events.push(LogEvent::Compaction(last_event)),
+            None if self.accepts_writes() => self.compaction = Some(run),
+            // A step has put the log into the failed state.
+            None => self.events.push(LogEvent::Compaction(CompactionEvent::GivenUp)),
+        }
     }
 
     /// Handles the completion of a compaction operation.
@@ -218,149 +173,212 @@ impl Log {
         outcome: Outcome,
         ops: &mut Vec<Op<M>>,
     ) {
-        self.with_compaction(now, ops, |log, run, now, ops| {
-            run.has_op = false;
-            match step {
-                Step::SourceOpened => log.on_source_opened(run, outcome.opened()),
-                Step::SourceRead => log.on_source_read(run, outcome.read(), ops),
-                Step::Mapped => on_mapped(run, outcome.computed(), ops),
-                Step::Swept => log.on_swept(run, outcome.computed(), ops),
-                Step::TargetOpened => log.on_target_opened(run, outcome.opened(), ops),
-                Step::TargetEmptied => done(outcome.done(), "truncating a .cleaned segment"),
-                Step::TargetWritten => log.on_target_written(run, outcome.done(), ops),
-                Step::IndexWritten => done(outcome.done(), "writing an index"),
-                Step::TxnIndexRead => on_txn_index_read(run, outcome.read()),
-                Step::TxnIndexWritten => done(outcome.done(), "writing a .txnindex"),
-                Step::TargetSynced => on_target_synced(run, outcome.done(), ops),
-                // A file that cannot be removed is cleaned up at the next startup, or overwritten.
-                Step::Removed => Ok(Next::Go),
-                Step::Named | Step::DirectorySynced | Step::Settled => {
-                    log.on_swap_step(now, run, step, outcome.done(), ops)
-                }
-            }
+        self.with_compaction(now, ops, |log, run, ops| {
+            run.on_step_completed(log, now, step, outcome, ops)
         });
     }
 
-    /// Starts the next step. No operation may be in flight.
-    fn go_on<M>(&mut self, run: &mut Compaction, now: Now, ops: &mut Vec<Op<M>>) -> Progress {
-        if run.is_given_up && !run.is_swapping() && !matches!(run.stage, Stage::Discard(..)) {
-            return Err(Trouble::Gone);
+    /// Checks the compaction invariants for [`Log::verify`].
+    pub(crate) fn verify_compaction(&self) {
+        let Some(run) = &self.compaction else { return };
+        let end = run.end;
+        let written = self.offsets.written();
+        assert!(end <= written, "{end} is to be compacted, {written} is written");
+        if let Some(target) = &run.target {
+            assert!(target.sources.is_sorted_by(|a, b| a < b), "sources ascend");
         }
-        match &mut run.stage {
-            Stage::Map => self.map_on(run, ops),
-            Stage::Clean => self.clean_on(run, ops),
-            Stage::Seal => self.seal_on(run, ops),
-            Stage::Swap(_) => self.swap_segments_on(run, now, ops),
-            Stage::Discard(names, _) => {
-                if let Some(name) = names.pop() {
-                    let path = self.spec.dir.join(name);
-                    let remove = |token| Op::Remove { token, path };
-                    return self.compaction_op(run, Step::Removed, ops, remove);
+    }
+}
+
+impl Compaction {
+    /// Runs the steps that follow `progress` without waiting. Returns the last event if the
+    /// compaction has ended.
+    fn run_until_blocked<M>(
+        &mut self,
+        log: &mut Log,
+        mut progress: Progress,
+        now: Now,
+        ops: &mut Vec<Op<M>>,
+    ) -> Option<CompactionEvent> {
+        loop {
+            progress = match progress {
+                Ok(Next::Pause) if self.must_stop() => Err(RunError::Cancelled),
+                Ok(Next::Continue) => self.advance(log, now, ops),
+                Ok(Next::Pause) => {
+                    log.events.push(LogEvent::Compaction(CompactionEvent::Moved {
+                        bytes_read: std::mem::take(&mut self.unreported_bytes_read),
+                        bytes_written: std::mem::take(&mut self.unreported_bytes_written),
+                    }));
+                    return None;
                 }
-                match std::mem::replace(&mut run.stage, Stage::Clean) {
-                    Stage::Discard(_, Then::End(event)) => Ok(Next::End(event)),
-                    Stage::Discard(_, Then::NextGroup)
-                    | Stage::Map
-                    | Stage::Clean
-                    | Stage::Seal
-                    | Stage::Swap(_) => Ok(Next::Go),
+                Ok(Next::Wait) => return None,
+                Ok(Next::End(event)) => return Some(event),
+                Err(error) => {
+                    self.discard(AfterDiscard::End(error.into_event(&log.spec.dir)));
+                    Ok(Next::Continue)
+                }
+            };
+        }
+    }
+
+    pub(super) fn submit<M>(
+        &mut self,
+        log: &mut Log,
+        step: Step,
+        ops: &mut Vec<Op<M>>,
+        op: impl FnOnce(Token) -> Op<M>,
+    ) -> Progress {
+        self.has_op = true;
+        let token = log.in_flight_ops.register(Pending::Compaction(step));
+        ops.push(op(token));
+        Ok(Next::Wait)
+    }
+
+    fn on_step_completed<M>(
+        &mut self,
+        log: &mut Log,
+        now: Now,
+        step: Step,
+        outcome: Outcome,
+        ops: &mut Vec<Op<M>>,
+    ) -> Progress {
+        self.has_op = false;
+
+        match step {
+            Step::SourceOpened => self.on_source_opened(log, outcome.opened()),
+            Step::SourceRead => self.on_source_read(log, outcome.read(), ops),
+            Step::Mapped => self.on_mapped(outcome.computed(), ops),
+            Step::Filtered => self.on_filtered(log, outcome.computed(), ops),
+            Step::TargetOpened => self.on_target_opened(log, outcome.opened(), ops),
+            Step::TargetEmptied => continue_after(outcome.done(), "truncating a .cleaned segment"),
+            Step::TargetWritten => self.on_target_written(log, outcome.done(), ops),
+            Step::IndexWritten => continue_after(outcome.done(), "writing an index"),
+            Step::TxnIndexRead => self.on_txn_index_read(outcome.read()),
+            Step::TxnIndexWritten => continue_after(outcome.done(), "writing a .txnindex"),
+            Step::TargetSynced => self.on_target_synced(outcome.done(), ops),
+            // A file that cannot be removed is cleaned up at the next startup, or overwritten.
+            Step::Removed => Ok(Next::Continue),
+            Step::RenamedToSwap | Step::DirectorySynced | Step::RenamedToFinal => {
+                self.on_swap_step(log, now, step, outcome.done(), ops)
+            }
+        }
+    }
+
+    /// Starts the next step. No operation may be in flight.
+    fn advance<M>(&mut self, log: &mut Log, now: Now, ops: &mut Vec<Op<M>>) -> Progress {
+        if self.must_stop() {
+            return Err(RunError::Cancelled);
+        }
+
+        match &mut self.stage {
+            Stage::Map => self.continue_mapping(log, ops),
+            Stage::Clean => self.continue_cleaning(log, ops),
+            Stage::Seal => self.continue_sealing(log, ops),
+            Stage::Swap(_) => self.continue_swap(log, now, ops),
+            Stage::Discard { names, then } => {
+                if let Some(name) = names.pop() {
+                    let path = log.spec.dir.join(name);
+                    let remove = |token| Op::Remove { token, path };
+                    return self.submit(log, Step::Removed, ops, remove);
+                }
+                match then {
+                    AfterDiscard::End(event) => Ok(Next::End(event.clone())),
+                    AfterDiscard::NextGroup => {
+                        self.stage = Stage::Clean;
+                        Ok(Next::Continue)
+                    }
                 }
             }
         }
     }
 
     /// Continues pass 1 with the next chunk of the dirty part, or finishes the pass.
-    fn map_on<M>(&mut self, run: &mut Compaction, ops: &mut Vec<Op<M>>) -> Progress {
-        if run.waits_for_aborted() {
-            if !self.load_aborted(ops) {
+    fn continue_mapping<M>(&mut self, log: &mut Log, ops: &mut Vec<Op<M>>) -> Progress {
+        if self.waits_for_aborted() {
+            if !log.load_aborted(ops) {
                 return Ok(Next::Wait);
             }
-            if !self.aborted.is_known_at(Offset(0)) {
-                return Err(Trouble::Gone);
+            if !log.aborted.is_known_at(Offset(0)) {
+                return Err(RunError::Cancelled);
             }
-            let aborted = Aborted::of(self.aborted.within(Offset(0)..run.end).into_iter());
-            run.fates = Fates::new(aborted.clone());
-            run.aborted = Some(aborted);
+            let aborted = Aborted::of(log.aborted.within(Offset(0)..self.end).into_iter());
+            self.fates = Fates::new(aborted.clone());
+            self.aborted = Some(aborted);
         }
-        if let Some(source) = &run.source
+
+        if let Some(source) = &self.source
             && source.position < source.bytes
         {
-            return self.read_source(run, ops);
+            return self.read_source(log, ops);
         }
-        let next = match run.source.take() {
-            Some(source) => self.base_behind(source.base),
-            None => self.segments.get(self.segment_index_of(run.first_dirty)).map(base_of),
+
+        let next = match self.source.take() {
+            Some(source) => log.segments.base_after(source.base),
+            None => log.segments.base_at(log.segments.index_of(self.first_dirty)),
         };
         match next {
-            Some(base) if base < run.end => self.open_source(run, base, ops),
+            Some(base) if base < self.end => self.open_source(log, base, ops),
             Some(_) | None => {
-                if let Some(keys) = &mut run.keys {
-                    keys.close(run.end);
+                if let Some(keys) = &mut self.keys {
+                    keys.close(self.end);
                 }
-                self.end_mapping(run);
-                Ok(Next::Go)
+                self.end_mapping(log);
+                Ok(Next::Continue)
             }
         }
     }
 
-    fn base_behind(&self, base: Offset) -> Option<Offset> {
-        let index = self.segments.partition_point(|segment| segment.base_offset <= base);
-        self.segments.get(index).map(base_of)
+    /// Ends pass 1, and groups the segments below the end of the offset map for pass 2.
+    fn end_mapping(&mut self, log: &mut Log) {
+        self.source = None;
+        let end = self.keys.as_ref().map_or(self.end, KeyOffsets::end_offset);
+        self.end = end;
+        self.report.cleaned_to = end;
+        log.compacted.mapped_to = log.compacted.mapped_to.max(end);
+
+        self.groups = log.compaction_groups(end).into();
+        self.stage = Stage::Clean;
     }
 
-    fn end_mapping(&mut self, run: &mut Compaction) {
-        run.source = None;
-        let end = run.keys.as_ref().map_or(run.end, KeyOffsets::end_offset);
-        run.end = end;
-        run.report.cleaned_to = end;
-        self.mapped_to = self.mapped_to.max(end);
-        run.groups = self.compaction_groups(end).into();
-        run.stage = Stage::Clean;
-    }
-
-    fn open_source<M>(
-        &mut self,
-        run: &mut Compaction,
-        base: Offset,
-        ops: &mut Vec<Op<M>>,
-    ) -> Progress {
-        run.opening = base;
-        let path = self.spec.dir.join(log_name(base));
-        self.compaction_op(run, Step::SourceOpened, ops, |token| Op::Open {
+    fn open_source<M>(&mut self, log: &mut Log, base: Offset, ops: &mut Vec<Op<M>>) -> Progress {
+        self.opening = base;
+        let path = log.spec.dir.join(log_name(base));
+        self.submit(log, Step::SourceOpened, ops, |token| Op::Open {
             token,
             path,
             mode: OpenMode::Read,
         })
     }
 
-    fn on_source_opened(
-        &mut self,
-        run: &mut Compaction,
-        result: Result<(FileRef, u64), IoError>,
-    ) -> Progress {
-        let base = run.opening;
+    fn on_source_opened(&mut self, log: &Log, result: Result<(FileRef, u64), IoError>) -> Progress {
+        let base = self.opening;
         // Retention may have deleted the segment and its file in the meantime.
-        let Some(index) = self.segment_index(base) else { return Err(Trouble::Gone) };
-        let (segment, bounds) = (&self.segments[index], base..self.segment_end(index));
-        let (file, length) = result.map_err(|error| Trouble::Io(error, "opening a segment"))?;
+        let Some(index) = log.segments.position(base) else { return Err(RunError::Cancelled) };
+        let segment = &log.segments[index];
+        let bounds = base..log.segment_end(index);
+
+        let (file, length) = result.map_err(|error| RunError::Io(error, "opening a segment"))?;
         let bytes = segment.bytes;
         if length < bytes {
             let reason = "an unexpected end of file";
-            return Err(Trouble::Bad { segment: base, position: length, reason });
+            return Err(RunError::Corrupt { segment: base, position: length, reason });
         }
-        run.source = Some(Source { base, file, position: 0, bytes, bounds, length: None });
-        Ok(Next::Go)
+
+        self.source = Some(Source { base, file, position: 0, bytes, bounds, length: None });
+        Ok(Next::Continue)
     }
 
-    fn read_source<M>(&mut self, run: &mut Compaction, ops: &mut Vec<Op<M>>) -> Progress {
-        let Some(source) = &run.source else { return Err(Trouble::Gone) };
-        if self.segment_mut(source.base).is_none() {
-            return Err(Trouble::Gone);
+    fn read_source<M>(&mut self, log: &mut Log, ops: &mut Vec<Op<M>>) -> Progress {
+        let Some(source) = &self.source else { return Err(RunError::Cancelled) };
+        if !log.segments.has(source.base) {
+            return Err(RunError::Cancelled);
         }
+
         let left = u32::try_from(source.bytes - source.position).unwrap_or(u32::MAX);
-        let length = source.length.unwrap_or(run.limits.read_bytes).min(left);
-        let (file, position) = (source.file.clone(), source.position);
-        self.compaction_op(run, Step::SourceRead, ops, |token| Op::ReadBehind {
+        let length = source.length.unwrap_or(self.limits.read_bytes).min(left);
+        let file = source.file.clone();
+        let position = source.position;
+        self.submit(log, Step::SourceRead, ops, |token| Op::ReadBehind {
             token,
             file,
             position,
@@ -370,58 +388,65 @@ impl Log {
 
     fn on_source_read<M>(
         &mut self,
-        run: &mut Compaction,
+        log: &mut Log,
         result: Result<Bytes, IoError>,
         ops: &mut Vec<Op<M>>,
     ) -> Progress {
-        let bytes = result.map_err(|error| Trouble::Io(error, "reading a segment"))?;
-        run.moved.0 += bytes.len() as u64;
-        run.report.bytes_read += bytes.len() as u64;
-        let Some(source) = &run.source else { return Err(Trouble::Gone) };
+        let bytes = result.map_err(|error| RunError::Io(error, "reading a segment"))?;
+        self.unreported_bytes_read += bytes.len() as u64;
+        self.report.bytes_read += bytes.len() as u64;
+
+        let Some(source) = &self.source else { return Err(RunError::Cancelled) };
         let bounds = source.bounds.clone();
-        let Some(keys) = run.keys.take() else { return Err(Trouble::Worker) };
-        if matches!(run.stage, Stage::Map) {
-            let (from, limit_bytes) = (run.first_dirty, run.rules.limit_bytes);
-            let aborted = run.aborted.clone().unwrap_or_default();
-            let piece = MapPiece { keys, bytes, bounds, from, aborted, limit_bytes };
-            let work = Work::new(piece, map_piece);
-            return self.compaction_op(run, Step::Mapped, ops, |token| Op::Compute { token, work });
+        let Some(keys) = self.keys.take() else { return Err(RunError::WorkerPanicked) };
+
+        if matches!(self.stage, Stage::Map) {
+            let from = self.first_dirty;
+            let limit_bytes = self.rules.limit_bytes;
+            let aborted = self.aborted.clone().unwrap_or_default();
+            let chunk = MapChunk { keys, bytes, bounds, from, aborted, limit_bytes };
+            let work = Work::new(chunk, map_chunk);
+            return self.submit(log, Step::Mapped, ops, |token| Op::Compute { token, work });
         }
-        let last_offsets = Arc::clone(&run.last_offsets);
-        let fates = std::mem::take(&mut run.fates);
-        let piece = CleanPiece { keys, bytes, bounds, last_offsets, fates, rules: run.rules };
-        let work = Work::new(piece, clean_piece);
-        self.compaction_op(run, Step::Swept, ops, |token| Op::Compute { token, work })
+
+        let last_offsets = Arc::clone(&self.last_offsets);
+        let fates = std::mem::take(&mut self.fates);
+        let chunk = CleanChunk { keys, bytes, bounds, last_offsets, fates, rules: self.rules };
+        let work = Work::new(chunk, clean_chunk);
+        self.submit(log, Step::Filtered, ops, |token| Op::Compute { token, work })
     }
 
     /// Continues pass 2 with the group's next chunk or the next group, or finishes the pass.
-    fn clean_on<M>(&mut self, run: &mut Compaction, ops: &mut Vec<Op<M>>) -> Progress {
-        let Some(target) = &mut run.target else { return self.next_group(run, ops) };
-        if let Some(source) = &run.source {
+    fn continue_cleaning<M>(&mut self, log: &mut Log, ops: &mut Vec<Op<M>>) -> Progress {
+        let Some(target) = &mut self.target else { return self.next_group(log, ops) };
+        if let Some(source) = &self.source {
             if source.position < source.bytes {
-                return self.read_source(run, ops);
+                return self.read_source(log, ops);
             }
-            target.at += 1;
-            run.source = None;
+            target.sources_read += 1;
+            self.source = None;
         }
-        match target.sources.get(target.at).copied() {
-            Some(base) if self.segment_mut(base).is_some() => self.open_source(run, base, ops),
-            Some(_) => Err(Trouble::Gone),
-            None => self.end_group(run),
+
+        match target.sources.get(target.sources_read).copied() {
+            Some(base) if log.segments.has(base) => self.open_source(log, base, ops),
+            Some(_) => Err(RunError::Cancelled),
+            None => self.end_group(log),
         }
     }
 
-    fn next_group<M>(&mut self, run: &mut Compaction, ops: &mut Vec<Op<M>>) -> Progress {
-        while let Some(mut sources) = run.groups.pop_front() {
+    /// Creates the target of the next group of segments, or ends the compaction.
+    fn next_group<M>(&mut self, log: &mut Log, ops: &mut Vec<Op<M>>) -> Progress {
+        while let Some(mut sources) = self.groups.pop_front() {
             // Retention may have deleted some of the segments in the meantime.
-            sources.retain(|base| self.segment_mut(*base).is_some());
+            sources.retain(|base| log.segments.has(*base));
             let Some(base) = sources.first().copied() else { continue };
-            run.report.segments_before += u32::try_from(sources.len()).unwrap_or(u32::MAX);
-            run.report.segments_after += 1;
-            run.target = Some(Box::new(Target {
-                txn_indexes: TxnIndexes::of(&sources),
+
+            self.report.segments_before += u32::try_from(sources.len()).unwrap_or(u32::MAX);
+            self.report.segments_after += 1;
+            self.target = Some(Box::new(Target {
+                txn_indexes: TxnIndexMerge::of(&sources),
                 sources,
-                at: 0,
+                sources_read: 0,
                 file: None,
                 segment: Segment::empty(base, 0),
                 writing: Vec::new(),
@@ -429,60 +454,67 @@ impl Log {
                 written_back: 0,
                 indexes: Vec::new(),
             }));
-            let path = self.spec.dir.join(cleaned_name(base, LOG_SUFFIX));
-            return self.compaction_op(run, Step::TargetOpened, ops, |token| Op::Open {
+
+            let path = log.spec.dir.join(cleaned_name(base, LOG_SUFFIX));
+            return self.submit(log, Step::TargetOpened, ops, |token| Op::Open {
                 token,
                 path,
                 mode: OpenMode::Create,
             });
         }
-        self.cleaned_to = run.report.cleaned_to;
-        Ok(Next::End(CompactionEvent::Done(run.report)))
+
+        log.compacted.cleaned_to = self.report.cleaned_to;
+        Ok(Next::End(CompactionEvent::Done(self.report)))
     }
 
     fn on_target_opened<M>(
         &mut self,
-        run: &mut Compaction,
+        log: &mut Log,
         result: Result<(FileRef, u64), IoError>,
         ops: &mut Vec<Op<M>>,
     ) -> Progress {
         let (file, length) =
-            result.map_err(|error| Trouble::Io(error, "creating a .cleaned segment"))?;
-        if let Some(target) = &mut run.target {
+            result.map_err(|error| RunError::Io(error, "creating a .cleaned segment"))?;
+        if let Some(target) = &mut self.target {
             target.file = Some(file.clone());
         }
         if length == 0 {
-            return Ok(Next::Go);
+            return Ok(Next::Continue);
         }
+
         // The file is left over from a cancelled compaction that could not remove it.
         let empty = |token| Op::Truncate { token, file, length: 0 };
-        self.compaction_op(run, Step::TargetEmptied, ops, empty)
+        self.submit(log, Step::TargetEmptied, ops, empty)
     }
 
-    fn on_swept<M>(
+    /// Handles the result of pass 2 for one chunk, and writes the batches that remain.
+    fn on_filtered<M>(
         &mut self,
-        run: &mut Compaction,
+        log: &mut Log,
         result: Result<Computed, IoError>,
         ops: &mut Vec<Op<M>>,
     ) -> Progress {
-        let swept: Swept = result.ok().and_then(Computed::take).ok_or(Trouble::Worker)?;
-        let Swept { keys, fates, used, next, end, kept, markers, chunks, changed, removed_records } =
-            swept;
-        (run.keys, run.fates) = (Some(keys), fates);
-        run.report.removed_records += removed_records;
-        move_on(run, (used, next), end, ops)?;
-        let Some(target) = &mut run.target else { return Err(Trouble::Gone) };
+        let Filtered { keys, fates, consumed, kept, markers, chunks, changed, removed_records } =
+            result.ok().and_then(Computed::take).ok_or(RunError::WorkerPanicked)?;
+        self.keys = Some(keys);
+        self.fates = fates;
+        self.report.removed_records += removed_records;
+        self.advance_source(consumed, ops)?;
+
+        let Some(target) = &mut self.target else { return Err(RunError::Cancelled) };
         target.changed += changed;
         target.txn_indexes.markers.extend(markers);
-        let Some(file) = target.file.clone().filter(|_| !chunks.is_empty()) else {
-            return Ok(Next::Pause);
+        let file = match &target.file {
+            Some(file) if !chunks.is_empty() => file.clone(),
+            Some(_) | None => return Ok(Next::Pause),
         };
+
         let bytes: u64 = chunks.iter().map(|chunk| chunk.len() as u64).sum();
         target.writing = kept;
-        run.moved.1 += bytes;
-        run.report.bytes_written += bytes;
+        self.unreported_bytes_written += bytes;
+        self.report.bytes_written += bytes;
         let position = target.segment.bytes;
-        self.compaction_op(run, Step::TargetWritten, ops, |token| Op::WriteBehind {
+        self.submit(log, Step::TargetWritten, ops, |token| Op::WriteBehind {
             token,
             file,
             position,
@@ -492,170 +524,182 @@ impl Log {
 
     fn on_target_written<M>(
         &mut self,
-        run: &mut Compaction,
+        log: &Log,
         result: Result<(), IoError>,
         ops: &mut Vec<Op<M>>,
     ) -> Progress {
-        result.map_err(|error| Trouble::Io(error, "writing a .cleaned segment"))?;
-        let interval = self.spec.config.index_interval_bytes;
-        let Some(target) = &mut run.target else { return Err(Trouble::Gone) };
+        result.map_err(|error| RunError::Io(error, "writing a .cleaned segment"))?;
+
+        let interval = log.spec.config.index_interval_bytes;
+        let Some(target) = &mut self.target else { return Err(RunError::Cancelled) };
         for header in std::mem::take(&mut target.writing) {
-            target.segment.take_in(header, interval);
+            target.segment.add_batch(header, interval);
         }
         target.write_back(ops);
         Ok(Next::Pause)
     }
 
     /// Finishes a group after all of it has been read and written.
-    fn end_group(&mut self, run: &mut Compaction) -> Progress {
-        let Some(target) = &mut run.target else { return Err(Trouble::Gone) };
+    fn end_group(&mut self, log: &Log) -> Progress {
+        let Some(target) = &mut self.target else { return Err(RunError::Cancelled) };
         if target.changed == 0 && target.sources.len() == 1 {
-            discard(run, Then::NextGroup);
-            return Ok(Next::Go);
+            self.discard(AfterDiscard::NextGroup);
+            return Ok(Next::Continue);
         }
+
         let last = target.sources.last().copied().unwrap_or_default();
-        let Some(last) = self.segment_mut(last) else { return Err(Trouble::Gone) };
+        let Some(last) = log.segments.find(last) else { return Err(RunError::Cancelled) };
         target.segment.touched_ms = last.touched_ms;
         target.segment.index_time();
-        let offsets = Bytes::copy_from_slice(target.segment.offsets.begin_flush());
-        let times = Bytes::copy_from_slice(target.segment.times.begin_flush());
-        target.segment.offsets.end_flush(true);
-        target.segment.times.end_flush(true);
+
+        let offsets = Bytes::copy_from_slice(target.segment.offset_index.begin_flush());
+        let times = Bytes::copy_from_slice(target.segment.time_index.begin_flush());
+        target.segment.offset_index.end_flush(true);
+        target.segment.time_index.end_flush(true);
         target.indexes = vec![(OFFSET_INDEX_SUFFIX, offsets), (TIME_INDEX_SUFFIX, times)];
-        run.stage = Stage::Seal;
-        Ok(Next::Go)
+
+        self.stage = Stage::Seal;
+        Ok(Next::Continue)
     }
 
     /// Writes the indexes one by one, merges the transaction indexes, and then syncs the segment.
-    fn seal_on<M>(&mut self, run: &mut Compaction, ops: &mut Vec<Op<M>>) -> Progress {
-        let Some(target) = &mut run.target else { return Err(Trouble::Gone) };
+    fn continue_sealing<M>(&mut self, log: &mut Log, ops: &mut Vec<Op<M>>) -> Progress {
+        let Some(target) = &mut self.target else { return Err(RunError::Cancelled) };
         let base = target.segment.base_offset;
         if let Some((suffix, content)) = target.indexes.pop() {
-            let path = self.spec.dir.join(cleaned_name(base, suffix));
+            let path = log.spec.dir.join(cleaned_name(base, suffix));
             let write = |token| Op::WriteWhole { token, path, content };
-            return self.compaction_op(run, Step::IndexWritten, ops, write);
+            return self.submit(log, Step::IndexWritten, ops, write);
         }
+
         let file = target.file.clone();
-        if let Some(progress) = self.join_txn_indexes(run, ops) {
+        if let Some(progress) = self.merge_txn_indexes(log, ops) {
             return progress;
         }
-        let Some(file) = file else { return Err(Trouble::Gone) };
-        self.compaction_op(run, Step::TargetSynced, ops, |token| Op::Sync { token, file })
+
+        let Some(file) = file else { return Err(RunError::Cancelled) };
+        self.submit(log, Step::TargetSynced, ops, |token| Op::Sync { token, file })
     }
 
-    /// Checks the compaction invariants for [`Log::verify`].
-    pub(crate) fn verify_compaction(&self) {
-        let Some(run) = &self.compaction else { return };
-        let (end, written) = (run.end, self.written);
-        assert!(end <= written, "{end} is to be compacted, {written} is written");
-        if let Some(target) = &run.target {
-            assert!(target.sources.is_sorted_by(|a, b| a < b), "sources ascend");
+    /// Handles the result of pass 1 for one chunk.
+    fn on_mapped<M>(
+        &mut self,
+        result: Result<Computed, IoError>,
+        ops: &mut Vec<Op<M>>,
+    ) -> Progress {
+        let Mapped { keys, consumed } =
+            result.ok().and_then(Computed::take).ok_or(RunError::WorkerPanicked)?;
+        self.keys = Some(keys);
+
+        if consumed.end == ChunkEnd::Full {
+            // The map is full, so the rest of the segment is left for the next round.
+            if let (Some(source), Some(keys)) = (&mut self.source, &self.keys) {
+                source.bytes = source.position;
+                self.end = keys.end_offset();
+            }
+            return Ok(Next::Pause);
         }
-    }
-}
 
-/// Handles the result of pass 1 for one chunk.
-fn on_mapped<M>(
-    run: &mut Compaction,
-    result: Result<Computed, IoError>,
-    ops: &mut Vec<Op<M>>,
-) -> Progress {
-    let mapped: Mapped = result.ok().and_then(Computed::take).ok_or(Trouble::Worker)?;
-    let Mapped { keys, used, next, end } = mapped;
-    run.keys = Some(keys);
-    if end == PieceEnd::Full {
-        // The map is full, so the rest of the segment is left for the next round.
-        if let (Some(source), Some(keys)) = (&mut run.source, &run.keys) {
-            source.bytes = source.position;
-            run.end = keys.end_offset();
+        self.advance_source(consumed, ops)?;
+        Ok(Next::Pause)
+    }
+
+    /// Advances past the consumed bytes of a chunk and evicts them from the page cache.
+    fn advance_source<M>(
+        &mut self,
+        consumed: Consumed,
+        ops: &mut Vec<Op<M>>,
+    ) -> Result<(), RunError> {
+        let Consumed { bytes: used, next_offset, end } = consumed;
+        let Some(source) = &mut self.source else { return Err(RunError::Cancelled) };
+        if used > 0 && (self.drops_mapped || matches!(self.stage, Stage::Clean)) {
+            let file = source.file.clone();
+            let position = source.position;
+            ops.push(Op::DropCache { file, position, length: used as u64 });
         }
-        return Ok(Next::Pause);
-    }
-    move_on(run, (used, next), end, ops)?;
-    Ok(Next::Pause)
-}
 
-/// Advances past the consumed bytes of a chunk and evicts them from the page cache.
-fn move_on<M>(
-    run: &mut Compaction,
-    (used, next): (usize, Offset),
-    end: PieceEnd,
-    ops: &mut Vec<Op<M>>,
-) -> Result<(), Trouble> {
-    let Some(source) = &mut run.source else { return Err(Trouble::Gone) };
-    if used > 0 && (run.drops_mapped || matches!(run.stage, Stage::Clean)) {
-        let (file, position) = (source.file.clone(), source.position);
-        ops.push(Op::DropCache { file, position, length: used as u64 });
+        source.position += used as u64;
+        source.bounds.start = next_offset;
+
+        let left = source.bytes - source.position;
+        let corrupt =
+            |reason| RunError::Corrupt { segment: source.base, position: source.position, reason };
+        source.length = match end {
+            ChunkEnd::Next { batch_bytes } if left > 0 => {
+                // If nothing was consumed, the next read must cover the batch or at least its
+                // header.
+                match batch_bytes {
+                    Some(bytes) if bytes as u64 > left => return Err(corrupt("a truncated batch")),
+                    Some(bytes) if used == 0 => Some(u32::try_from(bytes).unwrap_or(u32::MAX)),
+                    None if used == 0 => return Err(corrupt("a truncated batch header")),
+                    Some(_) | None => None,
+                }
+            }
+            ChunkEnd::Next { .. } => None,
+            ChunkEnd::Full => return Err(corrupt("more keys than the offset map can hold")),
+            ChunkEnd::Bad(reason) => return Err(corrupt(reason)),
+        };
+        Ok(())
     }
-    source.position += used as u64;
-    source.bounds.start = next;
-    let left = source.bytes - source.position;
-    let bad = |reason| Trouble::Bad { segment: source.base, position: source.position, reason };
-    source.length = match end {
-        PieceEnd::Next { batch_bytes } if left > 0 => {
-            // If nothing was consumed, the next read must cover the batch or at least its header.
-            match batch_bytes {
-                Some(bytes) if bytes as u64 > left => return Err(bad("a truncated batch")),
-                Some(bytes) if used == 0 => Some(u32::try_from(bytes).unwrap_or(u32::MAX)),
-                None if used == 0 => return Err(bad("a truncated batch header")),
-                Some(_) | None => None,
+
+    fn on_target_synced<M>(
+        &mut self,
+        result: Result<(), IoError>,
+        ops: &mut Vec<Op<M>>,
+    ) -> Progress {
+        result.map_err(|error| RunError::Io(error, "syncing a .cleaned segment"))?;
+
+        let Some(target) = &mut self.target else { return Err(RunError::Cancelled) };
+        target.segment.synced_bytes = target.segment.bytes;
+        if let Some(file) = target.file.clone() {
+            let length = target.segment.bytes;
+            ops.push(Op::DropCache { file, position: 0, length });
+        }
+
+        self.stage = Stage::Swap(Swap::begin(target.segment.base_offset));
+        Ok(Next::Continue)
+    }
+
+    /// Schedules removal of the target's files, followed by the action `then`.
+    pub(super) fn discard(&mut self, then: AfterDiscard) {
+        self.source = None;
+
+        let mut names = Vec::new();
+        if let Some(target) = self.target.take() {
+            // Names are popped from the back, so the `.swap` files go first and `.log.cleaned`
+            // last. While that file exists, recovery treats the others as incomplete.
+            let base = target.segment.base_offset;
+            names.push(cleaned_name(base, LOG_SUFFIX));
+
+            // An unchanged group is discarded before its indexes are written.
+            if !matches!(then, AfterDiscard::NextGroup) {
+                let indexes = [OFFSET_INDEX_SUFFIX, TIME_INDEX_SUFFIX];
+                names.extend(indexes.map(|suffix| cleaned_name(base, suffix)));
+                names.extend(indexes.map(|suffix| swap_name(base, suffix)));
             }
         }
-        PieceEnd::Next { .. } => None,
-        PieceEnd::Full => return Err(bad("more keys than the offset map can hold")),
-        PieceEnd::Bad(reason) => return Err(bad(reason)),
-    };
-    Ok(())
-}
-
-fn on_target_synced<M>(
-    run: &mut Compaction,
-    result: Result<(), IoError>,
-    ops: &mut Vec<Op<M>>,
-) -> Progress {
-    result.map_err(|error| Trouble::Io(error, "syncing a .cleaned segment"))?;
-    let Some(target) = &mut run.target else { return Err(Trouble::Gone) };
-    target.segment.synced_bytes = target.segment.bytes;
-    if let Some(file) = target.file.clone() {
-        let length = target.segment.bytes;
-        ops.push(Op::DropCache { file, position: 0, length });
-    }
-    run.stage = Stage::Swap(Swap::begin(target.segment.base_offset));
-    Ok(Next::Go)
-}
-
-/// Schedules removal of the target's files, followed by the action `then`.
-pub(super) fn discard(run: &mut Compaction, then: Then) {
-    run.source = None;
-    let names = run.target.take().map_or_else(Vec::new, |target| {
-        let base = target.segment.base_offset;
-        // Names are popped from the back, so the `.swap` files go first and `.log.cleaned` last.
-        // While that file exists, recovery treats the others as incomplete.
-        let mut names = vec![cleaned_name(base, LOG_SUFFIX)];
-        for suffix in [OFFSET_INDEX_SUFFIX, TIME_INDEX_SUFFIX] {
-            names.push(cleaned_name(base, suffix));
-        }
-        for suffix in [OFFSET_INDEX_SUFFIX, TIME_INDEX_SUFFIX] {
-            names.push(format!("{}{SWAP_SUFFIX}", file_name(base, suffix)));
-        }
-        names
-    });
-    if matches!(then, Then::NextGroup) && !names.is_empty() {
-        // Only the `.log.cleaned` file was created.
-        run.stage = Stage::Discard(names.into_iter().take(1).collect(), then);
-    } else {
-        run.stage = Stage::Discard(names, then);
+        self.stage = Stage::Discard { names, then };
     }
 }
 
-fn done(result: Result<(), IoError>, what: &'static str) -> Progress {
-    result.map(|()| Next::Go).map_err(|error| Trouble::Io(error, what))
+fn continue_after(result: Result<(), IoError>, action: &'static str) -> Progress {
+    result.map(|()| Next::Continue).map_err(|error| RunError::Io(error, action))
 }
 
-pub(super) fn cleaned_name(base: Offset, suffix: &str) -> String {
-    format!("{}{CLEANED_SUFFIX}", file_name(base, suffix))
-}
-
-const fn base_of(segment: &Segment) -> Offset {
-    segment.base_offset
+impl RunError {
+    /// Returns the event that ends the compaction of the log in `dir`.
+    fn into_event(self, dir: &Path) -> CompactionEvent {
+        let dir = dir.display();
+        let has_worker_died = matches!(self, Self::WorkerPanicked);
+        let reason = match self {
+            Self::Cancelled => return CompactionEvent::GivenUp,
+            Self::Io(error, _) if is_transient(error) => return CompactionEvent::Postponed(error),
+            Self::Io(error, action) => format!("{action} in {dir} failed: {error}"),
+            Self::Corrupt { segment, position, reason } => {
+                format!("found {reason} at byte {position} of segment {segment} in {dir}")
+            }
+            Self::WorkerPanicked => format!("the compaction worker for {dir} panicked"),
+        };
+        CompactionEvent::Failed { reason, has_worker_died }
+    }
 }

@@ -9,8 +9,8 @@ use millrace_io::{FileRef, IoError, Mono, Op};
 use crate::Offset;
 use crate::batch::BatchHeader;
 use crate::compaction::fates::{Aborted, Fates};
-use crate::compaction::joined::TxnIndexes;
 use crate::compaction::passes::LastOffsets;
+use crate::compaction::txn_merge::TxnIndexMerge;
 use crate::compaction::{CleanRules, KeyOffsets, MapRules};
 use crate::segment::{LazyFile, Segment};
 
@@ -69,37 +69,75 @@ pub enum CompactionEvent {
     },
 }
 
+/// How far a log is compacted. Unlike [`Compaction`], this outlives a run.
+#[derive(Debug)]
+pub(crate) struct CompactionOffsets {
+    /// The offset below which the log is compacted, from the checkpoint or the last compaction.
+    pub(super) cleaned_to: Offset,
+    /// The end of the offset map of any run, including one that has not finished.
+    pub(super) mapped_to: Offset,
+    /// The offset from which compaction keeps tombstones. See [`Log::keep_tombstones_from`].
+    pub(super) tombstones_kept_from: Offset,
+}
+
+impl CompactionOffsets {
+    pub(crate) const NONE: Self = Self {
+        cleaned_to: Offset(0),
+        mapped_to: Offset(0),
+        tombstones_kept_from: Offset(i64::MAX),
+    };
+
+    pub(crate) const fn cleaned_to(&self) -> Offset {
+        self.cleaned_to
+    }
+
+    /// Returns the end of the records that may have replaced older ones.
+    pub(crate) fn superseding_end(&self) -> Offset {
+        self.cleaned_to.max(self.mapped_to)
+    }
+
+    pub(crate) const fn restore_cleaned_to(&mut self, offset: Offset) {
+        self.cleaned_to = offset;
+    }
+
+    pub(crate) const fn restore_mapped_to(&mut self, offset: Offset) {
+        self.mapped_to = offset;
+    }
+}
+
 /// The state of one compaction run, from building the offset map to the last swap.
 #[derive(Debug)]
 pub(crate) struct Compaction {
-    pub(crate) limits: CompactionLimits,
-    pub(crate) rules: CleanRules,
+    pub(super) limits: CompactionLimits,
+    pub(super) rules: CleanRules,
     /// The start of the dirty range, which ends at `end`.
-    pub(crate) first_dirty: Offset,
-    pub(crate) end: Offset,
+    pub(super) first_dirty: Offset,
+    pub(super) end: Offset,
     /// The offset map. It is `None` while a background worker has it.
-    pub(crate) keys: Option<KeyOffsets>,
-    pub(crate) last_offsets: LastOffsets,
+    pub(super) keys: Option<KeyOffsets>,
+    pub(super) last_offsets: LastOffsets,
     /// The log's aborted transactions, once they are in memory.
     pub(super) aborted: Option<Aborted>,
     /// The transaction state after the last chunk of pass 2.
     pub(super) fates: Fates,
     pub(super) stage: Stage,
-    pub(crate) source: Option<Source>,
+    pub(super) source: Option<Source>,
     /// The segment whose file is being opened.
-    pub(crate) opening: Offset,
+    pub(super) opening: Offset,
     /// Groups that are still to be cleaned.
-    pub(crate) groups: VecDeque<Vec<Offset>>,
+    pub(super) groups: VecDeque<Vec<Offset>>,
     pub(super) target: Option<Box<Target>>,
     /// Whether the compaction is waiting for an in-flight operation.
     pub(super) has_op: bool,
     /// When to retry a swap's directory sync that failed for lack of file descriptors.
-    pub(crate) retry_at: Option<Mono>,
-    pub(crate) is_given_up: bool,
-    pub(crate) drops_mapped: bool,
-    pub(crate) report: CompactionReport,
+    pub(super) retry_at: Option<Mono>,
+    pub(super) is_cancelled: bool,
+    /// Whether pass 1 evicts the data that it has read from the page cache.
+    pub(super) drops_mapped: bool,
+    pub(super) report: CompactionReport,
     /// The bytes read and written since the last progress event.
-    pub(crate) moved: (u64, u64),
+    pub(super) unreported_bytes_read: u64,
+    pub(super) unreported_bytes_written: u64,
 }
 
 #[derive(Debug)]
@@ -109,13 +147,16 @@ pub(super) enum Stage {
     /// The target's indexes are being written, and then the target is synced.
     Seal,
     Swap(Swap),
-    /// The output is being removed. The fields are the remaining file names and the next action.
-    Discard(Vec<String>, Then),
+    /// The output is being removed. `names` are the files that remain.
+    Discard {
+        names: Vec<String>,
+        then: AfterDiscard,
+    },
 }
 
 /// The action that follows the removal of a target.
 #[derive(Debug)]
-pub(super) enum Then {
+pub(super) enum AfterDiscard {
     NextGroup,
     End(CompactionEvent),
 }
@@ -123,15 +164,15 @@ pub(super) enum Then {
 /// A segment that is being read.
 #[derive(Debug)]
 pub(crate) struct Source {
-    pub(crate) base: Offset,
-    pub(crate) file: FileRef,
-    pub(crate) position: u64,
+    pub(super) base: Offset,
+    pub(super) file: FileRef,
+    pub(super) position: u64,
     /// The segment's length in bytes.
-    pub(crate) bytes: u64,
+    pub(super) bytes: u64,
     /// The offset range within which the remaining batches must lie.
-    pub(crate) bounds: Range<Offset>,
+    pub(super) bounds: Range<Offset>,
     /// The size of the next read, if a large batch needs more than the default.
-    pub(crate) length: Option<u32>,
+    pub(super) length: Option<u32>,
 }
 
 /// The segment that is being written.
@@ -140,17 +181,19 @@ pub(super) struct Target {
     /// The base offsets of the segments that are merged into this one.
     pub(super) sources: Vec<Offset>,
     /// The number of source segments that have been read.
-    pub(crate) at: usize,
+    pub(super) sources_read: usize,
     pub(super) file: Option<FileRef>,
     /// The state of the new segment, including its index entries.
     pub(super) segment: Segment,
     /// The headers of the batches in the in-flight write.
-    pub(crate) writing: Vec<BatchHeader>,
-    pub(crate) changed: u64,
-    pub(crate) written_back: u64,
+    pub(super) writing: Vec<BatchHeader>,
+    /// The number of batches that were rewritten or removed.
+    pub(super) changed: u64,
+    /// The position up to which writeback has been started.
+    pub(super) written_back: u64,
     /// Index contents that are still to be written.
-    pub(crate) indexes: Vec<(&'static str, Bytes)>,
-    pub(super) txn_indexes: TxnIndexes,
+    pub(super) indexes: Vec<(&'static str, Bytes)>,
+    pub(super) txn_indexes: TxnIndexMerge,
 }
 
 /// The purpose of a compaction operation.
@@ -159,7 +202,7 @@ pub(crate) enum Step {
     SourceOpened,
     SourceRead,
     Mapped,
-    Swept,
+    Filtered,
     TargetOpened,
     TargetEmptied,
     TargetWritten,
@@ -168,20 +211,26 @@ pub(crate) enum Step {
     TxnIndexWritten,
     TargetSynced,
     Removed,
-    Named,
+    RenamedToSwap,
     DirectorySynced,
-    Settled,
+    RenamedToFinal,
 }
 
 /// The reason that a compaction cannot continue.
-pub(super) enum Trouble {
+pub(super) enum RunError {
+    /// The described action failed.
     Io(IoError, &'static str),
-    Bad { segment: Offset, position: u64, reason: &'static str },
-    Worker,
-    Gone,
+    Corrupt {
+        segment: Offset,
+        position: u64,
+        reason: &'static str,
+    },
+    WorkerPanicked,
+    /// The log is stopping, or the segments were deleted.
+    Cancelled,
 }
 
-pub(super) type Progress = Result<Next, Trouble>;
+pub(super) type Progress = Result<Next, RunError>;
 
 /// What a compaction does after a step.
 pub(super) enum Next {
@@ -190,12 +239,22 @@ pub(super) enum Next {
     /// It has finished a chunk and waits for the caller to resume it.
     Pause,
     /// It continues immediately.
-    Go,
+    Continue,
     /// It ends with this event.
     End(CompactionEvent),
 }
 
 impl Compaction {
+    /// Returns when a swap that ran out of file descriptors continues.
+    pub(crate) const fn retry_at(&self) -> Option<Mono> {
+        self.retry_at
+    }
+
+    /// Returns whether the run was cancelled and is in a stage that may be interrupted.
+    pub(super) const fn must_stop(&self) -> bool {
+        self.is_cancelled && !matches!(self.stage, Stage::Swap(_) | Stage::Discard { .. })
+    }
+
     /// Returns whether the run is still waiting for the aborted transactions, before any other I/O.
     pub(crate) const fn waits_for_aborted(&self) -> bool {
         matches!(self.stage, Stage::Map) && self.aborted.is_none()
@@ -213,7 +272,8 @@ impl Target {
     pub(crate) fn write_back<M>(&mut self, ops: &mut Vec<Op<M>>) {
         let Some(file) = &self.file else { return };
         while self.segment.bytes >= self.written_back + 2 * WRITEBACK_BYTES {
-            let (position, length) = (self.written_back, WRITEBACK_BYTES);
+            let position = self.written_back;
+            let length = WRITEBACK_BYTES;
             ops.push(Op::Writeback { file: file.clone(), position, length });
             if let Some(position) = position.checked_sub(WRITEBACK_BYTES) {
                 ops.push(Op::DropCache { file: file.clone(), position, length });
@@ -235,27 +295,27 @@ impl Target {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SwapStep {
     /// This many files have been renamed to `.swap`.
-    Naming(usize),
+    RenamingToSwap(usize),
     /// The directory is being synced.
     Committing,
     /// Old segments are still being loaded, flushed or opened.
     Waiting,
     /// The new segment is installed, and the old files are being renamed to `.deleted`.
-    Dooming,
+    DeletingOld,
     /// This many files remain to be renamed to their final names.
-    Settling(usize),
+    RenamingToFinal(usize),
 }
 
 /// The state of a segment swap in progress.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Swap {
     /// Base offset of the new segment.
-    pub(crate) base: Offset,
-    pub(crate) at: SwapStep,
+    pub(super) base: Offset,
+    pub(super) step: SwapStep,
 }
 
 impl Swap {
     pub(super) const fn begin(base: Offset) -> Self {
-        Self { base, at: SwapStep::Naming(0) }
+        Self { base, step: SwapStep::RenamingToSwap(0) }
     }
 }

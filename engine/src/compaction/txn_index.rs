@@ -11,50 +11,55 @@ use bytes::Bytes;
 use millrace_io::{IoError, IoErrorKind, Op};
 
 use crate::compaction::Compaction;
-use crate::compaction::state::{Next, Progress, Step, Trouble};
+use crate::compaction::state::{Next, Progress, RunError, Step};
 use crate::log::Log;
 use crate::segment::{TXN_INDEX_SUFFIX, file_name};
 use crate::txn_index::files::FILE_BYTES_MAX;
 
-impl Log {
+impl Compaction {
     /// Starts the next step of the merge. Returns `None` when the merge is complete.
-    pub(super) fn join_txn_indexes<M>(
+    pub(super) fn merge_txn_indexes<M>(
         &mut self,
-        run: &mut Compaction,
+        log: &mut Log,
         ops: &mut Vec<Op<M>>,
     ) -> Option<Progress> {
-        let target = run.target.as_deref_mut()?;
+        let target = self.target.as_deref_mut()?;
         let indexes = &mut target.txn_indexes;
-        if let Some(base) = indexes.left.last().copied() {
-            let path = self.spec.dir.join(file_name(base, TXN_INDEX_SUFFIX));
+        if let Some(base) = indexes.unread.last().copied() {
+            let path = log.spec.dir.join(file_name(base, TXN_INDEX_SUFFIX));
             let read = |token| Op::ReadWhole { token, path, length_max: FILE_BYTES_MAX };
-            return Some(self.compaction_op(run, Step::TxnIndexRead, ops, read));
+            return Some(self.submit(log, Step::TxnIndexRead, ops, read));
         }
+
         let is_needed = indexes.is_changed && !indexes.is_written;
         if !is_needed {
             return None;
         }
+
         indexes.is_written = true;
         let content = indexes.content();
         let name = file_name(target.segment.base_offset, TXN_INDEX_SUFFIX);
-        let path = self.spec.dir.join(name);
+        let path = log.spec.dir.join(name);
         let write = |token| Op::WriteWhole { token, path, content };
-        Some(self.compaction_op(run, Step::TxnIndexWritten, ops, write))
+        Some(self.submit(log, Step::TxnIndexWritten, ops, write))
     }
-}
 
-/// Handles the result of reading one segment's transaction index, which may not exist.
-pub(super) fn on_txn_index_read(run: &mut Compaction, result: Result<Bytes, IoError>) -> Progress {
-    let Some(target) = &mut run.target else { return Err(Trouble::Gone) };
-    let is_first = target.txn_indexes.left.len() == target.sources.len();
-    let Some(segment) = target.txn_indexes.left.pop() else { return Err(Trouble::Gone) };
-    match result {
-        Ok(bytes) => {
-            let taken = target.txn_indexes.take(is_first, &bytes);
-            taken.map_err(|reason| Trouble::Bad { segment, position: 0, reason })?;
-            Ok(Next::Go)
+    /// Handles the result of reading one segment's transaction index, which may not exist.
+    pub(super) fn on_txn_index_read(&mut self, result: Result<Bytes, IoError>) -> Progress {
+        let Some(target) = &mut self.target else { return Err(RunError::Cancelled) };
+        let is_first = target.txn_indexes.unread.len() == target.sources.len();
+        let Some(segment) = target.txn_indexes.unread.pop() else {
+            return Err(RunError::Cancelled);
+        };
+
+        match result {
+            Ok(bytes) => {
+                let taken = target.txn_indexes.take(is_first, &bytes);
+                taken.map_err(|reason| RunError::Corrupt { segment, position: 0, reason })?;
+                Ok(Next::Continue)
+            }
+            Err(error) if error.kind == IoErrorKind::NotFound => Ok(Next::Continue),
+            Err(error) => Err(RunError::Io(error, "reading a .txnindex")),
         }
-        Err(error) if error.kind == IoErrorKind::NotFound => Ok(Next::Go),
-        Err(error) => Err(Trouble::Io(error, "reading a .txnindex")),
     }
 }

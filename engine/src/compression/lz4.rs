@@ -31,9 +31,11 @@ pub(super) fn check_frame(frame: &[u8]) -> Result<(), &'static str> {
     if flags & INDEPENDENT_BLOCKS == 0 {
         return Err("Kafka clients cannot read linked blocks");
     }
+
     let optional = |flag: u8, bytes: usize| if flags & flag == 0 { 0 } else { bytes };
     let header_bytes = 3 + optional(CONTENT_SIZE, 8) + optional(DICTIONARY, 4);
     let mut rest = rest.get(header_bytes..).ok_or(TRUNCATED)?;
+
     loop {
         let (length, data) = rest.split_first_chunk().ok_or(TRUNCATED)?;
         let length = (u32::from_le_bytes(*length) & LENGTH_MASK) as usize;
@@ -49,6 +51,7 @@ pub(super) fn check_frame(frame: &[u8]) -> Result<(), &'static str> {
 /// zeroes a buffer of the declared block size, which is 4 MiB with some clients.
 pub(super) fn decompress(frame: &[u8], plain: &mut Output, limit_bytes: usize) -> Option<()> {
     let hash = |bytes: &[u8]| XxHash32::oneshot(0, bytes).to_le_bytes();
+
     let rest = frame.strip_prefix(&MAGIC)?;
     let [flags, block_size @ (0x40 | 0x50 | 0x60 | 0x70), ..] = *rest else { return None };
     if flags & !(BLOCK_CHECKSUMS | CONTENT_SIZE | CONTENT_CHECKSUM)
@@ -56,10 +59,12 @@ pub(super) fn decompress(frame: &[u8], plain: &mut Output, limit_bytes: usize) -
     {
         return None;
     }
+
     let block_bytes_max = 256_usize << (block_size >> 3);
     let (descriptor, rest) =
         rest.split_at_checked(if flags & CONTENT_SIZE == 0 { 2 } else { 10 })?;
     let mut rest = rest.strip_prefix(&[hash(descriptor)[1]])?;
+
     loop {
         let length = u32::from_le_bytes(*rest.split_off(..4)?.first_chunk()?);
         if length == 0 {
@@ -69,6 +74,7 @@ pub(super) fn decompress(frame: &[u8], plain: &mut Output, limit_bytes: usize) -
         if flags & BLOCK_CHECKSUMS != 0 {
             rest = rest.strip_prefix(&hash(block))?;
         }
+
         let room = plain.room(block_bytes_max.min(block.len().saturating_mul(RATIO_MAX)));
         let written = if length > LENGTH_MASK {
             room.get_mut(..block.len())?.copy_from_slice(block);
@@ -82,6 +88,7 @@ pub(super) fn decompress(frame: &[u8], plain: &mut Output, limit_bytes: usize) -
             return None;
         }
     }
+
     if flags & CONTENT_CHECKSUM != 0 {
         rest = rest.strip_prefix(&hash(plain.written()))?;
     }

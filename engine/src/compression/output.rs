@@ -34,6 +34,9 @@ impl Output {
     /// Returns space for a streaming decoder, or `None` if the output has reached `limit_bytes`.
     pub(super) fn next_room(&mut self, limit_bytes: usize) -> Option<&mut [u8]> {
         let bytes = (self.bytes.len() - self.length).max(64 << 10).min(limit_bytes - self.length);
-        (bytes > 0).then(|| self.room(bytes))
+        if bytes == 0 {
+            return None;
+        }
+        Some(self.room(bytes))
     }
 }

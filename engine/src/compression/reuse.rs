@@ -20,13 +20,15 @@ thread_local! {
 /// Passes the result of [`decompress_produced`] to `read`, normally without allocating.
 pub(crate) fn with_decompressed<T>(
     codec: Codec,
-    packed: &[u8],
+    compressed: &[u8],
     limit_bytes: usize,
     read: impl FnOnce(&[u8]) -> T,
 ) -> Result<T, CompressionError> {
     DECOMPRESSOR.with_borrow_mut(|decompressor| {
         // One byte more shows that the data is too large, without decoding it a second time.
-        let result = match decompressor.decompress(codec, packed, limit_bytes.saturating_add(1)) {
+        // If the data is declined, `read` is handed back for the general decoder.
+        let result = match decompressor.decompress(codec, compressed, limit_bytes.saturating_add(1))
+        {
             Some(plain) if plain.len() <= limit_bytes => Ok(read(plain)),
             Some(_) | None => Err(read),
         };
@@ -39,7 +41,7 @@ pub(crate) fn with_decompressed<T>(
         if is_too_large {
             return Err(CompressionError::TooLarge { limit_bytes });
         }
-        result.or_else(|read| Ok(read(&decompress_produced(codec, packed, limit_bytes)?)))
+        result.or_else(|read| Ok(read(&decompress_produced(codec, compressed, limit_bytes)?)))
     })
 }
 
@@ -56,17 +58,17 @@ impl Decompressor {
     pub(super) fn decompress(
         &mut self,
         codec: Codec,
-        packed: &[u8],
+        compressed: &[u8],
         limit_bytes: usize,
     ) -> Option<&[u8]> {
         self.output.length = 0;
         match codec {
             Codec::None => None,
-            Codec::Gzip => self.gzip(packed, limit_bytes),
-            Codec::Snappy => snappy::decompress(packed, &mut self.output, limit_bytes).ok(),
-            Codec::Lz4 => lz4::decompress(packed, &mut self.output, limit_bytes),
+            Codec::Gzip => self.gzip(compressed, limit_bytes),
+            Codec::Snappy => snappy::decompress(compressed, &mut self.output, limit_bytes).ok(),
+            Codec::Lz4 => lz4::decompress(compressed, &mut self.output, limit_bytes),
             #[cfg(feature = "compression-zstd")]
-            Codec::Zstd => self.zstd(packed, limit_bytes),
+            Codec::Zstd => self.zstd(compressed, limit_bytes),
             #[cfg(not(feature = "compression-zstd"))]
             Codec::Zstd => None,
         }?;
@@ -74,10 +76,11 @@ impl Decompressor {
     }
 
     /// Decodes one member without optional header fields (RFC 1952 section 2.3).
-    fn gzip(&mut self, packed: &[u8], limit_bytes: usize) -> Option<()> {
-        let [0x1f, 0x8b, 8, 0, _, _, _, _, _, _, stream @ ..] = packed else { return None };
+    fn gzip(&mut self, compressed: &[u8], limit_bytes: usize) -> Option<()> {
+        let [0x1f, 0x8b, 8, 0, _, _, _, _, _, _, stream @ ..] = compressed else { return None };
         let inflate = self.inflate.get_or_insert_with(|| flate2::Decompress::new(false));
         inflate.reset(false);
+
         let mut rest = stream;
         loop {
             let room = self.output.next_room(limit_bytes)?;
@@ -90,6 +93,7 @@ impl Decompressor {
                 flate2::Status::StreamEnd => break,
             }
         }
+
         let trailer = [crc::crc32(self.output.written()), u32::try_from(self.output.length).ok()?];
         (rest == trailer.map(u32::to_le_bytes).as_flattened()).then_some(())
     }
@@ -97,25 +101,28 @@ impl Decompressor {
     /// Decodes one frame whose content fits in its window (RFC 8878 section 3.1.1.1). In a longer
     /// frame, a context that has grown would accept offsets that a consumer's new context refuses.
     #[cfg(feature = "compression-zstd")]
-    fn zstd(&mut self, packed: &[u8], limit_bytes: usize) -> Option<()> {
+    fn zstd(&mut self, compressed: &[u8], limit_bytes: usize) -> Option<()> {
         use zstd::zstd_safe::{self, DCtx, InBuffer, OutBuffer, ResetDirective};
 
         const SINGLE_SEGMENT: u8 = 0x20;
-        let [0x28, 0xb5, 0x2f, 0xfd, flags, window, ..] = *packed else { return None };
-        let declared = zstd_safe::get_frame_content_size(packed).ok()?;
+        let [0x28, 0xb5, 0x2f, 0xfd, flags, window, ..] = *compressed else { return None };
+        let declared = zstd_safe::get_frame_content_size(compressed).ok()?;
         let window = if flags & SINGLE_SEGMENT == 0 { 1024 << (window >> 3) } else { declared? };
+
         // A frame that is likely to outgrow its window is declined before any work is done.
-        let expected = declared.unwrap_or((packed.len() * super::USUAL_RATIO) as u64);
+        let expected = declared.unwrap_or((compressed.len() * super::USUAL_RATIO) as u64);
         if !(expected..=RETAINED_BYTES_MAX as u64).contains(&window) {
             return None;
         }
+
         let limit_bytes = limit_bytes.min(usize::try_from(window).ok()?);
         let context = self.zstd.get_or_insert_with(DCtx::create);
         context.reset(ResetDirective::SessionOnly).ok()?;
-        let mut input = InBuffer::around(packed);
+        let mut input = InBuffer::around(compressed);
         // With room for the whole content, the library would use its one-shot decoder, which checks
         // less than the streaming decoder of a consumer.
         context.decompress_stream(&mut OutBuffer::around(&mut [][..]), &mut input).ok()?;
+
         loop {
             let mut room = OutBuffer::around(self.output.next_room(limit_bytes)?);
             let missing = context.decompress_stream(&mut room, &mut input).ok()?;
@@ -123,7 +130,7 @@ impl Decompressor {
             self.output.length += written;
             if missing == 0 || written == 0 {
                 let is_whole = declared.is_none_or(|bytes| bytes == self.output.length as u64);
-                return (missing == 0 && is_whole && input.pos() == packed.len()).then_some(());
+                return (missing == 0 && is_whole && input.pos() == compressed.len()).then_some(());
             }
         }
     }

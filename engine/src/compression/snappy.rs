@@ -24,14 +24,15 @@ const BLOCK_BYTES: usize = 32 * 1024;
 
 /// Decompresses framed or raw data, up to `limit_bytes` of output.
 pub(super) fn decompress(
-    packed: &[u8],
+    compressed: &[u8],
     plain: &mut Output,
     limit_bytes: usize,
 ) -> Result<(), CompressionError> {
-    if !packed.starts_with(&MAGIC) {
-        return append_block(packed, plain, limit_bytes);
+    if !compressed.starts_with(&MAGIC) {
+        return append_block(compressed, plain, limit_bytes);
     }
-    let mut reader = Reader::new(packed);
+
+    let mut reader = Reader::new(compressed);
     while reader.remaining() > 0 {
         if reader.rest().starts_with(&MAGIC) {
             reader.raw(STREAM_HEADER_BYTES).map_err(corrupt)?;
@@ -46,18 +47,19 @@ pub(super) fn decompress(
 
 /// Compresses data in the Xerial framing.
 pub(super) fn compress(plain: &[u8]) -> Result<Vec<u8>, CompressionError> {
-    let mut packed = Vec::with_capacity(STREAM_HEADER_BYTES + plain.len() / 2);
-    packed.extend_from_slice(&MAGIC);
-    packed.extend_from_slice(&VERSION);
-    packed.extend_from_slice(&VERSION);
+    let mut compressed = Vec::with_capacity(STREAM_HEADER_BYTES + plain.len() / 2);
+    compressed.extend_from_slice(&MAGIC);
+    compressed.extend_from_slice(&VERSION);
+    compressed.extend_from_slice(&VERSION);
+
     let mut encoder = snap::raw::Encoder::new();
     for block in plain.chunks(BLOCK_BYTES) {
         let block = encoder.compress_vec(block).map_err(corrupt)?;
         let length = i32::try_from(block.len()).map_err(corrupt)?;
-        packed.extend_from_slice(&length.to_be_bytes());
-        packed.extend_from_slice(&block);
+        compressed.extend_from_slice(&length.to_be_bytes());
+        compressed.extend_from_slice(&block);
     }
-    Ok(packed)
+    Ok(compressed)
 }
 
 /// Decompresses one raw block and appends it to `plain`. The declared length is checked before
@@ -71,6 +73,7 @@ fn append_block(
     if length > limit_bytes.saturating_sub(plain.length) {
         return Err(CompressionError::TooLarge { limit_bytes });
     }
+
     plain.length +=
         snap::raw::Decoder::new().decompress(block, plain.room(length)).map_err(corrupt)?;
     Ok(())

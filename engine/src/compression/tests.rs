@@ -9,30 +9,30 @@ const CODECS: [Codec; 5] = [Codec::None, Codec::Gzip, Codec::Snappy, Codec::Lz4,
 fn a_bomb_is_stopped_at_the_limit() {
     let plain = vec![0; 4 << 20];
     for codec in CODECS {
-        let packed = compress(codec, &plain, None).expect("packs");
-        assert_eq!(decompress(codec, &packed, plain.len()).expect("fits").len(), plain.len());
+        let compressed = compress(codec, &plain, None).expect("compresses");
+        assert_eq!(decompress(codec, &compressed, plain.len()).expect("fits").len(), plain.len());
         assert_eq!(
-            decompress(codec, &packed, plain.len() - 1),
+            decompress(codec, &compressed, plain.len() - 1),
             Err(CompressionError::TooLarge { limit_bytes: plain.len() - 1 }),
             "{codec:?}"
         );
         assert_eq!(
-            decompress(codec, &packed, 1000),
+            decompress(codec, &compressed, 1000),
             Err(CompressionError::TooLarge { limit_bytes: 1000 })
         );
     }
 }
 
 #[test]
-fn a_cut_frame_is_corrupt_and_never_shorter_data() {
+fn a_truncated_frame_is_corrupt() {
     let plain: Vec<u8> = (0..100_000_u32).flat_map(|i| (i / 7).to_be_bytes()).collect();
     for codec in [Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd] {
-        let packed = compress(codec, &plain, None).expect("packs");
-        for truncation in [1, 5, 13, packed.len() / 2, packed.len() - 9] {
-            let result = decompress(codec, &packed[..truncation], usize::MAX);
+        let compressed = compress(codec, &plain, None).expect("compresses");
+        for length in [1, 5, 13, compressed.len() / 2, compressed.len() - 9] {
+            let result = decompress(codec, &compressed[..length], usize::MAX);
             assert!(
                 matches!(result, Err(CompressionError::Corrupt { .. })),
-                "{codec:?} cut at {truncation} gave {:?} bytes",
+                "{codec:?} truncated at {length} gave {:?} bytes",
                 result.map(|plain| plain.len())
             );
         }
@@ -40,10 +40,11 @@ fn a_cut_frame_is_corrupt_and_never_shorter_data() {
 }
 
 #[test]
-fn raw_snappy_and_streams_in_a_row_are_read() {
-    let raw = snap::raw::Encoder::new().compress_vec(b"raw snappy").expect("packs");
+fn raw_snappy_and_concatenated_streams_are_read() {
+    let raw = snap::raw::Encoder::new().compress_vec(b"raw snappy").expect("compresses");
     assert_eq!(decompress(Codec::Snappy, &raw, 100).as_deref(), Ok(&b"raw snappy"[..]));
-    let one = compress(Codec::Snappy, b"stream ", None).expect("packs");
+
+    let one = compress(Codec::Snappy, b"stream ", None).expect("compresses");
     assert_eq!(&one[..16], b"\x82SNAPPY\0\0\0\0\x01\0\0\0\x01");
     let two = [one.clone(), one].concat();
     assert_eq!(decompress(Codec::Snappy, &two, 100).as_deref(), Ok(&b"stream stream "[..]));
@@ -64,13 +65,14 @@ fn frames_of_the_reference_tools_are_read() {
 fn a_producer_may_not_send_lz4_frames_that_java_consumers_cannot_read() {
     for frame in [GOLDEN_LZ4, GOLDEN_LZ4_LINKED] {
         assert!(decompress_produced(Codec::Lz4, frame, 100).is_ok());
-        for truncation in 0..frame.len() {
+        for length in 0..frame.len() {
             assert!(
-                decompress_produced(Codec::Lz4, &frame[..truncation], 100).is_err(),
-                "cut at {truncation}"
+                decompress_produced(Codec::Lz4, &frame[..length], 100).is_err(),
+                "truncated at {length}"
             );
         }
     }
+
     let info = lz4_flex::frame::FrameInfo::new().block_mode(lz4_flex::frame::BlockMode::Linked);
     let mut encoder = lz4_flex::frame::FrameEncoder::with_frame_info(info, Vec::new());
     encoder.write_all(b"linked").expect("in memory");
@@ -82,7 +84,7 @@ fn a_producer_may_not_send_lz4_frames_that_java_consumers_cannot_read() {
 // Kafka 4.3.1 decodes this frame to the same bytes.
 #[test]
 fn an_lz4_match_at_offset_zero_reveals_nothing_of_an_earlier_batch() {
-    let earlier = compress(Codec::Lz4, &[0xff; 1000], None).expect("packs");
+    let earlier = compress(Codec::Lz4, &[0xff; 1000], None).expect("compresses");
     assert_eq!(with_decompressed(Codec::Lz4, &earlier, 1000, <[u8]>::len), Ok(1000));
 
     let literals = [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12];
@@ -124,16 +126,16 @@ proptest! {
         for codec in CODECS {
             // The slowest zstd levels take seconds, and are tested separately.
             let level = level.filter(|level| codec != Codec::Zstd || *level < 6);
-            let packed = compress(codec, &plain, level).expect("packs");
-            let back = decompress(codec, &packed, plain.len());
-            prop_assert_eq!(back.as_deref(), Ok(&plain[..]), "{:?}", codec);
+            let compressed = compress(codec, &plain, level).expect("compresses");
+            let decompressed = decompress(codec, &compressed, plain.len());
+            prop_assert_eq!(decompressed.as_deref(), Ok(&plain[..]), "{:?}", codec);
         }
     }
 
     #[test]
-    fn no_bytes_make_unpacking_panic(
+    fn decompressing_arbitrary_bytes_never_panics(
         mut bytes in proptest::collection::vec(any::<u8>(), 0..300),
-        front in 0_usize..5,
+        magic_index in 0_usize..5,
     ) {
         // Give each codec inputs that get past its magic.
         let magic: &[u8] = [
@@ -142,8 +144,9 @@ proptest! {
             &b"\x82SNAPPY\0\0\0\0\x01\0\0\0\x01\0\0"[..],
             &[0x04, 0x22, 0x4d, 0x18, 0x60, 0x40, 0x82],
             &[0x28, 0xb5, 0x2f, 0xfd],
-        ][front];
+        ][magic_index];
         bytes.splice(0..0, magic.iter().copied());
+
         for codec in CODECS {
             let _ = decompress(codec, &bytes, 1 << 16);
         }
@@ -155,8 +158,9 @@ proptest! {
 fn client_frames(plain: &[u8]) -> Vec<(Codec, Vec<u8>)> {
     use lz4_flex::frame::{BlockSize, FrameEncoder, FrameInfo};
 
-    let own = |codec: &Codec| (*codec, compress(*codec, plain, None).expect("packs"));
-    let mut frames: Vec<_> = CODECS[1..].iter().map(own).collect();
+    let own_frame = |codec: &Codec| (*codec, compress(*codec, plain, None).expect("compresses"));
+    let mut frames: Vec<_> = CODECS[1..].iter().map(own_frame).collect();
+
     for info in [
         FrameInfo::new().block_size(BlockSize::Max4MB).content_checksum(true),
         FrameInfo::new().block_checksums(true).content_size(Some(plain.len() as u64)),
@@ -165,8 +169,10 @@ fn client_frames(plain: &[u8]) -> Vec<(Codec, Vec<u8>)> {
         encoder.write_all(plain).expect("in memory");
         frames.push((Codec::Lz4, encoder.finish().expect("in memory")));
     }
-    frames.push((Codec::Zstd, zstd::bulk::compress(plain, 1).expect("packs")));
-    frames.push((Codec::Snappy, snap::raw::Encoder::new().compress_vec(plain).expect("packs")));
+
+    frames.push((Codec::Zstd, zstd::bulk::compress(plain, 1).expect("compresses")));
+    frames
+        .push((Codec::Snappy, snap::raw::Encoder::new().compress_vec(plain).expect("compresses")));
     frames
 }
 
@@ -176,13 +182,17 @@ fn the_frames_of_clients_are_decoded_into_one_reused_buffer() {
     let frames = [plain.len(), 1, 300].map(|bytes| (bytes, client_frames(&plain[..bytes])));
     let mut decompressor = reuse::Decompressor::default();
     let mut addresses = Vec::new();
+
     for (bytes, frames) in &frames {
         for (codec, frame) in frames {
             let decoded = decompressor.decompress(*codec, frame, usize::MAX);
             assert_eq!(decoded, Some(&plain[..*bytes]), "{codec:?}");
-            addresses.extend(decoded.filter(|_| *bytes < plain.len()).map(<[u8]>::as_ptr));
+            if *bytes < plain.len() {
+                addresses.extend(decoded.map(<[u8]>::as_ptr));
+            }
         }
     }
+
     addresses.dedup();
     assert_eq!(addresses.len(), 1);
 }
@@ -195,11 +205,16 @@ fn reused_decoders_agree_with_new_ones_on_damaged_frames() {
             let reused = with_decompressed(codec, frame, limit_bytes, <[u8]>::to_vec);
             assert_eq!(reused, decompress_produced(codec, frame, limit_bytes), "{frame:x?}");
         };
+
         for limit_bytes in [0, plain.len() - 1, plain.len()] {
             check(&frame, limit_bytes);
         }
+
         let twice = frame.repeat(2);
-        (0..=twice.len()).for_each(|end| check(&twice[..end], 1 << 16));
+        for end in 0..=twice.len() {
+            check(&twice[..end], 1 << 16);
+        }
+
         for bit in 0..8 * frame.len() {
             let mut damaged = frame.clone();
             damaged[bit / 8] ^= 1 << (bit % 8);

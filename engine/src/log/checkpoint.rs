@@ -20,13 +20,13 @@ impl PartitionCheckpoint {
     pub(crate) fn of(log: &Log) -> Self {
         Self {
             segments: log.segment_checkpoints(),
-            log_start: log.log_start.0,
-            high_watermark: log.high_watermark.0,
-            written: log.written.0,
+            log_start: log.offsets.log_start().0,
+            high_watermark: log.offsets.high_watermark().0,
+            written: log.offsets.written().0,
             recovery_point: log.recovery_point().0,
             epochs: log.epoch_entries(),
             // This excludes unwritten batches, which may fail and have their offsets reused.
-            producers_offset: log.written.0,
+            producers_offset: log.offsets.written().0,
             producers: log.written_producers(),
             is_from_earlier_boot: false,
         }

@@ -12,14 +12,14 @@ use crate::batch::BatchHeader;
 use crate::batch::walk::BatchView;
 use crate::checkpoint_file::{LEADER_EPOCH_FILE, write_epochs};
 use crate::control::end_txn_of;
+use crate::in_flight::Pending;
 use crate::leader_epoch::{EpochChange, EpochEnd, EpochEntry, LeaderEpochs};
-use crate::log::{Log, SnapshotRetry};
+use crate::log::Log;
 use crate::partition_metadata::{PARTITION_METADATA_FILE, write_partition_metadata};
 use crate::producer_state::{Admission, EndTxn, ProducerError, ProducerState};
 use crate::segment::{SNAPSHOT_SUFFIX, file_name};
 use crate::txn_index::AbortedTxn;
 use crate::validate::{ProducerRules, ValidatedBatch};
-use crate::wires::Pending;
 use crate::{LeaderEpoch, Offset, producer_snapshot};
 
 impl Log {
@@ -30,7 +30,9 @@ impl Log {
 
     /// All aborted transactions in the order of their markers, if the index is in memory.
     pub fn aborted_transactions(&self) -> Option<Vec<AbortedTxn>> {
-        self.aborted.is_loaded().then(|| self.aborted.within(self.log_start..Offset(i64::MAX)))
+        self.aborted
+            .is_loaded()
+            .then(|| self.aborted.within(self.offsets.log_start()..Offset(i64::MAX)))
     }
 
     /// The leader epochs, oldest first.
@@ -40,7 +42,7 @@ impl Log {
 
     /// Where an epoch ends, for OffsetForLeaderEpoch; see [`LeaderEpochs::end_offset_for`].
     pub fn epoch_end(&self, epoch: LeaderEpoch) -> Option<EpochEnd> {
-        self.epochs.end_offset_for(epoch, self.written)
+        self.epochs.end_offset_for(epoch, self.offsets.written())
     }
 
     /// The epoch of the record at `offset`, if known.
@@ -53,9 +55,10 @@ impl Log {
     /// below the log start offset.
     pub fn last_stable_offset(&self) -> Offset {
         let unstable = self.producers.first_unstable_offset();
-        unstable.map_or(self.high_watermark, |offset| {
-            offset.min(self.high_watermark).max(self.log_start)
-        })
+        match unstable {
+            Some(offset) => offset.min(self.offsets.high_watermark()).max(self.offsets.log_start()),
+            None => self.offsets.high_watermark(),
+        }
     }
 
     /// Removes producers that have been idle for longer than `producer.id.expiration.ms`, and
@@ -67,7 +70,7 @@ impl Log {
 
     /// Records the leader epoch of an appended batch, and marks the file dirty if the epoch is new.
     #[inline]
-    pub(crate) fn note_epoch(&mut self, epoch: LeaderEpoch, start_offset: Offset) {
+    pub(crate) fn record_epoch(&mut self, epoch: LeaderEpoch, start_offset: Offset) {
         if epoch.0 < 0 {
             return;
         }
@@ -78,13 +81,15 @@ impl Log {
 
     /// Writes the leader epoch file if the epochs have changed.
     pub(crate) fn maybe_write_epochs<M>(&mut self, ops: &mut Vec<Op<M>>) {
-        let is_writing = self.wires.has(|pending| matches!(pending, Pending::EpochsWritten));
+        let is_writing =
+            self.in_flight_ops.any(|pending| matches!(pending, Pending::EpochsWritten));
         if !self.is_epochs_dirty || is_writing || self.appender.is_directory_missing {
             return;
         }
+
         self.is_epochs_dirty = false;
         let content = Bytes::from(write_epochs(&self.epochs));
-        self.write_small(LEADER_EPOCH_FILE, content, Pending::EpochsWritten, ops);
+        self.write_metadata_file(LEADER_EPOCH_FILE, content, Pending::EpochsWritten, ops);
     }
 
     pub(crate) fn epoch_entries(&self) -> Vec<(i32, i64)> {
@@ -103,11 +108,12 @@ impl Log {
     }
 
     /// Drops the epochs and aborted transactions of segments that were deleted from the start.
-    pub(crate) fn on_front_dropped<M>(&mut self, ops: &mut Vec<Op<M>>) {
-        if self.epochs.truncate_from_start(self.log_start) == EpochChange::Changed {
+    pub(crate) fn on_oldest_deleted<M>(&mut self, ops: &mut Vec<Op<M>>) {
+        if self.epochs.truncate_from_start(self.offsets.log_start()) == EpochChange::Changed {
             self.is_epochs_dirty = true;
         }
         self.maybe_write_epochs(ops);
+
         if let Some(first) = self.segments.first() {
             self.aborted.drop_below(first.base_offset);
         }
@@ -116,7 +122,10 @@ impl Log {
 
     /// Checks a batch against its producer's state before it is appended.
     #[inline]
-    pub(crate) fn judge(&self, batch: &ValidatedBatch) -> Result<Admission, ProducerError> {
+    pub(crate) fn check_producer(
+        &self,
+        batch: &ValidatedBatch,
+    ) -> Result<Admission, ProducerError> {
         let header = &batch.header;
         match (end_txn(header, Some(&batch.bytes)), batch.producer_rules) {
             (Some(marker), rules) => {
@@ -141,13 +150,13 @@ impl Log {
     /// `header` is the header as stored, and `bytes` is the whole batch. A transaction marker is
     /// skipped if `bytes` is `None`.
     #[inline]
-    pub(crate) fn note_producer(&mut self, header: &BatchHeader, bytes: Option<&[u8]>) {
+    pub(crate) fn record_producer(&mut self, header: &BatchHeader, bytes: Option<&[u8]>) {
         if !header.is_control() {
             self.producers.record(header);
         } else if let Some(marker) = end_txn(header, bytes)
             && let Some(txn) = self.producers.record_marker(header, marker)
         {
-            self.aborted.note(&txn);
+            self.aborted.record(&txn);
         }
     }
 
@@ -155,11 +164,12 @@ impl Log {
     /// would otherwise be acknowledged as a duplicate, and a repeated marker would find its own
     /// epoch and end no transaction.
     pub(crate) fn written_producers(&self) -> Vec<u8> {
-        let queued = self.appender.queue.iter().map(|it| (&it.stamped.header, &it.before));
-        let in_flight = self.appender.in_flight.iter().map(|(header, before)| (header, before));
+        let queued = self.appender.queue.iter().map(|batch| (&batch.stamped.header, &batch.undo));
+        let in_flight = self.appender.in_flight.iter().map(|(header, undo)| (header, undo));
+
         let mut producers = Cow::Borrowed(&self.producers);
-        for (header, before) in in_flight.chain(queued).rev() {
-            producers.to_mut().rewind(header.producer_id, before.as_deref());
+        for (header, undo) in in_flight.chain(queued).rev() {
+            producers.to_mut().rewind(header.producer_id, undo.as_deref());
         }
         producer_snapshot::encode(&producers)
     }
@@ -168,7 +178,7 @@ impl Log {
     pub(crate) fn write_snapshot<M>(&mut self, offset: Offset, ops: &mut Vec<Op<M>>) {
         let content = Bytes::from(self.written_producers());
         let name = file_name(offset, SNAPSHOT_SUFFIX);
-        self.write_small(&name, content, Pending::SnapshotWritten { offset }, ops);
+        self.write_metadata_file(&name, content, Pending::SnapshotWritten { offset }, ops);
     }
 
     pub(crate) fn on_snapshot<M>(
@@ -177,35 +187,28 @@ impl Log {
         result: Result<(), IoError>,
         ops: &mut Vec<Op<M>>,
     ) {
-        // A snapshot that is not at a segment base came from a clean shutdown and is now obsolete.
         if result.is_ok()
-            && let Some(old) = self.loose_snapshot.replace(offset)
-            && old != offset
-            && Some(old) != self.substitute_snapshot
+            && let Some(obsolete) = self.snapshots.on_written(offset)
         {
-            self.remove_loose_snapshot(old, ops);
+            self.remove_loose_snapshot(obsolete, ops);
         }
-        if result.is_ok() && matches!(self.snapshot_retry, SnapshotRetry::InFlight) {
-            self.substitute_snapshot.get_or_insert(offset);
-        }
+
         // A failed snapshot does not block deletion, which must be able to free a full disk.
-        self.producers_stored = self.producers_stored.max(offset);
-        self.snapshot_retry = SnapshotRetry::None;
+        self.snapshots.on_attempt_ended(offset);
         if self.is_running() {
-            self.drop_below_start(ops);
+            self.delete_below_log_start(ops);
         }
+
         if result.is_err() {
-            self.snapshot_retry = SnapshotRetry::Due;
+            self.snapshots.schedule_retry();
         }
-        self.on_small_file(result);
+        self.on_metadata_file_written(result);
     }
 
     /// Removes the snapshot at `offset`, unless a segment starts there.
     pub(crate) fn remove_loose_snapshot<M>(&mut self, offset: Offset, ops: &mut Vec<Op<M>>) {
-        if self.segment_mut(offset).is_none() {
-            let path = self.spec.dir.join(file_name(offset, SNAPSHOT_SUFFIX));
-            let token = self.wires.token(Pending::Housekeeping);
-            ops.push(Op::Remove { token, path });
+        if !self.segments.has(offset) {
+            self.remove_quietly(self.spec.dir.join(file_name(offset, SNAPSHOT_SUFFIX)), ops);
         }
     }
 
@@ -213,21 +216,22 @@ impl Log {
     pub(crate) fn write_closing_state<M>(&mut self, ops: &mut Vec<Op<M>>) {
         self.maybe_write_epochs(ops);
         if !self.aborted.is_stored() {
-            self.store_aborted(self.active().base_offset..Offset(i64::MAX), ops);
+            self.store_aborted(self.segments.active().base_offset..Offset(i64::MAX), ops);
         }
+
         // A log without appends since its last snapshot needs no new one.
-        let is_new = self.loose_snapshot != Some(self.log_end) && self.is_touched;
+        let is_new = self.snapshots.loose() != Some(self.offsets.log_end()) && self.is_touched;
         if is_new && !self.appender.is_directory_missing {
-            self.write_snapshot(self.log_end, ops);
+            self.write_snapshot(self.offsets.log_end(), ops);
         }
     }
 
     pub(crate) fn write_partition_metadata<M>(&mut self, ops: &mut Vec<Op<M>>) {
         let content = Bytes::from(write_partition_metadata(self.spec.topic_id));
-        self.write_small(PARTITION_METADATA_FILE, content, Pending::MetadataWritten, ops);
+        self.write_metadata_file(PARTITION_METADATA_FILE, content, Pending::MetadataWritten, ops);
     }
 
-    fn write_small<M>(
+    fn write_metadata_file<M>(
         &mut self,
         name: &str,
         content: Bytes,
@@ -235,7 +239,7 @@ impl Log {
         ops: &mut Vec<Op<M>>,
     ) {
         let path = self.spec.dir.join(name);
-        let token = self.wires.token(pending);
+        let token = self.in_flight_ops.register(pending);
         ops.push(Op::WriteWhole { token, path, content });
     }
 }
@@ -243,6 +247,9 @@ impl Log {
 /// Returns the transaction marker in a batch, if it is one.
 #[inline]
 fn end_txn(header: &BatchHeader, bytes: Option<&[u8]>) -> Option<EndTxn> {
-    let view = bytes.filter(|_| header.is_control()).map(BatchView::first)?.ok()?;
+    if !header.is_control() {
+        return None;
+    }
+    let view = BatchView::first(bytes?).ok()?;
     end_txn_of(&view).ok()?
 }

@@ -1,11 +1,12 @@
 //! Tests of batch classification, the producer limit, expiry and transactions, and a comparison
 //! with a naive model.
 
+use self::Produced::{Appended, Duplicate};
 use super::*;
 use crate::ids::LeaderEpoch;
 use proptest::prelude::*;
 
-fn batch(producer: (i64, i16), base_sequence: i32, record_count: i32) -> BatchHeader {
+fn batch(producer_id: i64, epoch: i16, base_sequence: i32, record_count: i32) -> BatchHeader {
     BatchHeader {
         base_offset: Offset(0),
         batch_length: 49,
@@ -15,8 +16,8 @@ fn batch(producer: (i64, i16), base_sequence: i32, record_count: i32) -> BatchHe
         last_offset_delta: record_count - 1,
         base_timestamp: 0,
         max_timestamp: 0,
-        producer_id: ProducerId(producer.0),
-        producer_epoch: producer.1,
+        producer_id: ProducerId(producer_id),
+        producer_epoch: epoch,
         base_sequence,
         record_count,
     }
@@ -24,6 +25,13 @@ fn batch(producer: (i64, i16), base_sequence: i32, record_count: i32) -> BatchHe
 
 fn transactional(header: BatchHeader) -> BatchHeader {
     BatchHeader { attributes: 0b1_0000, ..header }
+}
+
+/// The result of an accepted batch, with the offset of its first record.
+#[derive(Debug, PartialEq, Eq)]
+enum Produced {
+    Appended(i64),
+    Duplicate(i64),
 }
 
 /// A minimal partition log that assigns offsets to the batches that pass the checks.
@@ -34,28 +42,34 @@ struct Log {
 }
 
 impl Log {
-    fn produce(&mut self, header: BatchHeader) -> Result<(bool, i64), ProducerError> {
+    fn produce(&mut self, header: BatchHeader) -> Result<Produced, ProducerError> {
         match self.state.check(&header)? {
-            Admission::Duplicate(old) => Ok((false, old.base_offset().0)),
+            Admission::Duplicate(old) => Ok(Duplicate(old.base_offset().0)),
             Admission::Append => {
                 let base = self.end;
                 let stamped = BatchHeader { base_offset: Offset(base), ..header };
                 self.end = stamped.next_offset().0;
                 self.state.record(&stamped);
                 self.state.verify();
-                Ok((true, base))
+                Ok(Appended(base))
             }
         }
     }
 
-    fn end_txn(&mut self, producer: (i64, i16), outcome: TxnOutcome) -> Option<CompletedTxn> {
+    fn end_txn(
+        &mut self,
+        producer_id: i64,
+        epoch: i16,
+        outcome: TxnOutcome,
+    ) -> Option<CompletedTxn> {
         let header = BatchHeader {
             attributes: 0b11_0000,
             base_offset: Offset(self.end),
-            ..batch(producer, -1, 1)
+            ..batch(producer_id, epoch, -1, 1)
         };
         let marker = EndTxn { outcome, coordinator_epoch: 3, timestamp: 0 };
         self.state.check_marker(&header, marker).expect("not fenced");
+
         self.end += 1;
         let completed = self.state.record_marker(&header, marker);
         self.state.verify();
@@ -67,95 +81,105 @@ impl Log {
 fn each_of_the_last_five_batches_is_a_duplicate_and_the_sixth_is_out_of_order() {
     let mut log = Log::default();
     for index in 0..6 {
-        assert_eq!(log.produce(batch((1, 0), index * 3, 3)), Ok((true, i64::from(index) * 3)));
+        assert_eq!(log.produce(batch(1, 0, index * 3, 3)), Ok(Appended(i64::from(index) * 3)));
     }
+
     for index in 1..6 {
-        assert_eq!(log.produce(batch((1, 0), index * 3, 3)), Ok((false, i64::from(index) * 3)));
+        assert_eq!(log.produce(batch(1, 0, index * 3, 3)), Ok(Duplicate(i64::from(index) * 3)));
     }
-    let forgotten = log.produce(batch((1, 0), 0, 3));
+
+    let forgotten = log.produce(batch(1, 0, 0, 3));
     assert!(matches!(forgotten, Err(ProducerError::OutOfOrder { last_sequence: 17, .. })));
+
     // The same start with another length is no duplicate.
-    let other = log.produce(batch((1, 0), 15, 2));
+    let other = log.produce(batch(1, 0, 15, 2));
     assert!(matches!(other, Err(ProducerError::OutOfOrder { .. })));
 }
 
 #[test]
 fn a_gap_is_out_of_order_and_appends_nothing() {
     let mut log = Log::default();
-    assert_eq!(log.produce(batch((1, 0), 0, 2)), Ok((true, 0)));
-    assert!(log.produce(batch((1, 0), 3, 1)).is_err());
-    assert_eq!(log.produce(batch((1, 0), 2, 1)), Ok((true, 2)));
+    assert_eq!(log.produce(batch(1, 0, 0, 2)), Ok(Appended(0)));
+    assert!(log.produce(batch(1, 0, 3, 1)).is_err());
+    assert_eq!(log.produce(batch(1, 0, 2, 1)), Ok(Appended(2)));
 }
 
 #[test]
 fn an_unknown_producer_may_start_anywhere() {
     let mut log = Log::default();
-    assert_eq!(log.produce(batch((1, 7), 500, 2)), Ok((true, 0)));
-    assert_eq!(log.produce(batch((1, 7), 502, 2)), Ok((true, 2)));
+    assert_eq!(log.produce(batch(1, 7, 500, 2)), Ok(Appended(0)));
+    assert_eq!(log.produce(batch(1, 7, 502, 2)), Ok(Appended(2)));
 }
 
 #[test]
-fn behind_a_refused_batch_an_unknown_producer_starts_with_that_one() {
+fn an_unknown_producer_must_resume_at_its_rejected_batch() {
     let mut log = Log::default();
     // The first batch is rejected, and the second was sent before that response arrived.
-    log.state.note_refused(&batch((7, 0), 0, 5));
-    log.state.note_refused(&batch((7, 0), 5, 5));
-    let error = log.produce(batch((7, 0), 5, 5)).unwrap_err();
+    log.state.note_refused(&batch(7, 0, 0, 5));
+    log.state.note_refused(&batch(7, 0, 5, 5));
+
+    let error = log.produce(batch(7, 0, 5, 5)).unwrap_err();
     assert!(matches!(error, ProducerError::OutOfOrder { base_sequence: 5, .. }), "{error:?}");
-    assert_eq!(log.produce(batch((7, 0), 0, 5)), Ok((true, 0)));
-    assert_eq!(log.produce(batch((7, 0), 5, 5)), Ok((true, 5)));
+    assert_eq!(log.produce(batch(7, 0, 0, 5)), Ok(Appended(0)));
+    assert_eq!(log.produce(batch(7, 0, 5, 5)), Ok(Appended(5)));
+
     // Another producer, or the same producer in a new epoch, is not affected.
-    log.state.note_refused(&batch((8, 0), 0, 1));
-    assert_eq!(log.produce(batch((9, 0), 41, 1)), Ok((true, 10)));
-    assert_eq!(log.produce(batch((8, 1), 0, 1)), Ok((true, 11)));
+    log.state.note_refused(&batch(8, 0, 0, 1));
+    assert_eq!(log.produce(batch(9, 0, 41, 1)), Ok(Appended(10)));
+    assert_eq!(log.produce(batch(8, 1, 0, 1)), Ok(Appended(11)));
 }
 
 #[test]
 fn refused_batches_are_remembered_up_to_a_bound() {
     let mut state = ProducerState::default();
     for id in 0..2 * i64::try_from(REFUSED_MAX).unwrap() {
-        state.note_refused(&batch((id, 0), 0, 1));
+        state.note_refused(&batch(id, 0, 0, 1));
     }
+
     assert_eq!(state.refused.len(), REFUSED_MAX);
-    assert_eq!(state.check(&batch((0, 0), 9, 1)), Ok(Admission::Append), "the oldest is gone");
+    assert_eq!(state.check(&batch(0, 0, 9, 1)), Ok(Admission::Append), "the oldest is gone");
 }
 
 #[test]
 fn a_lower_epoch_is_fenced_and_a_higher_one_starts_at_zero() {
     let mut log = Log::default();
-    assert_eq!(log.produce(batch((1, 3), 0, 2)), Ok((true, 0)));
+    assert_eq!(log.produce(batch(1, 3, 0, 2)), Ok(Appended(0)));
     assert_eq!(
-        log.produce(batch((1, 2), 2, 1)),
+        log.produce(batch(1, 2, 2, 1)),
         Err(ProducerError::InvalidEpoch { producer_id: ProducerId(1), epoch: 2, current: 3 })
     );
-    let late = log.produce(batch((1, 4), 2, 1));
+
+    let late = log.produce(batch(1, 4, 2, 1));
     assert!(matches!(late, Err(ProducerError::NewEpochNotAtZero { .. })));
-    assert_eq!(log.produce(batch((1, 4), 0, 1)), Ok((true, 2)));
+    assert_eq!(log.produce(batch(1, 4, 0, 1)), Ok(Appended(2)));
+
     // Batches of the old epoch are fenced instead of being treated as duplicates.
-    let old = log.produce(batch((1, 3), 0, 2));
+    let old = log.produce(batch(1, 3, 0, 2));
     assert!(matches!(old, Err(ProducerError::InvalidEpoch { .. })));
 }
 
 #[test]
 fn sequences_wrap_from_the_largest_to_zero() {
     let mut log = Log::default();
-    assert_eq!(log.produce(batch((1, 0), i32::MAX - 1, 1)), Ok((true, 0)));
+    assert_eq!(log.produce(batch(1, 0, i32::MAX - 1, 1)), Ok(Appended(0)));
     // This one holds the sequences 2^31 - 1, 0 and 1.
-    assert_eq!(log.produce(batch((1, 0), i32::MAX, 3)), Ok((true, 1)));
-    assert_eq!(log.produce(batch((1, 0), i32::MAX, 3)), Ok((false, 1)));
-    assert_eq!(log.produce(batch((1, 0), 2, 1)), Ok((true, 4)));
+    assert_eq!(log.produce(batch(1, 0, i32::MAX, 3)), Ok(Appended(1)));
+    assert_eq!(log.produce(batch(1, 0, i32::MAX, 3)), Ok(Duplicate(1)));
+    assert_eq!(log.produce(batch(1, 0, 2, 1)), Ok(Appended(4)));
+
     let mut log = Log::default();
-    assert_eq!(log.produce(batch((1, 0), i32::MAX, 1)), Ok((true, 0)));
-    assert_eq!(log.produce(batch((1, 0), 0, 1)), Ok((true, 1)));
+    assert_eq!(log.produce(batch(1, 0, i32::MAX, 1)), Ok(Appended(0)));
+    assert_eq!(log.produce(batch(1, 0, 0, 1)), Ok(Appended(1)));
 }
 
 #[test]
 fn idle_producers_expire_by_their_last_timestamp_unless_in_a_transaction() {
     let mut log = Log::default();
-    log.produce(BatchHeader { max_timestamp: 100, ..batch((1, 0), 0, 1) }).expect("new");
-    log.produce(BatchHeader { max_timestamp: 300, ..batch((2, 0), 0, 1) }).expect("new");
-    let open = transactional(batch((3, 0), 0, 1));
+    log.produce(BatchHeader { max_timestamp: 100, ..batch(1, 0, 0, 1) }).expect("new");
+    log.produce(BatchHeader { max_timestamp: 300, ..batch(2, 0, 0, 1) }).expect("new");
+    let open = transactional(batch(3, 0, 0, 1));
     log.produce(BatchHeader { max_timestamp: 100, ..open }).expect("new");
+
     assert_eq!(log.state.expire(WallMs(299), 200), 0);
     assert_eq!(log.state.expire(WallMs(300), 200), 1);
     assert!(log.state.entry(ProducerId(1)).is_none());
@@ -166,14 +190,15 @@ fn idle_producers_expire_by_their_last_timestamp_unless_in_a_transaction() {
 fn the_first_unstable_offset_follows_markers_and_the_high_watermark() {
     let mut log = Log::default();
     assert_eq!(log.state.first_unstable_offset(), None);
-    log.produce(batch((9, 0), 0, 5)).expect("plain");
-    log.produce(transactional(batch((1, 0), 0, 2))).expect("opens at 5");
-    log.produce(transactional(batch((2, 0), 0, 2))).expect("opens at 7");
-    log.produce(transactional(batch((1, 0), 2, 1))).expect("goes on at 9");
+    log.produce(batch(9, 0, 0, 5)).expect("plain");
+    log.produce(transactional(batch(1, 0, 0, 2))).expect("opens at 5");
+    log.produce(transactional(batch(2, 0, 0, 2))).expect("opens at 7");
+    log.produce(transactional(batch(1, 0, 2, 1))).expect("goes on at 9");
     assert_eq!(log.state.first_unstable_offset(), Some(Offset(5)));
-    let done = log.end_txn((1, 0), TxnOutcome::Aborted);
+
+    let completed = log.end_txn(1, 0, TxnOutcome::Aborted);
     assert_eq!(
-        done,
+        completed,
         Some(CompletedTxn {
             producer_id: ProducerId(1),
             first_offset: Offset(5),
@@ -183,61 +208,74 @@ fn the_first_unstable_offset_follows_markers_and_the_high_watermark() {
         })
     );
     assert_eq!(log.state.first_undecided_offset(), Some(Offset(7)));
+
     // The marker at 10 is not replicated before the watermark has passed it.
     assert_eq!(log.state.first_unstable_offset(), Some(Offset(5)));
     log.state.on_high_watermark(Offset(10));
     assert_eq!(log.state.first_unstable_offset(), Some(Offset(5)));
     log.state.on_high_watermark(Offset(11));
     assert_eq!(log.state.first_unstable_offset(), Some(Offset(7)));
-    let done = log.end_txn((2, 0), TxnOutcome::Committed).expect("was open");
-    assert_eq!(done.last_stable_offset, Offset(12));
-    assert_eq!(log.end_txn((2, 0), TxnOutcome::Committed), None);
+
+    let completed = log.end_txn(2, 0, TxnOutcome::Committed).expect("was open");
+    assert_eq!(completed.last_stable_offset, Offset(12));
+    assert_eq!(log.end_txn(2, 0, TxnOutcome::Committed), None);
 }
 
 #[test]
 fn a_plain_batch_inside_a_transaction_is_refused() {
     let mut log = Log::default();
-    log.produce(transactional(batch((1, 0), 0, 1))).expect("opens");
+    log.produce(transactional(batch(1, 0, 0, 1))).expect("opens");
     assert_eq!(
-        log.produce(batch((1, 0), 1, 1)),
+        log.produce(batch(1, 0, 1, 1)),
         Err(ProducerError::NotTransactional { producer_id: ProducerId(1) })
     );
 }
 
 #[test]
-fn a_coordinators_batches_have_no_sequence_and_are_judged_by_epoch() {
+fn a_coordinators_batches_are_checked_by_epoch_only() {
     let mut log = Log::default();
-    assert_eq!(log.produce(transactional(batch((1, 3), -1, 2))), Ok((true, 0)));
-    assert_eq!(log.produce(transactional(batch((1, 3), -1, 2))), Ok((true, 2)));
-    let old = log.produce(transactional(batch((1, 2), -1, 2)));
+    assert_eq!(log.produce(transactional(batch(1, 3, -1, 2))), Ok(Appended(0)));
+    assert_eq!(log.produce(transactional(batch(1, 3, -1, 2))), Ok(Appended(2)));
+    let old = log.produce(transactional(batch(1, 2, -1, 2)));
     assert!(matches!(old, Err(ProducerError::InvalidEpoch { .. })));
 }
 
 #[test]
 fn an_old_coordinator_is_fenced() {
     let mut log = Log::default();
-    log.produce(transactional(batch((1, 0), 0, 1))).expect("opens");
-    log.end_txn((1, 0), TxnOutcome::Committed).expect("was open");
+    log.produce(transactional(batch(1, 0, 0, 1))).expect("opens");
+    log.end_txn(1, 0, TxnOutcome::Committed).expect("was open");
+
     let old = EndTxn { outcome: TxnOutcome::Aborted, coordinator_epoch: 2, timestamp: 0 };
     assert!(matches!(
-        log.state.check_marker(&batch((1, 0), -1, 1), old),
+        log.state.check_marker(&batch(1, 0, -1, 1), old),
         Err(ProducerError::CoordinatorFenced { current: 3, .. })
     ));
 }
 
-/// The rules as Kafka's documentation states them, over the full history of one producer.
-fn model(history: &[(i16, i32, i32, i64)], epoch: i16, first: i32, count: i32) -> Option<i64> {
-    let last = |first: i64, count: i32| (first + i64::from(count) - 1) % (1 << 31);
-    let Some(current) = history.last() else { return Some(-1) };
-    let same: Vec<_> = history.iter().rev().take_while(|old| old.0 == current.0).collect();
-    if epoch == current.0 {
-        if let Some(old) = same.iter().take(5).find(|old| (old.1, old.2) == (first, count)) {
-            return Some(old.3);
-        }
-        let next = (last(current.1.into(), current.2) + 1) % (1 << 31);
-        return (i64::from(first) == next).then_some(-1);
+/// A batch that a producer sends in the model.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Sent {
+    epoch: i16,
+    sequence: i32,
+    count: i32,
+}
+
+/// Applies the rules as Kafka's documentation states them. `history` has all of the producer's
+/// batches with their offsets. Returns `None` if the batch is rejected.
+fn model(history: &[(Sent, i64)], sent: Sent, log_end: i64) -> Option<Produced> {
+    let Some((last, _)) = history.last() else { return Some(Appended(log_end)) };
+    if sent.epoch != last.epoch {
+        return (sent.epoch > last.epoch && sent.sequence == 0).then_some(Appended(log_end));
     }
-    (epoch > current.0 && first == 0).then_some(-1)
+
+    let same_epoch = history.iter().rev().take_while(|(old, _)| old.epoch == last.epoch);
+    if let Some((_, offset)) = same_epoch.take(5).find(|(old, _)| *old == sent) {
+        return Some(Duplicate(*offset));
+    }
+
+    let next_sequence = (i64::from(last.sequence) + i64::from(last.count)) % (1 << 31);
+    (i64::from(sent.sequence) == next_sequence).then_some(Appended(log_end))
 }
 
 proptest! {
@@ -250,35 +288,27 @@ proptest! {
         let mut log = Log::default();
         let mut histories = vec![Vec::new(); 3];
         for (id, epoch, back, shift, count) in steps {
-            let history: &mut Vec<(i16, i32, i32, i64)> =
+            let history: &mut Vec<(Sent, i64)> =
                 &mut histories[usize::try_from(id).expect("small")];
-            // Mostly the next sequence or a repeat of an old batch, sometimes something else.
-            let (epoch, first, count) = match (history.len().checked_sub(back), history.last()) {
-                (_, None) => (epoch, start, count),
-                (Some(index), Some(_)) if index < history.len() => {
-                    (history[index].0, history[index].1, history[index].2)
-                }
-                (_, Some(last)) if shift == 2 => (epoch, 0, last.2),
-                (_, Some(last)) => {
-                    (last.0, last.1.wrapping_add(last.2 + shift.min(0)) & i32::MAX, count)
+            // Most batches have the next sequence or repeat an old batch.
+            let sent = match (history.len().checked_sub(back), history.last()) {
+                (_, None) => Sent { epoch, sequence: start, count },
+                (Some(index), Some(_)) if index < history.len() => history[index].0,
+                (_, Some((last, _))) if shift == 2 => Sent { epoch, sequence: 0, ..*last },
+                (_, Some((last, _))) => {
+                    let sequence = last.sequence.wrapping_add(last.count + shift.min(0)) & i32::MAX;
+                    Sent { epoch: last.epoch, sequence, count }
                 }
             };
-            let expected = model(history, epoch, first, count);
             let end = log.end;
-            match log.produce(batch((id, epoch), first, count)) {
-                Ok((true, offset)) => {
-                    prop_assert_eq!(expected, Some(-1));
-                    prop_assert_eq!(offset, end);
-                    history.push((epoch, first, count, offset));
-                }
-                Ok((false, offset)) => {
-                    prop_assert_eq!(expected, Some(offset));
-                    prop_assert_eq!(log.end, end);
-                }
-                Err(_) => {
-                    prop_assert_eq!(expected, None);
-                    prop_assert_eq!(log.end, end);
-                }
+
+            let produced = log.produce(batch(id, sent.epoch, sent.sequence, sent.count)).ok();
+
+            prop_assert_eq!(&produced, &model(history, sent, end));
+            if let Some(Appended(offset)) = produced {
+                history.push((sent, offset));
+            } else {
+                prop_assert_eq!(log.end, end);
             }
         }
     }

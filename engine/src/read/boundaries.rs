@@ -15,13 +15,12 @@ impl Log {
         file: &FileRef,
         position: u64,
     ) -> Option<impl Iterator<Item = (Range<Offset>, u64)> + use<'_>> {
-        let active = self.segments.last().filter(|it| it.file.get() == Some(file))?;
-        let recent = &self.reader.recent;
-        let first = recent.binary_search_by_key(&position, |(_, at)| u64::from(*at)).ok()?;
-        let starts = recent
-            .range(first..)
-            .map(|(base, at)| (active.base_offset.plus(i64::from(*base)), u64::from(*at)));
-        let ends = starts.clone().skip(1).chain([(self.written, active.bytes)]);
-        Some(starts.zip(ends).map(|(start, end)| (start.0..end.0, end.1 - start.1)))
+        let active = self.segments.last().filter(|active| active.file.get() == Some(file))?;
+        let starts = self.reader.recent_starts(active, position)?;
+        let ends = starts.clone().skip(1).chain([(self.offsets.written(), active.bytes)]);
+
+        Some(starts.zip(ends).map(|((base_offset, start), (next_offset, end))| {
+            (base_offset..next_offset, end - start)
+        }))
     }
 }

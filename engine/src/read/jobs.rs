@@ -25,16 +25,53 @@ const NO_SEGMENT: Offset = Offset(-1);
 pub(crate) struct Reader {
     pub(crate) jobs: Vec<Job>,
     pub(crate) next_job: u32,
-    /// The relative base offset and position of the last batches in the active segment. The batches
-    /// are contiguous, and the last one ends at the written end.
-    pub(crate) recent: VecDeque<(u32, u32)>,
+    /// The last batches in the active segment. They are contiguous, and end at the written end.
+    recent: VecDeque<RecentBatch>,
+    /// A counter of reads, used to find the least recently used segment.
+    ticks: u32,
     /// The offset from which data is assumed to be cached. See [`Log::set_hot_mark`].
     pub(crate) hot_from: Offset,
     pub(crate) prefetching_bytes: u64,
-    /// The file id, start position and expiry time of recent prefetches, newest first.
-    pub(crate) windows: VecDeque<(u64, u64, Mono)>,
-    /// The index rebuilds in progress, with their segments' base offsets.
-    pub(crate) rebuilds: Vec<(Offset, Rebuild)>,
+    /// The recent prefetches, newest first.
+    pub(crate) windows: VecDeque<PrefetchWindow>,
+    /// The index rebuilds in progress.
+    pub(crate) rebuilds: Vec<Rebuild>,
+}
+
+/// The start of a batch in the active segment.
+#[derive(Clone, Copy, Debug)]
+struct RecentBatch {
+    /// The base offset, relative to that of the segment.
+    relative: u32,
+    position: u32,
+}
+
+impl RecentBatch {
+    #[inline]
+    fn position(self) -> u64 {
+        u64::from(self.position)
+    }
+
+    #[inline]
+    fn base_offset(self, active: &Segment) -> Offset {
+        active.base_offset.plus(i64::from(self.relative))
+    }
+}
+
+/// A prefetched range that is assumed to be in the page cache.
+#[derive(Debug)]
+pub(crate) struct PrefetchWindow {
+    pub(crate) file_id: u64,
+    pub(crate) start: u64,
+    pub(crate) expires_at: Mono,
+}
+
+/// Where a batch is in its segment.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct BatchLocation {
+    pub(crate) position: u64,
+    pub(crate) base_offset: Offset,
+    pub(crate) bytes: u64,
 }
 
 /// A pending read or timestamp lookup.
@@ -50,7 +87,7 @@ pub(crate) struct Job {
     /// Whether the header scan has jumped over corrupt data.
     pub(crate) has_skipped: bool,
     /// The result to return once the prefetch of its range has finished.
-    pub(crate) warmed: Option<ReadPlan>,
+    pub(crate) prefetching: Option<ReadPlan>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -59,18 +96,19 @@ pub(crate) enum Goal {
     Timestamp(Search),
 }
 
+/// The progress of a scan over batch headers.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Walk {
     pub(crate) segment: Offset,
     pub(crate) position: u64,
-    /// For a read, the first batch's position, base offset and length, once it is found.
-    pub(crate) found: Option<(u64, Offset, u64)>,
+    /// The batch at which a read starts, once it is found.
+    pub(crate) first_batch: Option<BatchLocation>,
 }
 
 impl Walk {
     /// Returns the position of the first batch that the scan can return.
     pub(crate) fn start(&self) -> u64 {
-        self.found.map_or(self.position, |(position, ..)| position)
+        self.first_batch.map_or(self.position, |batch| batch.position)
     }
 }
 
@@ -82,13 +120,39 @@ pub(crate) enum Step {
 }
 
 impl Reader {
+    /// Takes the job whose operation has completed. Returns `None` if it has failed meanwhile.
+    pub(crate) fn resume_job(&mut self, id: u32) -> Option<Job> {
+        let index = self.jobs.iter().position(|job| job.id == id)?;
+        let mut job = self.jobs.swap_remove(index);
+        job.is_waiting = false;
+        Some(job)
+    }
+
+    /// Counts a read, and returns the value for `Segment::last_use`.
+    #[inline]
+    pub(crate) const fn next_tick(&mut self) -> u32 {
+        self.ticks = self.ticks.wrapping_add(1);
+        self.ticks
+    }
+
+    pub(crate) fn rebuild_mut(&mut self, base: Offset) -> Option<&mut Rebuild> {
+        self.rebuilds.iter_mut().find(|rebuild| rebuild.base == base)
+    }
+
+    pub(crate) fn remove_rebuild(&mut self, base: Offset) {
+        self.rebuilds.retain(|rebuild| rebuild.base != base);
+    }
+
     /// Adds a batch that was just written. Call this before the batch is added to `active`.
     pub(crate) fn remember(&mut self, active: &Segment, header: &BatchHeader) {
         if self.recent.len() == RECENT_BATCHES_MAX {
             self.recent.pop_front();
         }
+
+        // No batch starts beyond `segment.bytes`, which has 32 bits.
         let position = u32::try_from(active.bytes).unwrap_or(u32::MAX);
-        self.recent.push_back((active.relative(header.base_offset), position));
+        self.recent
+            .push_back(RecentBatch { relative: active.relative(header.base_offset), position });
     }
 
     pub(crate) fn forget_recent(&mut self) {
@@ -108,7 +172,7 @@ impl Reader {
         !self.jobs.is_empty() || !self.rebuilds.is_empty()
     }
 
-    pub(crate) fn is_holding(&self) -> bool {
+    pub(crate) fn holds_resources(&self) -> bool {
         self.recent.capacity() > 0
     }
 
@@ -121,47 +185,73 @@ impl Reader {
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.recent.capacity() * size_of::<(u32, u32)>() + self.jobs.capacity() * size_of::<Job>()
+        self.recent.capacity() * size_of::<RecentBatch>() + self.jobs.capacity() * size_of::<Job>()
     }
 
-    /// Returns the position, base offset and length of the recent batch that contains `offset`.
-    pub(crate) fn recent_batch(
+    /// Returns the recent batch that contains `offset`.
+    pub(crate) fn recent_batch(&self, active: &Segment, offset: Offset) -> Option<BatchLocation> {
+        let relative = active.relative(offset);
+        let index =
+            self.recent.partition_point(|batch| batch.relative <= relative).checked_sub(1)?;
+        let batch = *self.recent.get(index)?;
+
+        let position = batch.position();
+        let end = self.recent.get(index + 1).map_or(active.bytes, |next| next.position());
+        Some(BatchLocation {
+            position,
+            base_offset: batch.base_offset(active),
+            bytes: end - position,
+        })
+    }
+
+    /// Returns the base offset and position of each batch from `position` on, or `None` unless a
+    /// recent batch starts there.
+    pub(crate) fn recent_starts(
         &self,
         active: &Segment,
-        offset: Offset,
-    ) -> Option<(u64, Offset, u64)> {
-        let relative = active.relative(offset);
-        let index = self.recent.partition_point(|(base, _)| *base <= relative).checked_sub(1)?;
-        let (base, position) = *self.recent.get(index)?;
-        let end = self.recent.get(index + 1).map_or(active.bytes, |(_, next)| u64::from(*next));
-        let position = u64::from(position);
-        Some((position, active.base_offset.plus(i64::from(base)), end - position))
+        position: u64,
+    ) -> Option<impl Iterator<Item = (Offset, u64)> + Clone> {
+        let first = self.recent.binary_search_by_key(&position, |batch| batch.position()).ok()?;
+        Some(self.recent.range(first..).map(|batch| (batch.base_offset(active), batch.position())))
     }
 
     /// Returns the position of the first recent batch at or after `limit`, if it is known.
     pub(crate) fn recent_end(&self, active: &Segment, limit: Offset) -> Option<u64> {
         let relative = active.relative(limit);
-        let index = self.recent.partition_point(|(base, _)| *base < relative);
-        let is_known = index > 0 || self.recent.front().is_some_and(|(base, _)| *base == relative);
-        is_known.then(|| {
-            self.recent.get(index).map_or(active.bytes, |(_, position)| u64::from(*position))
-        })
+        let index = self.recent.partition_point(|batch| batch.relative < relative);
+        if index == 0 && self.recent.front()?.relative != relative {
+            return None;
+        }
+        Some(self.recent.get(index).map_or(active.bytes, |batch| batch.position()))
     }
 
     /// Returns the base offset of the first recent batch at or after `position`.
     pub(crate) fn recent_base_from(&self, active: &Segment, position: u64) -> Option<Offset> {
-        let index = self.recent.partition_point(|(_, at)| u64::from(*at) < position);
-        let (base, _) = *self.recent.get(index)?;
-        Some(active.base_offset.plus(i64::from(base)))
+        let index = self.recent.partition_point(|batch| batch.position() < position);
+        Some(self.recent.get(index)?.base_offset(active))
     }
 
     /// Returns the last recent batch boundary after `position` and within `bytes` of it.
-    pub(crate) fn recent_truncation(&self, position: u64, bytes: u64) -> Option<u64> {
+    pub(crate) fn recent_boundary_within(&self, position: u64, bytes: u64) -> Option<u64> {
         let limit = position + bytes;
         let index =
-            self.recent.partition_point(|(_, at)| u64::from(*at) <= limit).checked_sub(1)?;
-        let (_, at) = *self.recent.get(index)?;
-        (u64::from(at) > position).then(|| u64::from(at))
+            self.recent.partition_point(|batch| batch.position() <= limit).checked_sub(1)?;
+        let boundary = self.recent.get(index)?.position();
+        (boundary > position).then_some(boundary)
+    }
+
+    /// Checks that the recent batches ascend and lie within the active segment.
+    pub(crate) fn check_invariants(&self, active: Option<&Segment>) {
+        assert!(self.recent.len() <= RECENT_BATCHES_MAX, "the ring is bounded");
+        let is_ascending = self
+            .recent
+            .iter()
+            .is_sorted_by(|a, b| a.relative < b.relative && a.position < b.position);
+        assert!(is_ascending, "recent batches ascend");
+
+        if let (Some(last), Some(active)) = (self.recent.back(), active) {
+            assert!(last.position() < active.bytes, "a recent batch is written");
+        }
     }
 }
 
@@ -175,7 +265,7 @@ impl Goal {
     }
 
     /// Returns the job's outcome when its target does not exist or was deleted.
-    pub(crate) const fn gone(&self) -> Step {
+    pub(crate) const fn not_found(&self) -> Step {
         match self {
             Self::Read(_) => Step::Read(ReadOutcome::Empty),
             Self::Timestamp(_) => Step::Timestamp(TimestampOutcome::None),

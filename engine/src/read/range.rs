@@ -6,18 +6,18 @@ use millrace_io::{FileRef, Op};
 use crate::Offset;
 use crate::cold::COLD_READ_BYTES_MAX;
 use crate::log::Log;
-use crate::read::jobs::{Job, Step, Walk};
+use crate::read::jobs::{BatchLocation, Job, Step, Walk};
 use crate::read::request::{ReadError, ReadOutcome, ReadPlan, ReadRequest};
 
 impl Log {
     /// Returns whether the end of a read is known without scanning headers.
-    pub(crate) fn end_is_known(
+    pub(crate) fn is_read_end_known(
         &self,
         base: Offset,
         request: ReadRequest,
-        found: (u64, Offset, u64),
+        first_batch: BatchLocation,
     ) -> bool {
-        self.read_end(self.segment_index_of(base), request, found).is_some()
+        self.read_end(self.segments.index_of(base), request, first_batch).is_some()
     }
 
     /// Returns the position in segment `index` where the data below the limit ends, if it is known.
@@ -26,21 +26,26 @@ impl Log {
         &self,
         index: usize,
         request: ReadRequest,
-        (position, _, first_bytes): (u64, Offset, u64),
+        first_batch: BatchLocation,
     ) -> Option<u64> {
+        let position = first_batch.position;
         let segment = &self.segments[index];
-        let is_active = index + 1 == self.segments.len();
+        let is_active = self.segments.is_active(index);
         if request.limit >= self.segment_end(index) {
             return Some(segment.readable_end(position));
         }
         if is_active && let Some(end) = self.reader.recent_end(segment, request.limit) {
             return Some(end.min(segment.readable_end(position)));
         }
+
         // The batch at this position ends at or before the limit, so all earlier data is below it.
         let relative = segment.relative(request.limit).saturating_sub(1);
-        let below = u64::from(segment.offsets.position_before(relative));
-        let wanted = position + u64::from(request.bytes_max).max(first_bytes);
-        (segment.is_indexed() && below >= wanted).then(|| below.min(segment.readable_end(position)))
+        let below = u64::from(segment.offset_index.position_before(relative));
+        let wanted_end = position + u64::from(request.bytes_max).max(first_batch.bytes);
+        if !segment.is_indexed() || below < wanted_end {
+            return None;
+        }
+        Some(below.min(segment.readable_end(position)))
     }
 
     /// Completes a read whose first batch was found, or scans on if its end is not known yet.
@@ -49,72 +54,82 @@ impl Log {
         job: &mut Job,
         request: ReadRequest,
         base: Offset,
-        found: (u64, Offset, u64),
+        first_batch: BatchLocation,
         ops: &mut Vec<Op<M>>,
     ) -> Step {
-        let index = self.segment_index_of(base);
-        match self.read_end(index, request, found) {
-            Some(end) => self.plan(job, request, index, found, end, ops),
+        let index = self.segments.index_of(base);
+        match self.read_end(index, request, first_batch) {
+            Some(end) => self.plan_read(job, request, index, first_batch, end, ops),
             None => {
-                let walk = Walk { segment: base, position: found.0, found: Some(found) };
-                self.walk_on(job, walk, ops)
+                let walk = Walk {
+                    segment: base,
+                    position: first_batch.position,
+                    first_batch: Some(first_batch),
+                };
+                self.continue_walk(job, walk, ops)
             }
         }
     }
 
     /// Applies the size limit to the range, and prefetches it if it may not be cached.
-    pub(crate) fn plan<M>(
+    pub(crate) fn plan_read<M>(
         &mut self,
         job: &mut Job,
         request: ReadRequest,
         index: usize,
-        (position, base_offset, first_bytes): (u64, Offset, u64),
+        first_batch: BatchLocation,
         end: u64,
         ops: &mut Vec<Op<M>>,
     ) -> Step {
+        // If the job has to wait, it resumes at the end of the range.
         job.walk = Some(Walk {
             segment: self.segments[index].base_offset,
             position: end,
-            found: Some((position, base_offset, first_bytes)),
+            first_batch: Some(first_batch),
         });
         let Some(file) = self.file_of(index, ops) else {
             return Step::Wait;
         };
-        let found = (position, base_offset, first_bytes);
-        let Some(length) = self.bound(request, index, found, end) else {
-            let readable = self.segments[index].readable_end(position);
-            return Step::Read(if position + first_bytes > readable {
+
+        let Some(length) = self.read_length(request, index, first_batch, end) else {
+            let readable = self.segments[index].readable_end(first_batch.position);
+            return Step::Read(if first_batch.position + first_batch.bytes > readable {
                 ReadOutcome::Failed(ReadError::Corrupt)
             } else {
                 ReadOutcome::Empty
             });
         };
-        let plan = self.read_plan(request, index, file, (found, end), length);
-        if self.is_resident(index, found) || self.is_prefetched(self.last_activity, &plan) {
+
+        let plan = self.read_plan(request, index, file, first_batch, end, length);
+        if self.is_resident(index, first_batch) || self.is_prefetched(self.last_activity, &plan) {
             return Step::Read(ReadOutcome::Ready(plan));
         }
+
         job.is_waiting = self.maybe_prefetch(job.id, index, &plan, ops);
         if job.is_waiting {
-            job.warmed = Some(plan);
+            job.prefetching = Some(plan);
         }
         Step::Wait
     }
 
-    /// Builds the result for `length` bytes of segment `index`, starting at the found batch. `end`
+    /// Builds the result for `length` bytes of segment `index`, starting at `first_batch`. `end`
     /// is the position where the data below the limit ends, as far as it is known.
     pub(crate) fn read_plan(
         &self,
         request: ReadRequest,
         index: usize,
         file: FileRef,
-        ((position, base_offset, _), end): ((u64, Offset, u64), u64),
+        first_batch: BatchLocation,
+        end: u64,
         length: u32,
     ) -> ReadPlan {
+        let BatchLocation { position, base_offset, .. } = first_batch;
         let segment_end = self.segment_end(index);
-        let is_more_behind = segment_end < request.limit.min(self.written);
-        let readable = if is_more_behind { u64::MAX } else { end.saturating_sub(position) };
+        let has_more_segments = segment_end < request.limit.min(self.offsets.written());
+        let readable = if has_more_segments { u64::MAX } else { end.saturating_sub(position) };
+
         let aborted = if request.skips_aborted {
-            let read_end = self.offset_behind(index, position + u64::from(length));
+            let read_end = self.offset_bound_at(index, position + u64::from(length));
             self.aborted.within(request.offset..read_end.min(request.limit))
         } else {
             Vec::new()
@@ -124,30 +139,35 @@ impl Log {
 
     /// Returns a close upper bound on the offsets of the batches that start before `position` in
     /// segment `index`.
-    fn offset_behind(&self, index: usize, position: u64) -> Offset {
+    fn offset_bound_at(&self, index: usize, position: u64) -> Offset {
         let segment = &self.segments[index];
-        let is_active = index + 1 == self.segments.len();
-        let recent = self.reader.recent_base_from(segment, position).filter(|_| is_active);
-        let indexed = || {
-            let entry = segment.offsets.entry_from(position)?;
-            Some(segment.base_offset.plus(i64::from(entry.relative)))
-        };
-        recent.or_else(indexed).unwrap_or_else(|| self.segment_end(index))
+        if self.segments.is_active(index)
+            && let Some(offset) = self.reader.recent_base_from(segment, position)
+        {
+            return offset;
+        }
+
+        match segment.offset_index.entry_from(position) {
+            Some(entry) => segment.base_offset.plus(i64::from(entry.relative)),
+            None => self.segment_end(index),
+        }
     }
 
-    /// Returns the number of bytes to serve from the found batch on, or `None` if not even that
+    /// Returns the number of bytes to serve from `first_batch` on, or `None` if not even that
     /// batch can be served.
-    pub(crate) fn bound(
+    pub(crate) fn read_length(
         &self,
         request: ReadRequest,
         index: usize,
-        (position, base_offset, first_bytes): (u64, Offset, u64),
+        first_batch: BatchLocation,
         end: u64,
     ) -> Option<u32> {
+        let BatchLocation { position, base_offset, bytes: first_bytes } = first_batch;
         let available = end.saturating_sub(position);
         if available < first_bytes {
             return None;
         }
+
         let mut bytes_max = u64::from(request.bytes_max);
         if base_offset < self.reader.hot_from {
             bytes_max = bytes_max.min(u64::from(COLD_READ_BYTES_MAX));
@@ -158,13 +178,15 @@ impl Log {
             }
             bytes_max = first_bytes;
         }
+
+        // The range ends with a whole batch where the boundaries are known without I/O.
         let mut length = available.min(bytes_max);
-        let is_active = index + 1 == self.segments.len();
+        let is_active = self.segments.is_active(index);
         if is_active
             && length < available
-            && let Some(truncation) = self.reader.recent_truncation(position, length)
+            && let Some(boundary) = self.reader.recent_boundary_within(position, length)
         {
-            length = truncation - position;
+            length = boundary - position;
         }
         Some(u32::try_from(length).unwrap_or(u32::MAX))
     }

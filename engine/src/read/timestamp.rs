@@ -11,13 +11,13 @@ use crate::Offset;
 use crate::batch::walk::BatchView;
 use crate::batch::{BatchHeader, TimestampType};
 use crate::compression::CompressionError;
+use crate::in_flight::Pending;
 use crate::legacy::is_header_truncated;
 use crate::log::{Log, Phase};
 use crate::open_batch::{OpenBatch, OpenError};
 use crate::read::jobs::{Goal, Job, Search, Step, Walk};
 use crate::read::request::{ReadError, TimestampOutcome, TimestampedOffset};
 use crate::segment::MaxTimestamp;
-use crate::wires::Pending;
 
 /// The maximum decompressed size in bytes of a batch that is searched.
 const BATCH_PLAIN_BYTES_MAX: usize = 256 << 20;
@@ -62,6 +62,7 @@ impl Log {
                 return TimestampOutcome::Failed(ReadError::Closed);
             }
         }
+
         self.last_activity = now.mono;
         match self.begin_job(ticket, Goal::Timestamp(search), ops) {
             Some(Step::Timestamp(outcome)) => outcome,
@@ -76,9 +77,10 @@ impl Log {
         ops: &mut Vec<Op<M>>,
     ) -> Step {
         if let Some(walk) = job.walk {
-            return self.walk_on(job, walk, ops);
+            return self.continue_walk(job, walk, ops);
         }
-        let first = self.segment_index_of(self.log_start);
+
+        let first = self.segments.index_of(self.offsets.log_start());
         let target = match search {
             Search::AtLeast(target) => target,
             Search::Largest => {
@@ -94,6 +96,7 @@ impl Log {
             }
         };
         job.goal = Goal::Timestamp(Search::AtLeast(target));
+
         for index in first..self.segments.len() {
             let Some(max) = self.max_timestamp_of(index, ops) else {
                 return Step::Wait;
@@ -111,11 +114,11 @@ impl Log {
         index: usize,
         ops: &mut Vec<Op<M>>,
     ) -> Option<MaxTimestamp> {
-        let known = self.segments[index].max_timestamp;
-        if known.is_none() {
+        let max_timestamp = self.segments[index].max_timestamp;
+        if max_timestamp.is_none() {
             self.load_indexes(index, ops);
         }
-        known
+        max_timestamp
     }
 
     fn search_segment<M>(
@@ -129,15 +132,17 @@ impl Log {
             self.load_indexes(index, ops);
             return Step::Wait;
         }
+
         let segment = &self.segments[index];
         // Records up to an entry's offset have at most its timestamp, and may equal it. The search
         // must therefore start from an entry strictly below the target.
-        let entry = segment.times.entry_before(target.saturating_sub(1));
+        let entry = segment.time_index.entry_before(target.saturating_sub(1));
         let relative = entry.map_or(0, |entry| entry.relative);
-        let relative = relative.max(segment.relative(self.log_start.max(segment.base_offset)));
-        let position = u64::from(segment.offsets.position_before(relative));
-        let walk = Walk { segment: segment.base_offset, position, found: None };
-        self.walk_on(job, walk, ops)
+        let relative =
+            relative.max(segment.relative(self.offsets.log_start().max(segment.base_offset)));
+        let position = u64::from(segment.offset_index.position_before(relative));
+        let walk = Walk { segment: segment.base_offset, position, first_batch: None };
+        self.continue_walk(job, walk, ops)
     }
 
     /// Searches the batch headers in `bytes`, which were read at the scan's position.
@@ -149,11 +154,12 @@ impl Log {
         ops: &mut Vec<Op<M>>,
     ) -> Step {
         let (Some(mut walk), Search::AtLeast(target)) = (job.walk, search) else {
-            return job.goal.gone();
+            return job.goal.not_found();
         };
-        let mut at = 0;
+
+        let mut consumed = 0;
         loop {
-            let rest = bytes.get(at..).unwrap_or_default();
+            let rest = bytes.get(consumed..).unwrap_or_default();
             if is_header_truncated(rest) {
                 break;
             }
@@ -161,14 +167,16 @@ impl Log {
                 Ok(header) => header,
                 Err(error) => return job.goal.failed(error),
             };
+
             let total = header.bytes_total();
-            if header.max_timestamp >= target && header.last_offset() >= self.log_start {
+            if header.max_timestamp >= target && header.last_offset() >= self.offsets.log_start() {
                 if rest.len() < total && must_open(&header) {
                     job.walk = Some(walk);
                     return self.read_batch(job, walk, total, ops);
                 }
-                match find_within(&header, rest, target, self.log_start, INLINE_BYTES_MAX) {
-                    Ok(Some(found)) => return Step::Timestamp(TimestampOutcome::Found(found)),
+                match find_within(&header, rest, target, self.offsets.log_start(), INLINE_BYTES_MAX)
+                {
+                    Ok(Some(record)) => return Step::Timestamp(TimestampOutcome::Found(record)),
                     Ok(None) => {}
                     Err(TooLarge) => {
                         job.walk = Some(Walk { position: walk.position + total as u64, ..walk });
@@ -176,17 +184,16 @@ impl Log {
                     }
                 }
             }
-            at += total;
+
+            consumed += total;
             walk.position += total as u64;
         }
-        if at == 0 {
-            return job.goal.failed(self.quarantine(
-                walk.segment,
-                walk.position,
-                "a truncated batch header",
-            ));
+
+        if consumed == 0 {
+            let error = self.quarantine(walk.segment, walk.position, "a truncated batch header");
+            return job.goal.failed(error);
         }
-        self.walk_on(job, walk, ops)
+        self.continue_walk(job, walk, ops)
     }
 
     /// Searches a batch on the worker thread, because decompressing it would stall the shard.
@@ -198,13 +205,13 @@ impl Log {
         target: i64,
         ops: &mut Vec<Op<M>>,
     ) -> Step {
-        let input = (header, batch.to_vec(), target, self.log_start);
+        let input = (header, batch.to_vec(), target, self.offsets.log_start());
         let work = Work::new(input, |(header, batch, target, log_start)| {
             find_timestamp(&header, &batch, target, log_start)
         });
 
         job.is_waiting = true;
-        let token = self.wires.token(Pending::JobSearched { job: job.id });
+        let token = self.in_flight_ops.register(Pending::JobSearched { job: job.id });
         ops.push(Op::ComputeAside { token, work });
         Step::Wait
     }
@@ -216,13 +223,11 @@ impl Log {
         result: Result<Computed, IoError>,
         ops: &mut Vec<Op<M>>,
     ) {
-        let Some(index) = self.reader.jobs.iter().position(|job| job.id == id) else { return };
-        let mut job = self.reader.jobs.swap_remove(index);
-        job.is_waiting = false;
+        let Some(mut job) = self.reader.resume_job(id) else { return };
 
         let step = match result.map(|computed| computed.take::<Option<_>>().flatten()) {
-            Ok(Some(found)) if !self.has_lost_segment(&job) => {
-                Step::Timestamp(TimestampOutcome::Found(found))
+            Ok(Some(record)) if !self.has_lost_segment(&job) => {
+                Step::Timestamp(TimestampOutcome::Found(record))
             }
             Ok(_) => self.drive(&mut job, ops),
             Err(error) => job.goal.failed(ReadError::Io(error)),
@@ -238,12 +243,13 @@ impl Log {
         total: usize,
         ops: &mut Vec<Op<M>>,
     ) -> Step {
-        let index = self.segment_index_of(walk.segment);
+        let index = self.segments.index_of(walk.segment);
         let Some(file) = self.file_of(index, ops) else {
             return Step::Wait;
         };
+
         job.is_waiting = true;
-        let token = self.wires.token(Pending::JobRead { job: job.id });
+        let token = self.in_flight_ops.register(Pending::JobRead { job: job.id });
         let length = u32::try_from(total).unwrap_or(u32::MAX);
         ops.push(Op::Read { token, file, position: walk.position, length });
         Step::Wait
@@ -278,13 +284,13 @@ fn find_within(
     log_start: Offset,
     limit_bytes: usize,
 ) -> Result<Option<TimestampedOffset>, TooLarge> {
-    let at = |offset, timestamp| TimestampedOffset {
+    let result_for = |offset, timestamp| TimestampedOffset {
         offset,
         timestamp,
         leader_epoch: header.leader_epoch,
     };
     if !must_open(header) {
-        return Ok(Some(at(header.base_offset.max(log_start), header.max_timestamp)));
+        return Ok(Some(result_for(header.base_offset.max(log_start), header.max_timestamp)));
     }
 
     let Ok(view) = BatchView::stored(bytes) else { return Ok(None) };
@@ -295,6 +301,7 @@ fn find_within(
     };
 
     let mut records = open.records().map_while(Result::ok);
-    let found = records.find(|record| record.timestamp >= target && record.offset >= log_start);
-    Ok(found.map(|record| at(record.offset, record.timestamp)))
+    let first_match =
+        records.find(|record| record.timestamp >= target && record.offset >= log_start);
+    Ok(first_match.map(|record| result_for(record.offset, record.timestamp)))
 }

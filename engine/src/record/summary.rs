@@ -10,7 +10,8 @@ use super::RecordIter;
 const HEAD_BYTES: usize = 14;
 /// The zig-zag encoding of the length -1.
 const NULL: u8 = 1;
-/// After this many records in a row that differ from the next one, [`count_alike`] is not tried again.
+/// After this many records in a row that differ from the next one, [`count_alike`] is not tried
+/// again.
 const MISSES_MAX: u32 = 3;
 
 /// The facts about a batch's records that validation needs.
@@ -40,18 +41,22 @@ impl Summary {
     #[inline(never)]
     fn of_many(mut body: &[u8], count: i32) -> Option<Self> {
         let mut summary = Self::EMPTY;
-        let (mut index, mut misses) = (0, 0);
+        let mut index = 0;
+        let mut misses = 0;
         while misses < MISSES_MAX
             && let Some(rest) = summary.add_common(body, index)
         {
             let record = &body[..body.len() - rest.len()];
             let alike = count_alike(record, rest).unwrap_or(0);
             misses = if alike == 0 { misses + 1 } else { 0 };
-            (body, index) = (&rest[alike * record.len()..], index + 1 + alike);
+            body = &rest[alike * record.len()..];
+            index += 1 + alike;
         }
+
         while !body.is_empty() {
             while let Some(rest) = summary.add_common(body, index) {
-                (body, index) = (rest, index + 1);
+                body = rest;
+                index += 1;
             }
             if !body.is_empty() {
                 (summary, body) = summary.with_any(body, index)?;
@@ -68,6 +73,7 @@ impl Summary {
         let head = body.first_chunk::<HEAD_BYTES>()?;
         let (length, at) = varint(head, 0)?;
         let (record, rest) = body.split_at_checked(at + non_negative(length)?)?;
+
         let (timestamp_delta, at) = varint(head, at + 1)?;
         match non_negative(timestamp_delta) {
             Some(delta) => self.timestamp_delta_max = self.timestamp_delta_max.max(delta as i64),
@@ -76,16 +82,19 @@ impl Summary {
                 self.add_timestamp(!(timestamp_delta as i64 >> 1));
             }
         }
+
         let (offset_delta, at) = varint(head, at)?;
         if offset_delta != 2 * index {
             return None;
         }
+
         let at = if *head.get(at)? == NULL {
             self.has_null_key = true;
             skip_nullable(head, at + 1)?
         } else {
             skip_nullable(record, skip(head, at)?)?
         };
+
         let headers = record.get(at..)?;
         (headers == [0] || headers_end(headers)? == headers.len()).then_some(rest)
     }
@@ -98,7 +107,10 @@ impl Summary {
         let record = records.next()?.ok()?;
         self.add_timestamp(record.timestamp_delta);
         self.has_null_key |= record.key.is_none();
-        (usize::try_from(record.offset_delta) == Ok(index)).then(|| (self, records.reader.rest()))
+        if usize::try_from(record.offset_delta) != Ok(index) {
+            return None;
+        }
+        Some((self, records.reader.rest()))
     }
 
     #[inline(always)]
@@ -108,13 +120,14 @@ impl Summary {
     }
 }
 
-/// Counts the records at the start of `rest` that continue the offsets of the valid `record`, and have
-/// its timestamp, its field lengths and no headers. Such records are compared instead of parsed, and
-/// the CPU can load several at once, because their positions are known.
+/// Counts the records at the start of `rest` that continue the offsets of the valid `record`, and
+/// have its timestamp, its field lengths and no headers. Such records are compared instead of
+/// parsed, and the CPU can load several at once, because their positions are known.
 #[inline(never)]
 fn count_alike(record: &[u8], rest: &[u8]) -> Option<usize> {
     let word = |bytes: &[u8], at: usize| Some(u64::from_le_bytes(*bytes.get(at..)?.first_chunk()?));
     let mask = |bytes: usize| Some(u64::MAX >> (8 * 8_usize.checked_sub(bytes)?));
+
     let (_, attributes_at) = varint(record, 0)?;
     let (_, offset_at) = varint(record, attributes_at + 1)?;
     let (offset_delta, key_at) = varint(record, offset_at)?;
@@ -122,15 +135,21 @@ fn count_alike(record: &[u8], rest: &[u8]) -> Option<usize> {
     if skip_nullable(record, value_at)? + 1 != record.len() {
         return None;
     }
-    let (mut head, head_mask) = (word(record, 0)?, mask(varint(record, key_at)?.1)?);
-    let (value, value_mask) =
-        (word(record, value_at)?, mask(varint(record, value_at)?.1 - value_at)?);
+
+    // `head` has the fields up to the key length, and `value` has the value length.
+    let mut head = word(record, 0)?;
+    let head_mask = mask(varint(record, key_at)?.1)?;
+    let value = word(record, value_at)?;
+    let value_mask = mask(varint(record, value_at)?.1 - value_at)?;
+
     let is_alike = |next: &&[u8]| {
+        // The next offset delta is one higher, which is two in the zig-zag encoding.
         head += 2 << (8 * offset_at);
         word(next, 0).is_some_and(|next| (next ^ head) & head_mask == 0)
             && word(next, value_at).is_some_and(|next| (next ^ value) & value_mask == 0)
             && next.last() == Some(&0)
     };
+
     // The run ends before the first byte of the offset delta overflows.
     let count_max = (0x7f - (offset_delta & 0x7f)) / 2;
     Some(rest.chunks_exact(record.len()).take(count_max).take_while(is_alike).count())

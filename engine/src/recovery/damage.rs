@@ -19,7 +19,7 @@ use millrace_io::DirEntry;
 
 use crate::Offset;
 use crate::log::Log;
-use crate::recovery::scan::{Found, Scanner, Scope, TruncationReason};
+use crate::recovery::scan::{ScannedBatch, Scanner, Scope, TruncationReason};
 use crate::recovery::state::{Failure, Recovery};
 use crate::segment::{LOG_SUFFIX, parse_file_name};
 use crate::sync::BACKGROUND_SYNC_BYTES;
@@ -32,94 +32,98 @@ const UNSYNCED_BYTES_MAX: u64 = 2 * BACKGROUND_SYNC_BYTES;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     /// The scan continues after the invalid data.
-    ReadOn,
+    Resume,
     /// The data is left over from a failed write and is discarded.
-    Remains,
+    Leftover,
     /// The invalid data is kept, and recovery continues with the next segment.
     Keep,
     /// The log is truncated before the invalid data.
     Truncation,
 }
 
-impl Log {
+impl Recovery {
     /// Decides how to handle the data at which a scan stopped.
-    pub(super) fn judge_end(
+    pub(super) fn evaluate_stop(
         &mut self,
-        recovery: &mut Recovery,
+        log: &mut Log,
         position: u64,
         reason: TruncationReason,
     ) -> Result<Verdict, Failure> {
-        let Some(mut scanner) = recovery.scanner.take() else { return Ok(Verdict::Truncation) };
-        let verdict = self.judge_scan(recovery, &mut scanner, (position, reason));
-        recovery.scanner = Some(scanner);
+        let Some(mut scanner) = self.scanner.take() else { return Ok(Verdict::Truncation) };
+        let verdict = self.evaluate_invalid_data(log, &mut scanner, position, reason);
+        self.scanner = Some(scanner);
         verdict
     }
 
-    fn judge_scan(
+    /// Applies the table in the module documentation to the invalid data at `position`.
+    fn evaluate_invalid_data(
         &mut self,
-        recovery: &mut Recovery,
+        log: &mut Log,
         scanner: &mut Scanner,
-        (position, reason): (u64, TruncationReason),
+        position: u64,
+        reason: TruncationReason,
     ) -> Result<Verdict, Failure> {
-        let base = self.segments[recovery.index].base_offset;
-        let next = self.segments.get(recovery.index + 1).map(|next| next.base_offset);
+        let base = log.segments[self.index].base_offset;
+        let next = log.segments.base_at(self.index + 1);
         let end = scanner.next_offset();
-        if let Some((position, header)) = scanner.skip_bad_batch(recovery.point) {
-            let damaged = Found { header, position, bytes: None, is_damaged: true, gap_from: None };
-            self.on_found(recovery, &damaged);
-            return Ok(Verdict::ReadOn);
+
+        if let Some((position, header)) = scanner.skip_bad_batch(self.recovery_point) {
+            let damaged =
+                ScannedBatch { header, position, bytes: None, is_damaged: true, gap_from: None };
+            self.on_batch(log, &damaged);
+            return Ok(Verdict::Resume);
         }
         if next == Some(end) {
-            return Ok(Verdict::Remains);
+            return Ok(Verdict::Leftover);
         }
-        if let Some((position, expected)) = scanner.take_jump_back() {
-            self.quarantine(base, position, "a batch with an invalid offset");
-            self.written = expected;
-            return Ok(Verdict::ReadOn);
+        if let Some((position, expected)) = scanner.undo_offset_jump() {
+            log.quarantine(base, position, "a batch with an invalid offset");
+            log.offsets.restore_written(expected);
+            return Ok(Verdict::Resume);
         }
+
         // Only data at or above the log start offset has to be durable.
-        let is_promised = end < recovery.point && self.log_start < recovery.point;
-        if !is_promised && scanner.is_torn() {
-            let is_sought = scanner.search(Scope::WholeBatch);
-            return Ok(if is_sought { Verdict::ReadOn } else { Verdict::Truncation });
+        let was_durable =
+            end < self.recovery_point && log.offsets.log_start() < self.recovery_point;
+        if !was_durable && scanner.is_torn() {
+            let is_searching = scanner.search(Scope::WholeBatch);
+            return Ok(if is_searching { Verdict::Resume } else { Verdict::Truncation });
         }
-        let next = next.filter(|_| self.has_bytes_behind(recovery.index));
-        if !is_promised && reason == TruncationReason::Crc && scanner.is_at_end() {
+
+        // Empty segments do not show that the log continued.
+        let next = if log.segments.has_data_after(self.index) { next } else { None };
+        if !was_durable && reason == TruncationReason::Crc && scanner.is_at_end() {
             let Some(next) = next else { return Ok(Verdict::Truncation) };
-            scanner.report_doubted(next, &mut |found| self.on_found(recovery, &found));
+            scanner.report_crc_mismatches(next, &mut |batch| self.on_batch(log, &batch));
             return Ok(Verdict::Keep);
         }
-        if scanner.search(if is_promised { Scope::All } else { Scope::UntilHole }) {
-            return Ok(Verdict::ReadOn);
+
+        if scanner.search(if was_durable { Scope::All } else { Scope::UntilHole }) {
+            return Ok(Verdict::Resume);
         }
+
         if let TruncationReason::Format(magic) = reason {
             return Err(Failure::Format { segment: base, position, magic });
         }
         let Some(next) = next else {
             let corrupt = Failure::Corrupt { segment: base, position };
-            return if is_promised { Err(corrupt) } else { Ok(Verdict::Truncation) };
+            return if was_durable { Err(corrupt) } else { Ok(Verdict::Truncation) };
         };
-        self.quarantine(base, position, "an invalid batch header");
-        let length = recovery.lengths.iter().find(|(other, _)| *other == base);
-        self.segments[recovery.index].bytes = length.map_or(position, |(_, length)| *length);
-        self.written = self.written.max(next);
+
+        log.quarantine(base, position, "an invalid batch header");
+        log.segments[self.index].bytes = self.file_length(base).unwrap_or(position);
+        log.offsets.restore_written(log.offsets.written().max(next));
         Ok(Verdict::Keep)
     }
 
-    pub(super) fn has_bytes_behind(&self, index: usize) -> bool {
-        self.segments[index + 1..].iter().any(|segment| segment.bytes > 0)
-    }
-}
-
-impl Recovery {
     /// Raises the recovery point past segments that must be synced, given the data after them.
     pub(super) fn infer_point(&mut self, entries: &[DirEntry]) {
-        let mut behind = 0;
+        let mut later_bytes = 0;
         for entry in entries.iter().rev().filter(|entry| !entry.is_dir) {
             let Some((base, LOG_SUFFIX)) = parse_file_name(&entry.name) else { continue };
-            behind += entry.length;
-            if behind > UNSYNCED_BYTES_MAX {
-                self.point = self.point.max(base);
+            later_bytes += entry.length;
+            if later_bytes > UNSYNCED_BYTES_MAX {
+                self.recovery_point = self.recovery_point.max(base);
                 return;
             }
         }

@@ -20,7 +20,7 @@ use millrace_io::{DirEntry, Now, Op};
 use crate::builder::{BatchBuilder, BatchSpec};
 use crate::log::Log;
 use crate::partition_metadata::PARTITION_METADATA_FILE;
-use crate::recovery::doubt::logs;
+use crate::recovery::changes::logs;
 use crate::recovery::state::{Failure, Opening, OtherReplicas, Progress, Recovery, Step};
 use crate::segment::{LOG_SUFFIX, SNAPSHOT_SUFFIX, log_name, parse_file_name};
 use crate::{LeaderEpoch, Offset};
@@ -31,9 +31,9 @@ pub(super) fn check_not_missing(opening: &Opening, entries: &[DirEntry]) -> Prog
     let is_needed = opening.other_replicas != OtherReplicas::Complete
         && !opening.has_stored_copy
         && end > Offset(0);
-    let is_there = logs(entries).next().is_some()
+    let has_files = logs(entries).next().is_some()
         || entries.iter().any(|entry| entry.name == PARTITION_METADATA_FILE);
-    if is_needed && !is_there { Err(Failure::Missing { end }) } else { Ok(()) }
+    if is_needed && !has_files { Err(Failure::Missing { end }) } else { Ok(()) }
 }
 
 /// Returns the offset range of the checkpoint's last segments, if exactly those files were removed
@@ -44,18 +44,23 @@ fn removed_tail(
     is_compacted: bool,
 ) -> Option<Range<Offset>> {
     let checkpoint = opening.checkpoint.as_ref()?;
-    let known = &checkpoint.segments;
+    let recorded = &checkpoint.segments;
     let first_removed = match logs(entries).rfind(|(_, bytes)| *bytes > 0) {
         Some((base, bytes)) => {
-            known.iter().position(|it| (it.base_offset, it.bytes) == (base.0, bytes))? + 1
+            recorded
+                .iter()
+                .position(|segment| (segment.base_offset, segment.bytes) == (base.0, bytes))?
+                + 1
         }
         None => 0,
     };
-    let start = Offset(known.get(first_removed)?.base_offset);
-    let has_records = known[first_removed..].iter().any(|segment| segment.bytes > 0);
+    let start = Offset(recorded.get(first_removed)?.base_offset);
+    let has_records = recorded[first_removed..].iter().any(|segment| segment.bytes > 0);
+
     // After a crash, segments and snapshots may be newer than the checkpoint.
     let named = entries.iter().filter_map(|entry| Some(parse_file_name(&entry.name)?.0));
     let end = named.fold(Offset(checkpoint.written), Offset::max);
+
     let last_file = logs(entries).next_back().map(|(base, _)| base);
     // Retention leaves only an empty segment at the end when it deletes everything.
     let is_retention = first_removed == 0 && last_file == Some(end);
@@ -66,44 +71,50 @@ fn removed_tail(
         .then_some(start..end)
 }
 
-impl Log {
+impl Recovery {
     /// Keeps an unreplicated log from assigning the offsets of removed segments again. True if
     /// files are being replaced; the directory is then listed again.
     pub(super) fn skip_removed_offsets<M>(
         &mut self,
+        log: &mut Log,
         now: Now,
-        recovery: &mut Recovery,
         entries: &[DirEntry],
         ops: &mut Vec<Op<M>>,
     ) -> bool {
-        let is_done = recovery.report.skipped.is_some();
+        let is_done = self.report.skipped.is_some();
         if is_done
-            || recovery.opening.has_stored_copy
-            || recovery.opening.other_replicas != OtherReplicas::None
+            || self.opening.has_stored_copy
+            || self.opening.other_replicas != OtherReplicas::None
         {
             return false;
         }
-        let is_compacted = self.spec.config.cleanup_compact;
-        let Some(removed) = removed_tail(&recovery.opening, entries, is_compacted) else {
+
+        let is_compacted = log.spec.config.cleanup_compact;
+        let Some(removed) = removed_tail(&self.opening, entries, is_compacted) else {
             return false;
         };
-        let Some(checkpoint) = &mut recovery.opening.checkpoint else { return false };
+
+        let Some(checkpoint) = &mut self.opening.checkpoint else { return false };
         // Producer state is rebuilt from the remaining records, since a marker may be gone.
         checkpoint.producers_offset = -1;
-        let epoch = checkpoint.epochs.last().map_or(self.spec.leader_epoch.0, |(epoch, _)| *epoch);
+        let epoch = checkpoint.epochs.last().map_or(log.spec.leader_epoch.0, |(epoch, _)| *epoch);
+
+        // One batch covers at most 2^31 - 1 offsets.
         let step = i64::from(i32::MAX);
         let bases = std::iter::successors(Some(removed.start), |base| Some(base.plus(step)));
         let bases: Vec<Offset> = bases.take_while(|base| *base < removed.end).collect();
+
         for entry in entries {
             let Some((base, suffix)) = parse_file_name(&entry.name) else { continue };
             let is_kept = base < removed.start
                 || base == removed.start && suffix == SNAPSHOT_SUFFIX
                 || bases.contains(&base) && suffix == LOG_SUFFIX;
             if !is_kept {
-                let path = self.spec.dir.join(&entry.name);
-                self.recovery_op(Step::Ended, ops, |token| Op::Remove { token, path });
+                let path = log.spec.dir.join(&entry.name);
+                log.submit_recovery_op(Step::Ended, ops, |token| Op::Remove { token, path });
             }
         }
+
         for base_offset in bases {
             let leader_epoch = LeaderEpoch(epoch);
             let mut builder =
@@ -112,12 +123,17 @@ impl Log {
             builder.keep_last_offset_delta(count - 1);
             builder.keep_max_timestamp(now.wall.0);
             let content = builder.build().expect("an uncompressed batch always builds");
-            let path = self.spec.dir.join(log_name(base_offset));
-            self.recovery_op(Step::Ended, ops, |token| Op::WriteWhole { token, path, content });
+            let path = log.spec.dir.join(log_name(base_offset));
+            log.submit_recovery_op(Step::Ended, ops, |token| Op::WriteWhole {
+                token,
+                path,
+                content,
+            });
         }
-        recovery.report.skipped = Some(removed);
-        recovery.lists_again = true;
-        self.sync.is_directory_dirty = true;
+
+        self.report.skipped = Some(removed);
+        self.lists_again = true;
+        log.sync.is_directory_dirty = true;
         true
     }
 }

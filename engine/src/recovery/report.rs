@@ -60,31 +60,39 @@ impl RecoveryReport {
     /// Returns the lines that the broker should log for the operator.
     pub fn remarks(&self) -> Vec<String> {
         let mut lines = Vec::new();
-        let (start, end) = (self.log_start, self.log_end);
+        let start = self.log_start;
+        let end = self.log_end;
+
         if let Some(offset) = self.replayed.foreign_from {
             lines.push(format!(
                 "the log differs from the write-ahead log from offset {offset} on and keeps its \
                  own records; another program may have written to it since the crash"
             ));
         }
-        if let Some(change) = self.change.filter(|_| self.skipped.is_none()) {
+
+        if let Some(change) = self.change
+            && self.skipped.is_none()
+        {
             lines.push(format!(
                 "the partition directory was changed while no broker had it open (segments: \
                  {change}); the log now has offsets {start} to {end}"
             ));
         }
+
         if let Some(std::ops::Range { start, end }) = &self.skipped {
             lines.push(format!(
                 "the last segments, from offset {start}, were removed; the log continues at offset \
                  {end}, so that no offset is assigned twice"
             ));
         }
+
         for Loss { base, end, .. } in &self.losses {
             lines.push(format!(
                 "records between offsets {base} and {end} are missing from the disk; reads fail \
                  there until they are repaired or given up"
             ));
         }
+
         if let Some(truncation) = &self.truncation {
             let segment = truncation.segment;
             let records = match truncation.records {
@@ -97,9 +105,11 @@ impl RecoveryReport {
                 truncation.bytes, truncation.reason
             ));
         }
+
         if let Some(from) = self.missing_from {
             lines.push(format!("records from offset {from} on were durable but are now missing"));
         }
+
         if let Some(from) = self.damaged_from {
             let count = self.damaged_batches;
             let batches =
@@ -141,22 +151,35 @@ pub struct DirectoryChange {
     pub first: Offset,
 }
 
+/// How a segment differs from its checkpoint.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum SegmentChange {
+    Missing,
+    Resized,
+    Added,
+}
+
 impl DirectoryChange {
-    pub(crate) fn note(&mut self, base: Offset, count: impl FnOnce(&mut Self) -> &mut u32) {
+    pub(super) fn add(&mut self, base: Offset, change: SegmentChange) {
         let is_first = *self == Self::default();
         self.first = if is_first { base } else { self.first.min(base) };
-        *count(self) += 1;
+
+        match change {
+            SegmentChange::Missing => self.missing += 1,
+            SegmentChange::Resized => self.resized += 1,
+            SegmentChange::Added => self.added += 1,
+        }
     }
 }
 
 impl std::fmt::Display for DirectoryChange {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let mut separator = "";
-        for (count, what) in
+        for (count, label) in
             [(self.missing, "missing"), (self.resized, "resized"), (self.added, "new")]
         {
             if count > 0 {
-                write!(f, "{separator}{count} {what}")?;
+                write!(f, "{separator}{count} {label}")?;
                 separator = ", ";
             }
         }

@@ -46,7 +46,7 @@ pub enum TruncationReason {
 
 /// A batch or legacy message that a scan found.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Found<'a> {
+pub(crate) struct ScannedBatch<'a> {
     pub(crate) header: BatchHeader,
     /// The batch's byte position in the file.
     pub(crate) position: u64,
@@ -60,7 +60,7 @@ pub(crate) struct Found<'a> {
 
 /// The data that a scan needs next, or its result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Want {
+pub(crate) enum ScanStep {
     /// The scan needs this byte range.
     Read { position: u64, length: u32 },
     /// The scan ended at `position`, which is the end of the last complete batch.
@@ -70,7 +70,7 @@ pub(crate) enum Want {
 /// A scan over one segment's file.
 #[derive(Debug)]
 pub(crate) struct Scanner {
-    /// The next position to process. It is a batch boundary unless `body` is set.
+    /// The next position to process. It is a batch boundary unless `large_batch` is set.
     position: u64,
     /// The length of the file in bytes.
     end: u64,
@@ -82,10 +82,10 @@ pub(crate) struct Scanner {
     limit: Offset,
     /// The scan ends at the first batch that extends beyond this offset.
     truncated_at: Offset,
-    body: Option<Body>,
+    large_batch: Option<LargeBatch>,
     truncation: Option<(u64, TruncationReason)>,
     /// The positions and headers of the trailing batches that have a CRC mismatch.
-    doubted: Vec<(u64, BatchHeader)>,
+    crc_mismatches: Vec<(u64, BatchHeader)>,
     /// Whether the data at which the scan stopped was never completely written.
     is_torn: bool,
     /// The header of the most recent invalid batch.
@@ -97,14 +97,14 @@ pub(crate) struct Scanner {
     /// If the last batch skipped offsets, its position and the offset that was expected.
     jump: Option<(u64, Offset)>,
     /// Whether the next offset is known. It is not when a scan starts inside a segment.
-    is_in_step: bool,
+    knows_next_offset: bool,
     /// The first offset of the batch that was out of order.
     out_of_order: Offset,
 }
 
 /// A large batch that is being checksummed chunk by chunk.
 #[derive(Clone, Copy, Debug)]
-struct Body {
+struct LargeBatch {
     header: BatchHeader,
     start: u64,
     crc: u32,
@@ -137,16 +137,16 @@ impl Scanner {
             expected,
             limit: Offset(i64::MAX),
             truncated_at: Offset(i64::MAX),
-            body: None,
+            large_batch: None,
             truncation: None,
-            doubted: Vec::new(),
+            crc_mismatches: Vec::new(),
             is_torn: false,
             torn: None,
             search: None,
             searched_from: None,
             gap_from: None,
             jump: None,
-            is_in_step: position == 0,
+            knows_next_offset: position == 0,
             out_of_order: Offset(0),
         }
     }
@@ -183,30 +183,34 @@ impl Scanner {
     }
 
     /// Returns the byte range that the scan needs next, or its result.
-    pub(crate) fn want(&self) -> Want {
+    pub(crate) fn want(&self) -> ScanStep {
         if let Some((position, reason)) = self.truncation {
-            return Want::End { position, truncation: Some(reason) };
+            return ScanStep::End { position, truncation: Some(reason) };
         }
+
         let left = self.end - self.position;
         if left == 0 {
-            return Want::End { position: self.position, truncation: None };
+            return ScanStep::End { position: self.position, truncation: None };
         }
         let length = u32::try_from(left).unwrap_or(u32::MAX).min(SCAN_BYTES);
-        Want::Read { position: self.position, length }
+        ScanStep::Read { position: self.position, length }
     }
 
-    /// Skips the batch whose CRC mismatch stopped the scan, if it ends at or below `point`.
+    /// Skips the batch whose CRC mismatch stopped the scan, if it ends at or below
+    /// `recovery_point`.
     ///
     /// Returns its position and header, or `None` if the scan did not stop for that reason.
-    pub(crate) fn skip_bad_batch(&mut self, point: Offset) -> Option<(u64, BatchHeader)> {
+    pub(crate) fn skip_bad_batch(&mut self, recovery_point: Offset) -> Option<(u64, BatchHeader)> {
         let Some((_, TruncationReason::Crc)) = self.truncation else { return None };
-        let (position, header) = *self.doubted.first()?;
+        let (position, header) = *self.crc_mismatches.first()?;
         let end = position + header.bytes_total() as u64;
-        if header.next_offset() > point.min(self.limit) || end > self.end {
+        if header.next_offset() > recovery_point.min(self.limit) || end > self.end {
             return None;
         }
-        self.doubted.clear();
-        (self.truncation, self.is_torn) = (None, false);
+
+        self.crc_mismatches.clear();
+        self.truncation = None;
+        self.is_torn = false;
         self.position = end;
         self.next_offset = header.next_offset();
         self.expected = self.next_offset;
@@ -217,14 +221,17 @@ impl Scanner {
     /// which no CRC covers. The scan resumes with the offset that was expected before that batch.
     ///
     /// Returns the position of the corrupt batch and the expected offset.
-    pub(crate) fn take_jump_back(&mut self) -> Option<(u64, Offset)> {
+    pub(crate) fn undo_offset_jump(&mut self) -> Option<(u64, Offset)> {
         let Some((position, TruncationReason::Order)) = self.truncation else { return None };
-        let (wrong, expected) = self.jump.filter(|(_, it)| self.out_of_order >= *it)?;
+        let (corrupt_position, expected) =
+            self.jump.filter(|(_, expected)| self.out_of_order >= *expected)?;
+
         self.jump = None;
         self.truncation = None;
         self.position = position;
-        (self.next_offset, self.expected) = (expected, expected);
-        Some((wrong, expected))
+        self.next_offset = expected;
+        self.expected = expected;
+        Some((corrupt_position, expected))
     }
 
     /// Starts a search for the next valid batch after the point where the scan stopped. Returns
@@ -234,15 +241,23 @@ impl Scanner {
         if self.searched_from.replace(from) == Some(from) {
             return false;
         }
-        let holes = (scope != Scope::All).then(|| Holes::from(from));
-        let crcs = self.torn.filter(|_| scope == Scope::WholeBatch).map(|torn| (torn.crc, 0));
-        if scope == Scope::WholeBatch && (crcs.is_none() || reason != TruncationReason::Torn) {
-            return false;
-        }
+
+        let holes = if scope == Scope::All { None } else { Some(Holes::from(from)) };
+        let crcs = match (scope, self.torn) {
+            (Scope::WholeBatch, Some(torn)) if reason == TruncationReason::Torn => {
+                Some((torn.crc, 0))
+            }
+            (Scope::WholeBatch, _) => return false,
+            (Scope::UntilHole | Scope::All, _) => None,
+        };
+
         self.search = Some(Search { from, reason, holes, crcs });
-        (self.truncation, self.body, self.position) = (None, None, from);
-        (self.expected, self.is_torn) = (self.next_offset, false);
-        self.doubted.clear();
+        self.truncation = None;
+        self.large_batch = None;
+        self.position = from;
+        self.expected = self.next_offset;
+        self.is_torn = false;
+        self.crc_mismatches.clear();
         true
     }
 
@@ -251,25 +266,27 @@ impl Scanner {
         self.end = self.end.max(end);
     }
 
-    /// Processes the bytes that the scan requested, and calls `found` for each batch in order.
+    /// Processes the bytes that the scan requested, and calls `on_batch` for each batch in order.
     ///
     /// If `bytes` is shorter than requested, the file is taken to end there.
-    pub(crate) fn feed(&mut self, bytes: &[u8], found: &mut impl FnMut(Found<'_>)) {
-        let Want::Read { length, .. } = self.want() else {
+    pub(crate) fn feed(&mut self, bytes: &[u8], on_batch: &mut impl FnMut(ScannedBatch<'_>)) {
+        let ScanStep::Read { length, .. } = self.want() else {
             return;
         };
         if bytes.len() < length as usize {
             self.end = self.position + bytes.len() as u64;
         }
+
         if let Some(search) = self.search {
-            self.search_on(search, bytes);
+            self.continue_search(search, bytes);
             return;
         }
+
         let mut rest = bytes;
         while !rest.is_empty() && self.truncation.is_none() {
-            let used = match self.body {
-                Some(body) => self.stream(body, rest, found),
-                None => self.step(rest, found),
+            let used = match self.large_batch {
+                Some(large_batch) => self.stream(large_batch, rest, on_batch),
+                None => self.step(rest, on_batch),
             };
             if used == 0 {
                 break;
@@ -277,11 +294,12 @@ impl Scanner {
             self.position += used as u64;
             rest = &rest[used..];
         }
+
         if self.position == self.end && self.truncation.is_none() {
-            if let Some(body) = self.body {
+            if let Some(large_batch) = self.large_batch {
                 self.is_torn = true;
-                self.stop(body.start, TruncationReason::Torn);
-            } else if let Some((position, _)) = self.doubted.first() {
+                self.stop(large_batch.start, TruncationReason::Torn);
+            } else if let Some((position, _)) = self.crc_mismatches.first() {
                 self.truncation = Some((*position, TruncationReason::Crc));
             }
         }
@@ -289,18 +307,20 @@ impl Scanner {
 
     /// Ends the scan here, or at the first batch with a CRC mismatch that no valid batch followed.
     fn stop(&mut self, position: u64, reason: TruncationReason) {
-        let first = self.doubted.first().map(|(position, _)| (*position, TruncationReason::Crc));
+        let first =
+            self.crc_mismatches.first().map(|(position, _)| (*position, TruncationReason::Crc));
         self.truncation = Some(first.unwrap_or((position, reason)));
     }
 
     /// Processes the batch at the start of `rest`. Returns the bytes consumed, or 0 to read again
     /// from this position.
-    fn step(&mut self, rest: &[u8], found: &mut impl FnMut(Found<'_>)) -> usize {
+    fn step(&mut self, rest: &[u8], on_batch: &mut impl FnMut(ScannedBatch<'_>)) -> usize {
         let left = self.end - self.position;
-        let is_rest_all = rest.len() as u64 == left;
-        if is_header_truncated(rest) && !is_rest_all {
+        let reaches_end = rest.len() as u64 == left;
+        if is_header_truncated(rest) && !reaches_end {
             return 0;
         }
+
         let header = match stored_header(rest) {
             Ok(header) => header,
             Err(error) => {
@@ -310,6 +330,7 @@ impl Scanner {
                 return 0;
             }
         };
+
         if header.next_offset() > self.truncated_at {
             self.torn = Some(header);
             self.stop(self.position, TruncationReason::Requested);
@@ -321,6 +342,7 @@ impl Scanner {
             self.stop(self.position, TruncationReason::Order);
             return 0;
         }
+
         let total = header.bytes_total();
         if total as u64 > left {
             self.is_torn = true;
@@ -328,23 +350,32 @@ impl Scanner {
             self.stop(self.position, TruncationReason::Torn);
             return 0;
         }
+
         if let Some(batch) = rest.get(..total) {
             if checksum(batch) == header.crc {
-                self.take(header, Some(batch), self.position, found);
+                self.take(header, Some(batch), self.position, on_batch);
             } else {
                 let mut holes = Holes::from(self.position);
                 holes.feed(batch);
-                self.doubt(header, self.position, holes);
+                self.on_crc_mismatch(header, self.position, holes);
             }
             return total;
         }
+
         if total as u64 <= REREAD_BYTES_MAX {
             return 0;
         }
+        self.begin_large_batch(header, rest);
+        rest.len()
+    }
+
+    /// Starts checksumming a batch of which `rest` is only the first part.
+    fn begin_large_batch(&mut self, header: BatchHeader, rest: &[u8]) {
         let is_message = is_message(rest);
         let mut holes = Holes::from(self.position);
         holes.feed(rest);
-        self.body = Some(Body {
+
+        self.large_batch = Some(LargeBatch {
             header,
             start: self.position,
             crc: if is_message {
@@ -352,34 +383,40 @@ impl Scanner {
             } else {
                 crc::crc32c(&rest[ATTRIBUTES_AT..])
             },
-            left: (total - rest.len()) as u64,
+            left: (header.bytes_total() - rest.len()) as u64,
             is_message,
             holes,
         });
-        rest.len()
     }
 
     /// Processes the next part of a large batch. Returns the bytes consumed.
-    fn stream(&mut self, body: Body, rest: &[u8], found: &mut impl FnMut(Found<'_>)) -> usize {
-        let used = usize::try_from(body.left).unwrap_or(usize::MAX).min(rest.len());
+    fn stream(
+        &mut self,
+        large_batch: LargeBatch,
+        rest: &[u8],
+        on_batch: &mut impl FnMut(ScannedBatch<'_>),
+    ) -> usize {
+        let used = usize::try_from(large_batch.left).unwrap_or(usize::MAX).min(rest.len());
         let more = &rest[..used];
-        let crc = if body.is_message {
-            crc::combine_crc32(body.crc, crc::crc32(more), used as u64)
+        let crc = if large_batch.is_message {
+            crc::combine_crc32(large_batch.crc, crc::crc32(more), used as u64)
         } else {
-            crc::combine(body.crc, crc::crc32c(more), used as u64)
+            crc::combine(large_batch.crc, crc::crc32c(more), used as u64)
         };
-        let left = body.left - used as u64;
-        let mut holes = body.holes;
+
+        let left = large_batch.left - used as u64;
+        let mut holes = large_batch.holes;
         holes.feed(more);
         if left > 0 {
-            self.body = Some(Body { crc, left, holes, ..body });
+            self.large_batch = Some(LargeBatch { crc, left, holes, ..large_batch });
             return used;
         }
-        self.body = None;
-        if crc == body.header.crc {
-            self.take(body.header, None, body.start, found);
+
+        self.large_batch = None;
+        if crc == large_batch.header.crc {
+            self.take(large_batch.header, None, large_batch.start, on_batch);
         } else {
-            self.doubt(body.header, body.start, holes);
+            self.on_crc_mismatch(large_batch.header, large_batch.start, holes);
         }
         used
     }
@@ -391,39 +428,53 @@ impl Scanner {
         header: BatchHeader,
         bytes: Option<&[u8]>,
         position: u64,
-        found: &mut impl FnMut(Found<'_>),
+        on_batch: &mut impl FnMut(ScannedBatch<'_>),
     ) {
         let next = header.base_offset;
-        self.report_doubted(next, found);
-        let is_jump = self.is_in_step && next > self.next_offset;
+        self.report_crc_mismatches(next, on_batch);
+
+        let is_jump = self.knows_next_offset && next > self.next_offset;
         self.jump = is_jump.then_some((position, self.next_offset));
-        self.is_in_step = true;
+        self.knows_next_offset = true;
         self.next_offset = header.next_offset();
         self.expected = self.next_offset;
+
         let gap_from = self.gap_from.take();
-        found(Found { header, position, bytes, is_damaged: false, gap_from });
+        on_batch(ScannedBatch { header, position, bytes, is_damaged: false, gap_from });
     }
 
     /// Reports the pending batches with a CRC mismatch as damaged, given that the next batch starts
     /// at `next`. Their offset ranges are clamped, because those may be the corrupt part.
-    pub(crate) fn report_doubted(&mut self, next: Offset, found: &mut impl FnMut(Found<'_>)) {
-        let doubted = std::mem::take(&mut self.doubted);
-        let nexts = doubted.iter().skip(1).map(|(_, header)| header.base_offset).chain([next]);
-        for ((position, mut header), next) in doubted.iter().copied().zip(nexts) {
+    pub(crate) fn report_crc_mismatches(
+        &mut self,
+        next: Offset,
+        on_batch: &mut impl FnMut(ScannedBatch<'_>),
+    ) {
+        let crc_mismatches = std::mem::take(&mut self.crc_mismatches);
+        let nexts =
+            crc_mismatches.iter().skip(1).map(|(_, header)| header.base_offset).chain([next]);
+        for ((position, mut header), next) in crc_mismatches.iter().copied().zip(nexts) {
             if header.next_offset() > next {
                 let delta = next.0 - header.base_offset.0 - 1;
                 header.last_offset_delta = i32::try_from(delta).unwrap_or(0);
             }
             self.next_offset = header.next_offset();
-            found(Found { header, position, bytes: None, is_damaged: true, gap_from: None });
+            on_batch(ScannedBatch {
+                header,
+                position,
+                bytes: None,
+                is_damaged: true,
+                gap_from: None,
+            });
         }
     }
 
     /// Records a batch with a CRC mismatch. If it contains a hole, it is a torn write.
-    fn doubt(&mut self, header: BatchHeader, position: u64, holes: Holes) {
-        self.doubted.push((position, header));
+    fn on_crc_mismatch(&mut self, header: BatchHeader, position: u64, holes: Holes) {
+        self.crc_mismatches.push((position, header));
         self.expected = header.base_offset.next();
         self.torn = Some(header);
+
         let is_last = position + header.bytes_total() as u64 == self.end;
         if holes.has_any_before_batch() || is_last && holes.is_last_sector_blank() {
             self.is_torn = true;
@@ -432,12 +483,12 @@ impl Scanner {
     }
 
     /// Continues a search with more data.
-    fn search_on(&mut self, mut search: Search, bytes: &[u8]) {
-        let is_all = self.position + bytes.len() as u64 == self.end;
+    fn continue_search(&mut self, mut search: Search, bytes: &[u8]) {
+        let reaches_end = self.position + bytes.len() as u64 == self.end;
         let mut skip = usize::from(self.position == search.from);
         let mut used = 0;
         let hit = loop {
-            let hit = find_batch(bytes, skip, (self.expected, self.limit), is_all);
+            let hit = find_batch(bytes, skip, (self.expected, self.limit), reaches_end);
             let to = match hit {
                 Hit::None => bytes.len(),
                 Hit::Perhaps(at) | Hit::Batch(at) => at,
@@ -450,6 +501,7 @@ impl Scanner {
             skip = used + 1;
         };
         self.position += used as u64;
+
         let has_hole = match hit {
             Hit::Batch(_) => Holes::has_any_before_batch,
             Hit::None => Holes::has_any_before_end,
@@ -528,26 +580,27 @@ mod tests {
         bytes
     }
 
-    fn scan(file: &[u8]) -> (Vec<i64>, Want) {
+    fn scan(file: &[u8]) -> (Vec<i64>, ScanStep) {
         let mut scanner = Scanner::new(0, file.len() as u64, Offset(0));
-        let mut found = Vec::new();
+        let mut offsets = Vec::new();
         loop {
-            let Want::Read { position, length } = scanner.want() else {
-                return (found, scanner.want());
+            let ScanStep::Read { position, length } = scanner.want() else {
+                return (offsets, scanner.want());
             };
             let at = usize::try_from(position).unwrap();
             let bytes = &file[at..at + length as usize];
-            scanner.feed(bytes, &mut |batch| found.push(batch.header.base_offset.0));
+            scanner.feed(bytes, &mut |batch| offsets.push(batch.header.base_offset.0));
         }
     }
 
     #[test]
-    fn batches_across_pieces_and_larger_than_pieces_are_found() {
+    fn batches_that_span_chunks_are_found() {
         let mut file = Vec::new();
         for (base, bytes) in [(0, 10), (1, 900_000), (2, 200_000), (3, 3_000_000), (4, 5)] {
             file.extend_from_slice(&batch(base, bytes));
         }
-        let end = Want::End { position: file.len() as u64, truncation: None };
+
+        let end = ScanStep::End { position: file.len() as u64, truncation: None };
         assert_eq!(scan(&file), (vec![0, 1, 2, 3, 4], end));
     }
 
@@ -559,7 +612,7 @@ mod tests {
             for at in [ATTRIBUTES_AT, second.len() / 2, second.len() - 1] {
                 let mut file = [first.clone(), second.clone()].concat();
                 file[first.len() + at] ^= 1;
-                let end = Want::End {
+                let end = ScanStep::End {
                     position: first.len() as u64,
                     truncation: Some(TruncationReason::Crc),
                 };
@@ -569,16 +622,16 @@ mod tests {
     }
 
     #[test]
-    fn a_file_cut_at_any_byte_ends_at_the_last_whole_batch() {
+    fn a_truncated_file_ends_at_the_last_whole_batch() {
         let first = batch(0, 30);
         let file = [first.clone(), batch(1, 40)].concat();
         for length in 0..file.len() {
-            let (found, want) = scan(&file[..length]);
+            let (offsets, want) = scan(&file[..length]);
             let whole = usize::from(length >= first.len());
-            assert_eq!(found.len(), whole, "cut at {length}");
+            assert_eq!(offsets.len(), whole, "truncated at {length}");
             let position = (whole * first.len()) as u64;
             let truncation = (length != whole * first.len()).then_some(TruncationReason::Torn);
-            assert_eq!(want, Want::End { position, truncation }, "cut at {length}");
+            assert_eq!(want, ScanStep::End { position, truncation }, "truncated at {length}");
         }
     }
 
@@ -588,10 +641,11 @@ mod tests {
         let end = file.len() as u64;
         file.extend_from_slice(&batch(4, 10));
         let truncation = Some(TruncationReason::Order);
-        assert_eq!(scan(&file), (vec![5], Want::End { position: end, truncation }));
+        assert_eq!(scan(&file), (vec![5], ScanStep::End { position: end, truncation }));
+
         file.truncate(usize::try_from(end).unwrap());
         file.resize(file.len() + 5000, 0);
         let truncation = Some(TruncationReason::Blank);
-        assert_eq!(scan(&file), (vec![5], Want::End { position: end, truncation }));
+        assert_eq!(scan(&file), (vec![5], ScanStep::End { position: end, truncation }));
     }
 }

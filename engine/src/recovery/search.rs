@@ -34,15 +34,16 @@ impl Holes {
     pub(super) fn feed(&mut self, bytes: &[u8]) {
         let mut rest = bytes;
         while !rest.is_empty() && !self.has_any {
-            let left = usize::try_from(SECTOR_BYTES - self.at % SECTOR_BYTES).unwrap_or(0);
-            let (part, behind) = rest.split_at(left.min(rest.len()));
+            let left =
+                usize::try_from(SECTOR_BYTES - self.at % SECTOR_BYTES).expect("a sector is small");
+            let (part, tail) = rest.split_at(left.min(rest.len()));
             let zeros = part.iter().rev().take_while(|byte| **byte == 0).count();
             let before = if zeros == part.len() { self.zeros } else { 0 };
             self.zeros = before + zeros as u64;
             self.at += part.len() as u64;
-            let is_end = self.at.is_multiple_of(SECTOR_BYTES);
-            self.has_any = is_end && self.zeros >= self.hole_bytes();
-            rest = behind;
+            let is_sector_end = self.at.is_multiple_of(SECTOR_BYTES);
+            self.has_any = is_sector_end && self.zeros >= self.hole_bytes();
+            rest = tail;
         }
     }
 
@@ -101,16 +102,18 @@ pub enum Hit {
 /// - `is_all` is true if no data follows `bytes`.
 /// - A batch larger than one read is not found, but the batch after it is.
 pub fn find_batch(bytes: &[u8], skip: usize, wanted: (Offset, Offset), is_all: bool) -> Hit {
+    let (from, limit) = wanted;
     let magic = MAGIC.to_be_bytes()[0];
     let mut at = skip;
-    while let Some(found) = bytes.get(at + MAGIC_AT..).and_then(|rest| find(rest, magic)) {
-        at += found;
+    while let Some(distance) = bytes.get(at + MAGIC_AT..).and_then(|rest| find(rest, magic)) {
+        at += distance;
         let rest = &bytes[at..];
         if rest.len() < HEADER_BYTES {
             break;
         }
+
         if let Ok(header) = BatchHeader::parse(rest)
-            && is_plausible(&header, wanted)
+            && is_plausible(&header, from, limit)
         {
             match rest.get(..header.bytes_total()) {
                 Some(batch) if crc::crc32c(&batch[ATTRIBUTES_AT..]) == header.crc => {
@@ -122,15 +125,17 @@ pub fn find_batch(bytes: &[u8], skip: usize, wanted: (Offset, Offset), is_all: b
         }
         at += 1;
     }
-    let truncation = bytes.len().saturating_sub(HEADER_BYTES - 1).max(skip);
-    if is_all || truncation == 0 { Hit::None } else { Hit::Perhaps(truncation) }
+
+    // A header that is cut off by the end of `bytes` needs more data.
+    let unsearched = bytes.len().saturating_sub(HEADER_BYTES - 1).max(skip);
+    if is_all || unsearched == 0 { Hit::None } else { Hit::Perhaps(unsearched) }
 }
 
 fn find(bytes: &[u8], wanted: u8) -> Option<usize> {
     bytes.iter().position(|byte| *byte == wanted)
 }
 
-fn is_plausible(header: &BatchHeader, (from, limit): (Offset, Offset)) -> bool {
+fn is_plausible(header: &BatchHeader, from: Offset, limit: Offset) -> bool {
     let count = i64::from(header.last_offset_delta) + 1;
     header.base_offset >= from
         && header.base_offset.0 - from.0 <= i64::from(i32::MAX)
@@ -144,9 +149,9 @@ fn is_plausible(header: &BatchHeader, (from, limit): (Offset, Offset)) -> bool {
 mod tests {
     use super::*;
 
-    fn has_hole(from: u64, bytes: &[u8], piece: usize) -> bool {
+    fn has_hole(from: u64, bytes: &[u8], chunk: usize) -> bool {
         let mut holes = Holes::from(from);
-        bytes.chunks(piece).for_each(|piece| holes.feed(piece));
+        bytes.chunks(chunk).for_each(|chunk| holes.feed(chunk));
         holes.has_any()
     }
 
@@ -163,17 +168,17 @@ mod tests {
 
     #[test]
     fn zeros_up_to_the_end_of_a_sector_are_a_hole_and_others_are_not() {
-        for piece in [1, 7, 512, 4000] {
+        for chunk in [1, 7, 512, 4000] {
             let mut bytes = vec![7; 2000];
-            assert!(!has_hole(100, &bytes, piece));
+            assert!(!has_hole(100, &bytes, chunk));
             bytes[600..700].fill(0);
-            assert!(!has_hole(100, &bytes, piece), "within a sector");
+            assert!(!has_hole(100, &bytes, chunk), "within a sector");
             // The second sector ends at byte 1024 of the file.
             bytes[900..924].fill(0);
-            assert!(has_hole(100, &bytes, piece));
-            assert!(has_hole(1020, &[0, 0, 0, 0, 7, 7], piece), "the rest of a sector");
+            assert!(has_hole(100, &bytes, chunk));
+            assert!(has_hole(1020, &[0, 0, 0, 0, 7, 7], chunk), "the rest of a sector");
             let stamped = [&[7; 16][..], &[0; 3], &[7; 9]].concat();
-            assert!(has_hole(1024 - 19, &stamped, piece), "all behind the stamp");
+            assert!(has_hole(1024 - 19, &stamped, chunk), "all behind the stamp");
         }
     }
 }

@@ -75,26 +75,37 @@ pub enum OtherReplicas {
 /// What the log was like before this recovery. It is kept when the recovery starts again.
 #[derive(Debug, Default)]
 pub(crate) struct Previous {
-    pub(crate) inventory: Inventory,
+    pub(super) inventory: Inventory,
     /// A producer state from beyond the log's new end.
-    pub(crate) producers: Option<ProducerState>,
+    pub(super) producers: Option<ProducerState>,
     /// When a segment was last modified before recovery wrote to any, in Unix milliseconds.
-    pub(crate) modified_ms: Option<i64>,
+    pub(super) modified_ms: Option<i64>,
     /// The last segment that an earlier attempt marked as lost.
-    pub(crate) last_marked: Option<Offset>,
+    pub(super) last_marked: Option<Offset>,
+}
+
+impl Previous {
+    pub(crate) fn from_inventory(inventory: Inventory) -> Self {
+        Self { inventory, ..Self::default() }
+    }
 }
 
 impl Opening {
     pub(crate) fn inventory(&self, contract: Durability) -> Inventory {
-        let known = self.checkpoint.as_ref().map(|known| Inventory::new(known, self.is_clean));
-        let mut inventory = known.unwrap_or_default();
+        let mut inventory = match &self.checkpoint {
+            Some(checkpoint) => Inventory::new(checkpoint, self.is_clean),
+            None => Inventory::default(),
+        };
         inventory.log_start = inventory.log_start.max(self.log_start);
         inventory.safe_end = self.expected_end().max(self.recovery_point);
 
         // Under the sync contracts, a segment is synced before the next one is created.
         inventory.has_all_writes = contract != Durability::PageCache
             || self.is_same_boot
-                && self.checkpoint.as_ref().is_some_and(|known| !known.is_from_earlier_boot);
+                && self
+                    .checkpoint
+                    .as_ref()
+                    .is_some_and(|checkpoint| !checkpoint.is_from_earlier_boot);
         inventory
     }
 
@@ -106,11 +117,11 @@ impl Opening {
         Offset(if is_intact { checkpoint.written } else { checkpoint.recovery_point })
     }
 
-    /// Returns whether the recovered log may lack something that its checkpoint or a write-ahead log
-    /// describes. Those files must then be replaced before its offsets are assigned again.
+    /// Returns whether the recovered log may lack something that its checkpoint or a write-ahead
+    /// log describes. Those files must then be replaced before its offsets are assigned again.
     pub fn has_diverged(&self, report: &RecoveryReport) -> bool {
-        let is_outdated = |known: &PartitionCheckpoint| {
-            report.log_end.0 < known.written || !(self.is_same_boot || self.is_clean)
+        let is_outdated = |checkpoint: &PartitionCheckpoint| {
+            report.log_end.0 < checkpoint.written || !(self.is_same_boot || self.is_clean)
         };
         self.checkpoint.as_ref().is_some_and(is_outdated)
             || report.replayed.is_partial
@@ -135,7 +146,7 @@ impl Opening {
 
 /// A pending truncation of a follower's log.
 #[derive(Debug)]
-pub(crate) enum Cutting {
+pub(crate) enum PendingTruncation {
     /// Removes the records at and after this offset.
     To(Offset),
     /// Removes all records and restarts the log at this offset.
@@ -148,7 +159,7 @@ pub(crate) enum Cutting {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Step {
     /// A listing with segment lengths only, which is enough to verify a clean checkpoint.
-    Looked,
+    QuickListed,
     /// A listing with the details of all files.
     Listed,
     Replay,
@@ -163,93 +174,102 @@ pub(crate) enum Step {
     SwapBytes,
     SwapTxnIndex(Offset),
     Rebased,
+    /// A change to the files after which nothing has to be done.
     Ended,
 }
 
 /// The state of a recovery in progress.
 #[derive(Debug)]
+#[expect(clippy::struct_field_names, reason = "the recovery point is Kafka's term")]
 pub(crate) struct Recovery {
-    pub(crate) opening: Opening,
-    pub(crate) previous: Previous,
-    pub(crate) report: RecoveryReport,
+    pub(super) opening: Opening,
+    pub(super) previous: Previous,
+    pub(super) report: RecoveryReport,
     /// Offsets of the snapshot files that may still be tried, ascending.
-    pub(crate) snapshots: Vec<Offset>,
+    pub(super) snapshots: Vec<Offset>,
     /// The offsets of all snapshot files.
-    pub(crate) snapshots_all: Vec<Offset>,
+    pub(super) all_snapshots: Vec<Offset>,
     /// Lengths of the `.log` files.
-    pub(crate) lengths: Vec<(Offset, u64)>,
+    pub(super) lengths: Vec<(Offset, u64)>,
     /// The offset up to which the producer state is loaded. The scan rebuilds the rest.
-    pub(crate) producers_from: Offset,
+    pub(super) producers_from: Offset,
     /// The highest usable offset for producer state. It is lowered if the log turns out to end
     /// below the state that was loaded.
-    pub(crate) producers_limit: Offset,
+    pub(super) producers_limit: Offset,
     /// The offset below which all data must exist, on disk or in this boot's page cache.
-    pub(crate) point: Offset,
+    pub(super) recovery_point: Offset,
     /// The offset below which all data was synced.
-    pub(crate) durable: Offset,
+    pub(super) durable: Offset,
     /// Whether scanned data is rewritten, because its pages may be clean but not on disk.
-    pub(crate) rewrites: bool,
+    pub(super) rewrites: bool,
     /// Whether the `sync-pending` file shows an fsync of this boot that is not known to have
     /// succeeded.
-    pub(crate) is_sync_pending: bool,
+    pub(super) is_sync_pending: bool,
     /// The data that was read and is being rewritten.
-    pub(crate) rewriting: Bytes,
+    pub(super) rewriting: Bytes,
     /// The index of the first scanned segment. `index` is the current one.
-    pub(crate) first_scanned: usize,
-    pub(crate) index: usize,
+    pub(super) first_scanned: usize,
+    pub(super) index: usize,
     /// The position at which the current segment's scan began.
-    pub(crate) start: u64,
-    pub(crate) offset_index: Bytes,
-    pub(crate) time_index: Bytes,
+    pub(super) start: u64,
+    /// The content of the first scanned segment's index files.
+    pub(super) offset_index: Bytes,
+    pub(super) time_index: Bytes,
     /// The content of the leader epoch file, or `None` if the file does not exist.
-    pub(crate) epoch_file: Option<Bytes>,
+    pub(super) epoch_file: Option<Bytes>,
     /// The number of `opening.tails` whose replay has begun.
-    pub(crate) tails_begun: usize,
-    pub(crate) replay: Option<Replay>,
-    pub(crate) file: Option<FileRef>,
-    pub(crate) scanner: Option<Scanner>,
-    pub(crate) has_metadata: bool,
+    pub(super) tails_begun: usize,
+    pub(super) replay: Option<Replay>,
+    pub(super) file: Option<FileRef>,
+    pub(super) scanner: Option<Scanner>,
+    /// Whether the directory has a `partition.metadata` file.
+    pub(super) has_metadata: bool,
     /// Whether the directory has transaction indexes.
-    pub(crate) has_txn_indexes: bool,
+    pub(super) has_txn_indexes: bool,
     /// The markers after the inventory's end that must be in those indexes, and their finder.
-    pub(crate) recent_aborts: BTreeSet<Offset>,
-    pub(crate) abort_finder: Option<AbortFinder>,
-    pub(crate) is_finishing: bool,
+    pub(super) recent_aborts: BTreeSet<Offset>,
+    pub(super) abort_finder: Option<AbortFinder>,
+    /// Whether the scan has ended, so that only writes and syncs remain.
+    pub(super) is_finishing: bool,
     /// Whether a directory sync has been started, which makes all its current entries durable.
-    pub(crate) is_directory_synced: bool,
+    pub(super) is_directory_synced: bool,
     /// The `.swap` files that must be installed before the scan.
-    pub(crate) swap: Option<Box<Swap>>,
+    pub(super) swap: Option<Box<Swap>>,
     /// Whether files are being replaced, so that the directory must be listed again.
-    pub(crate) lists_again: bool,
+    pub(super) lists_again: bool,
     /// The number of steps that `rebase.rs` has started.
-    pub(crate) rebase_steps: usize,
+    pub(super) rebase_steps: usize,
     /// Whether the log start offset may lie below the first segment.
-    pub(crate) is_tiered: bool,
+    pub(super) is_tiered: bool,
     /// Whether file descriptors or memory ran out, so that in-flight operations are draining.
-    pub(crate) is_exhausted: bool,
+    pub(super) is_exhausted: bool,
     /// When recovery restarts. It is set once those operations have completed.
-    pub(crate) retry_at: Option<Mono>,
+    pub(super) retry_at: Option<Mono>,
 }
 
 impl Recovery {
     pub(crate) fn new(opening: Opening, contract: Durability) -> Self {
         let checkpoint = opening.checkpoint.as_ref();
         let is_cached = opening.is_same_boot && contract == Durability::PageCache;
-        let written = checkpoint.filter(|_| is_cached).map_or(0, |known| known.written);
-        let synced = checkpoint.map_or(0, |known| known.recovery_point);
+        let written = match checkpoint {
+            Some(checkpoint) if is_cached => checkpoint.written,
+            Some(_) | None => 0,
+        };
+        let synced = checkpoint.map_or(0, |checkpoint| checkpoint.recovery_point);
         let durable = opening.recovery_point.max(Offset(synced));
-        let point = durable.max(Offset(written));
+        let recovery_point = durable.max(Offset(written));
         // Even a checkpoint from another boot may have been followed by a process on this one.
         let rewrites = contract != Durability::PageCache && !opening.is_clean;
+
         Self {
             previous: Previous::default(),
             report: RecoveryReport::default(),
             snapshots: Vec::new(),
-            snapshots_all: Vec::new(),
+            all_snapshots: Vec::new(),
             lengths: Vec::new(),
             producers_from: Offset(0),
             producers_limit: opening.truncated_at.unwrap_or(Offset(i64::MAX)),
-            point,
+            recovery_point,
             durable,
             rewrites,
             is_sync_pending: false,
@@ -286,15 +306,22 @@ impl Recovery {
         self.is_exhausted = true;
     }
 
-    pub(crate) fn known_segment(&self, base: Offset) -> Option<&SegmentCheckpoint> {
+    /// Returns the length that a segment's file had in the listing.
+    pub(super) fn file_length(&self, base: Offset) -> Option<u64> {
+        self.lengths.iter().find(|(other, _)| *other == base).map(|(_, length)| *length)
+    }
+
+    pub(crate) fn checkpointed_segment(&self, base: Offset) -> Option<&SegmentCheckpoint> {
         let segments = &self.opening.checkpoint.as_ref()?.segments;
         segments.get(segments.binary_search_by_key(&base.0, |segment| segment.base_offset).ok()?)
     }
 
     /// Returns the number of bytes of a segment that are known to be on disk.
     pub(crate) fn synced_bytes(&self, base: Offset) -> u64 {
-        let known = self.known_segment(base).filter(|_| self.durable > base);
-        known.map_or(0, |known| known.synced_bytes)
+        match self.checkpointed_segment(base) {
+            Some(segment) if self.durable > base => segment.synced_bytes,
+            Some(_) | None => 0,
+        }
     }
 }
 
@@ -325,7 +352,7 @@ impl Recovery {
     pub(crate) fn on_sync_pending(&mut self) {
         self.is_sync_pending = true;
         self.rewrites = true;
-        self.point = self.durable;
+        self.recovery_point = self.durable;
     }
 
     /// Returns where the scan must start: at the recovery point, or at the producer state if that
@@ -337,7 +364,7 @@ impl Recovery {
         if self.rewrites {
             return self.durable.min(self.producers_from);
         }
-        self.point.min(self.producers_from)
+        self.recovery_point.min(self.producers_from)
     }
 }
 
@@ -345,15 +372,24 @@ impl Recovery {
 #[derive(Debug, Default)]
 pub(crate) struct Swap {
     /// Base offsets of the `.log.swap` files that are still to be read, with their lengths.
-    pub(crate) unread: Vec<(Offset, u64)>,
+    pub(super) unread: Vec<(Offset, u64)>,
     /// The names of all complete `.swap` files.
-    pub(crate) names: Vec<String>,
+    pub(super) names: Vec<String>,
     /// The base offsets of the existing segments.
-    pub(crate) existing: Vec<Offset>,
+    pub(super) existing: Vec<Offset>,
     /// The existing segments that start within the offset range of a `.swap` file.
-    pub(crate) covered: Vec<Offset>,
-    pub(crate) scan: Option<(Offset, FileRef, Scanner)>,
+    pub(super) covered: Vec<Offset>,
+    pub(super) scan: Option<SwapScan>,
     /// Offsets of the markers in the file that is being read, ascending.
-    pub(crate) markers: Vec<Offset>,
-    pub(crate) is_removed: bool,
+    pub(super) markers: Vec<Offset>,
+    /// Whether the removal of the covered segments has been started.
+    pub(super) is_removed: bool,
+}
+
+/// The scan of one `.log.swap` file.
+#[derive(Debug)]
+pub(super) struct SwapScan {
+    pub(super) base: Offset,
+    pub(super) file: FileRef,
+    pub(super) scanner: Scanner,
 }

@@ -14,20 +14,20 @@ use millrace_io::{DirEntry, FileRef, IoError, IoErrorKind, Op, OpenMode};
 
 use crate::Offset;
 use crate::log::Log;
-use crate::recovery::scan::{Scanner, Want};
-use crate::recovery::state::{Failure, Progress, Recovery, Step, Swap};
+use crate::recovery::scan::{ScanStep, Scanner};
+use crate::recovery::state::{Failure, Progress, Recovery, Step, Swap, SwapScan};
 use crate::segment::{
     CLEANED_SUFFIX, LOG_SUFFIX, SEGMENT_SUFFIXES, SWAP_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX,
-    file_name, parse_file_name,
+    file_name, parse_file_name, swap_name,
 };
 use crate::txn_index::files::FILE_BYTES_MAX;
 use crate::txn_index::{AbortedTxn, ENTRY_BYTES};
 
-impl Log {
+impl Recovery {
     /// Starts installing the `.swap` files. Returns false if there are none.
     pub(super) fn begin_swap<M>(
         &mut self,
-        recovery: &mut Recovery,
+        log: &mut Log,
         entries: &[DirEntry],
         ops: &mut Vec<Op<M>>,
     ) -> bool {
@@ -37,8 +37,9 @@ impl Log {
         };
         let cleaned = parsed().filter(|(_, (_, suffix))| suffix.ends_with(CLEANED_SUFFIX));
         let unfinished = cleaned.map(|(_, (base, _))| base).min().unwrap_or(Offset(i64::MAX));
+
         let mut swap = Swap::default();
-        let mut has_any = false;
+        let mut has_swap_files = false;
         for (entry, (base, suffix)) in parsed() {
             // The indexes of a replaced segment would later be taken for the remains of a lost one.
             if [LOG_SUFFIX, TIME_INDEX_SUFFIX].contains(&suffix)
@@ -46,14 +47,15 @@ impl Log {
             {
                 swap.existing.push(base);
             }
+
             let Some(kind) = suffix.strip_suffix(SWAP_SUFFIX) else {
                 continue;
             };
-            has_any = true;
+            has_swap_files = true;
             if base >= unfinished {
-                recovery.report.orphan_files += 1;
-                let path = self.spec.dir.join(&entry.name);
-                self.recovery_op(Step::Ended, ops, |token| Op::Remove { token, path });
+                self.report.orphan_files += 1;
+                let path = log.spec.dir.join(&entry.name);
+                log.submit_recovery_op(Step::Ended, ops, |token| Op::Remove { token, path });
                 continue;
             }
             if kind == LOG_SUFFIX {
@@ -61,53 +63,158 @@ impl Log {
             }
             swap.names.push(entry.name.clone());
         }
-        if has_any {
-            recovery.swap = Some(Box::new(swap));
+
+        if has_swap_files {
+            self.swap = Some(Box::new(swap));
         }
-        has_any
+        has_swap_files
     }
 
     /// Starts the next step once no operation is in flight.
-    pub(super) fn swap_on<M>(&mut self, recovery: &mut Recovery, ops: &mut Vec<Op<M>>) {
-        let Some(swap) = recovery.swap.as_mut() else {
+    pub(super) fn continue_swap<M>(&mut self, log: &mut Log, ops: &mut Vec<Op<M>>) {
+        let Some(swap) = self.swap.as_mut() else {
+            debug_assert!(false, "no swap is in progress");
             return;
         };
+
         if let Some((base, _)) = swap.unread.last() {
-            let name = format!("{}{SWAP_SUFFIX}", file_name(*base, LOG_SUFFIX));
-            let (path, mode) = (self.spec.dir.join(name), OpenMode::Read);
-            self.recovery_op(Step::SwapFile, ops, |token| Op::Open { token, path, mode });
+            let path = log.spec.dir.join(swap_name(*base, LOG_SUFFIX));
+            let mode = OpenMode::Read;
+            log.submit_recovery_op(Step::SwapFile, ops, |token| Op::Open { token, path, mode });
             return;
         }
-        if !std::mem::replace(&mut swap.is_removed, true) {
-            let (covered, names) = (std::mem::take(&mut swap.covered), swap.names.clone());
-            if self.remove_covered(&covered, &names, ops) {
+
+        if !swap.is_removed {
+            swap.is_removed = true;
+            if log.remove_covered(&swap.covered, &swap.names, ops) {
                 return;
             }
         }
-        let Some(swap) = recovery.swap.as_mut() else {
-            return;
-        };
+
         let names = std::mem::take(&mut swap.names);
         if names.is_empty() {
-            recovery.swap = None;
-            self.list(ops);
+            self.swap = None;
+            log.list_directory(ops);
             return;
         }
+
         for name in names {
-            let from = self.spec.dir.join(&name);
-            let to = self.spec.dir.join(name.trim_end_matches(SWAP_SUFFIX));
-            self.recovery_op(Step::Ended, ops, |token| Op::Rename { token, from, to });
+            let from = log.spec.dir.join(&name);
+            let to = log.spec.dir.join(name.trim_end_matches(SWAP_SUFFIX));
+            log.submit_recovery_op(Step::Ended, ops, |token| Op::Rename { token, from, to });
         }
     }
 
+    pub(super) fn on_swap_opened<M>(
+        &mut self,
+        log: &mut Log,
+        result: Result<(FileRef, u64), IoError>,
+        ops: &mut Vec<Op<M>>,
+    ) -> Progress {
+        let (file, _) = result.map_err(Failure::Io)?;
+        if let Some(swap) = self.swap.as_mut()
+            && let Some((base, length)) = swap.unread.pop()
+        {
+            swap.scan = Some(SwapScan { base, file, scanner: Scanner::new(0, length, base) });
+        }
+        self.scan_swap(log, ops)
+    }
+
+    pub(super) fn on_swap_bytes<M>(
+        &mut self,
+        log: &mut Log,
+        result: Result<Bytes, IoError>,
+        ops: &mut Vec<Op<M>>,
+    ) -> Progress {
+        let bytes = result.map_err(Failure::Io)?;
+        if let Some(Swap { scan: Some(scan), markers, .. }) = self.swap.as_deref_mut() {
+            scan.scanner.feed(&bytes, &mut |batch| {
+                if batch.header.is_control() {
+                    markers.push(batch.header.base_offset);
+                }
+            });
+        }
+        self.scan_swap(log, ops)
+    }
+
+    /// Handles the `.txnindex` that belongs to the most recently scanned `.swap` file.
+    pub(super) fn on_swap_txn_index<M>(
+        &mut self,
+        log: &mut Log,
+        base: Offset,
+        result: Result<Bytes, IoError>,
+        ops: &mut Vec<Op<M>>,
+    ) -> Progress {
+        let markers = self.swap.as_mut().map(|swap| std::mem::take(&mut swap.markers));
+        let markers = markers.unwrap_or_default();
+        let bytes = match result {
+            Err(error) if error.kind == IoErrorKind::NotFound => return Ok(()),
+            read => read.map_err(Failure::Io)?,
+        };
+
+        let entries = bytes.as_chunks::<ENTRY_BYTES>().0.iter().map_while(AbortedTxn::decode);
+        let kept = entries.filter(|entry| markers.binary_search(&entry.last_offset).is_ok());
+        let content: Bytes = kept.flat_map(|entry| entry.encode()).collect();
+        if content != bytes {
+            let path = log.spec.dir.join(file_name(base, TXN_INDEX_SUFFIX));
+            log.submit_recovery_op(Step::Ended, ops, |token| Op::WriteWhole {
+                token,
+                path,
+                content,
+            });
+        }
+        Ok(())
+    }
+
+    /// Continues scanning a `.swap` file to find its end offset.
+    fn scan_swap<M>(&mut self, log: &mut Log, ops: &mut Vec<Op<M>>) -> Progress {
+        let Some(swap) = self.swap.as_mut() else {
+            return Ok(());
+        };
+        let Some(SwapScan { base, file, scanner }) = swap.scan.take() else {
+            return Ok(());
+        };
+
+        match scanner.want() {
+            ScanStep::Read { position, length } => {
+                let read = file.clone();
+                swap.scan = Some(SwapScan { base, file, scanner });
+                log.submit_recovery_op(Step::SwapBytes, ops, |token| Op::Read {
+                    token,
+                    file: read,
+                    position,
+                    length,
+                });
+                Ok(())
+            }
+            ScanStep::End { truncation: None, .. } => {
+                let end = scanner.next_offset();
+                let within = swap.existing.iter().filter(|other| **other >= base && **other < end);
+                swap.covered.extend(within);
+
+                let path = log.spec.dir.join(file_name(base, TXN_INDEX_SUFFIX));
+                let read = |token| Op::ReadWhole { token, path, length_max: FILE_BYTES_MAX };
+                log.submit_recovery_op(Step::SwapTxnIndex(base), ops, read);
+                Ok(())
+            }
+            // A `.swap` file is synced before it is renamed, so this cannot be a torn write.
+            ScanStep::End { position, truncation: Some(_) } => {
+                Err(Failure::Corrupt { segment: base, position })
+            }
+        }
+    }
+}
+
+impl Log {
     /// Removes the files of replaced segments, except those that a `.swap` file will overwrite.
+    /// Returns whether there are any.
     fn remove_covered<M>(
         &mut self,
         covered: &[Offset],
         names: &[String],
         ops: &mut Vec<Op<M>>,
     ) -> bool {
-        let mut is_any = false;
+        let mut has_removed = false;
         for base in covered {
             for suffix in SEGMENT_SUFFIXES {
                 let name = file_name(*base, suffix);
@@ -119,103 +226,12 @@ impl Log {
                 {
                     continue;
                 }
-                is_any = true;
+
+                has_removed = true;
                 let path = self.spec.dir.join(name);
-                self.recovery_op(Step::Ended, ops, |token| Op::Remove { token, path });
+                self.submit_recovery_op(Step::Ended, ops, |token| Op::Remove { token, path });
             }
         }
-        is_any
-    }
-
-    pub(super) fn on_swap_opened<M>(
-        &mut self,
-        recovery: &mut Recovery,
-        result: Result<(FileRef, u64), IoError>,
-        ops: &mut Vec<Op<M>>,
-    ) -> Progress {
-        let (file, _) = result.map_err(Failure::Io)?;
-        if let Some(swap) = recovery.swap.as_mut()
-            && let Some((base, length)) = swap.unread.pop()
-        {
-            swap.scan = Some((base, file, Scanner::new(0, length, base)));
-        }
-        self.scan_swap(recovery, ops)
-    }
-
-    pub(super) fn on_swap_bytes<M>(
-        &mut self,
-        recovery: &mut Recovery,
-        result: Result<Bytes, IoError>,
-        ops: &mut Vec<Op<M>>,
-    ) -> Progress {
-        let bytes = result.map_err(Failure::Io)?;
-        if let Some(Swap { scan: Some((_, _, scanner)), markers, .. }) =
-            recovery.swap.as_deref_mut()
-        {
-            scanner.feed(&bytes, &mut |found| {
-                markers.extend(found.header.is_control().then_some(found.header.base_offset));
-            });
-        }
-        self.scan_swap(recovery, ops)
-    }
-
-    /// Handles the `.txnindex` that belongs to the most recently scanned `.swap` file.
-    pub(super) fn on_swap_txn_index<M>(
-        &mut self,
-        recovery: &mut Recovery,
-        base: Offset,
-        result: Result<Bytes, IoError>,
-        ops: &mut Vec<Op<M>>,
-    ) -> Progress {
-        let markers = recovery.swap.as_mut().map(|swap| std::mem::take(&mut swap.markers));
-        let markers = markers.unwrap_or_default();
-        let bytes = match result {
-            Err(error) if error.kind == IoErrorKind::NotFound => return Ok(()),
-            read => read.map_err(Failure::Io)?,
-        };
-        let entries = bytes.as_chunks::<ENTRY_BYTES>().0.iter().map_while(AbortedTxn::decode);
-        let kept = entries.filter(|entry| markers.binary_search(&entry.last_offset).is_ok());
-        let content: Bytes = kept.flat_map(|entry| entry.encode()).collect();
-        if content != bytes {
-            let path = self.spec.dir.join(file_name(base, TXN_INDEX_SUFFIX));
-            self.recovery_op(Step::Ended, ops, |token| Op::WriteWhole { token, path, content });
-        }
-        Ok(())
-    }
-
-    /// Continues scanning a `.swap` file to find its end offset.
-    fn scan_swap<M>(&mut self, recovery: &mut Recovery, ops: &mut Vec<Op<M>>) -> Progress {
-        let Some(swap) = recovery.swap.as_mut() else {
-            return Ok(());
-        };
-        let Some((base, file, scanner)) = swap.scan.take() else {
-            return Ok(());
-        };
-        match scanner.want() {
-            Want::Read { position, length } => {
-                let read = file.clone();
-                swap.scan = Some((base, file, scanner));
-                self.recovery_op(Step::SwapBytes, ops, |token| Op::Read {
-                    token,
-                    file: read,
-                    position,
-                    length,
-                });
-                Ok(())
-            }
-            Want::End { truncation: None, .. } => {
-                let end = scanner.next_offset();
-                let within = swap.existing.iter().filter(|other| **other >= base && **other < end);
-                swap.covered.extend(within);
-                let path = self.spec.dir.join(file_name(base, TXN_INDEX_SUFFIX));
-                let read = |token| Op::ReadWhole { token, path, length_max: FILE_BYTES_MAX };
-                self.recovery_op(Step::SwapTxnIndex(base), ops, read);
-                Ok(())
-            }
-            // A `.swap` file is synced before it is renamed, so this cannot be a torn write.
-            Want::End { position, truncation: Some(_) } => {
-                Err(Failure::Corrupt { segment: base, position })
-            }
-        }
+        has_removed
     }
 }

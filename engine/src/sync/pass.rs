@@ -6,7 +6,7 @@ use bytes::Bytes;
 use millrace_io::{FileRef, Mono};
 
 use crate::Offset;
-use crate::wires::Pending;
+use crate::in_flight::Pending;
 
 /// A sync pass, which syncs every file with unsynced data, and the directory if it changed.
 #[derive(Debug, Default)]
@@ -24,13 +24,13 @@ pub(crate) struct SyncPass {
     /// When the current pass began.
     pub(crate) began: Mono,
     /// The duration of the last pass in nanoseconds, until the caller takes it.
-    took: Option<u64>,
+    duration_ns: Option<u64>,
     /// Whether a pass was requested regardless of the contract, for a roll or a shutdown.
     pub(crate) is_wanted: bool,
     /// Whether the current pass was requested in that way, or syncs the directory.
-    pub(crate) is_settling: bool,
+    pub(crate) syncs_metadata: bool,
     /// The state of the `sync-pending` marker file.
-    pub(crate) mark: Mark,
+    pub(crate) mark: SyncMarker,
     /// Syncs outside a pass that wait for the marker or for the pass to end, and truncations that
     /// wait for the marker.
     pub(crate) deferred: Vec<(Pending, FileRef)>,
@@ -41,14 +41,14 @@ pub(crate) struct SyncPass {
 /// A process may be killed before it learns that an fsync failed. Without the marker, the next
 /// process would trust the page cache and a later fsync that succeeds but proves nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Mark {
+pub(crate) enum SyncMarker {
     /// The marker does not exist.
     #[default]
     Absent,
     /// The marker is being created.
-    Making,
+    Creating,
     /// The marker exists.
-    Made,
+    Present,
     /// There is no space for the marker and the log is closing, so the pass runs without it.
     Skipped,
     /// The marker is being removed.
@@ -62,33 +62,33 @@ impl SyncPass {
 
     /// Returns whether only appended data remains to be synced, and no directory entry, truncation
     /// or other segment.
-    pub(crate) const fn is_only_behind(&self) -> bool {
-        !(self.is_directory_dirty || self.is_wanted || self.is_running() && self.is_settling)
+    pub(crate) const fn needs_only_data_sync(&self) -> bool {
+        !(self.is_directory_dirty || self.is_wanted || self.is_running() && self.syncs_metadata)
     }
 
-    pub(crate) const fn take_took(&mut self) -> Option<u64> {
-        self.took.take()
+    pub(crate) const fn take_duration_ns(&mut self) -> Option<u64> {
+        self.duration_ns.take()
     }
 
     /// Records a pass's duration if a completion ended it. `was_running` is the state before that.
-    pub(crate) const fn note_end(&mut self, was_running: bool, now: Mono) {
+    pub(crate) const fn record_end(&mut self, was_running: bool, now: Mono) {
         if was_running && !self.is_running() {
-            self.took = Some(now.since(self.began));
+            self.duration_ns = Some(now.since(self.began));
         }
     }
 }
 
 /// Tracks which of a log's writes a write-ahead log (WAL) makes durable. See `wal/cover.rs`.
 #[derive(Debug, Default)]
-pub(crate) struct Cover {
+pub(crate) struct WalCoverage {
     /// Whether the caller offers a WAL.
     pub(crate) is_offered: bool,
-    pub(crate) handed: Handed,
+    pub(crate) wal_entries: WalEntries,
     /// The end of the last write passed to the WAL. `confirmed_end` is the last one durable there.
-    pub(crate) handed_end: Offset,
+    pub(crate) submitted_end: Offset,
     pub(crate) confirmed_end: Offset,
     /// The end of the last write that the WAL lacks, which only the log's own sync commits.
-    pub(crate) own_end: Offset,
+    pub(crate) uncovered_end: Offset,
     /// The offset up to which the log must sync, although no producer is waiting for it.
     pub(crate) requested_end: Offset,
     /// The offsets that are committed only once synced, regardless of the contract.
@@ -103,11 +103,11 @@ pub(crate) struct Cover {
 /// Batches held in memory that the active segment's file does not have yet. See `wal/held.rs`.
 #[derive(Debug, Default)]
 pub(crate) struct Held {
-    pub(crate) state: Holding,
+    pub(crate) state: HeldState,
     /// The held batches, ending with those in flight. Empty while a segment write is in flight.
     pub(crate) bytes: Vec<u8>,
     /// The held batches during a segment write, and the number of bytes being written.
-    pub(crate) following: Option<(Bytes, usize)>,
+    pub(crate) flushing: Option<(Bytes, usize)>,
     /// The number of held bytes that count as written and are included in the segment's length.
     pub(crate) written_bytes: usize,
     /// The number of held bytes that justifies a segment write.
@@ -131,9 +131,9 @@ impl Deref for LazyHeld {
 
     fn deref(&self) -> &Held {
         static NOTHING: Held = Held {
-            state: Holding::Resting,
+            state: HeldState::Confirmed,
             bytes: Vec::new(),
-            following: None,
+            flushing: None,
             written_bytes: 0,
             bytes_max: 0,
             logs: 0,
@@ -154,18 +154,18 @@ impl DerefMut for LazyHeld {
 
 /// Whether the held batches include any that are in flight to the write-ahead log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Holding {
+pub(crate) enum HeldState {
     #[default]
-    Resting,
+    Confirmed,
     /// The write-ahead log has batches that it has not confirmed yet.
-    Ahead,
+    AwaitingWal,
     /// The write-ahead log rejected the in-flight batches.
     Refused,
 }
 
 impl Held {
     pub(crate) fn all(&self) -> &[u8] {
-        self.following.as_ref().map_or(&self.bytes, |(bytes, _)| bytes)
+        self.flushing.as_ref().map_or(&self.bytes, |(bytes, _)| bytes)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -175,7 +175,7 @@ impl Held {
 
 /// Whether a write-ahead log may contain writes of this log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Handed {
+pub(crate) enum WalEntries {
     #[default]
     Nothing,
     Writes,
@@ -183,11 +183,11 @@ pub(crate) enum Handed {
     Voiding,
 }
 
-impl Cover {
+impl WalCoverage {
     /// Advances the safe offset to the confirmed end, once the log has synced all earlier writes
     /// that the write-ahead log lacks.
     pub(crate) fn advance(&mut self, durable: Offset) {
-        if durable >= self.own_end {
+        if durable >= self.uncovered_end {
             self.safe = self.safe.max(self.confirmed_end);
         }
     }
@@ -195,7 +195,7 @@ impl Cover {
     /// Resets the offsets because the log is being reopened, which may change them.
     pub(crate) fn forget_offsets(&mut self) {
         assert!(self.held.is_empty(), "a log is reopened from its files");
-        let Self { is_offered, handed, keeps_reservations, .. } = *self;
-        *self = Self { is_offered, handed, keeps_reservations, ..Self::default() };
+        let Self { is_offered, wal_entries, keeps_reservations, .. } = *self;
+        *self = Self { is_offered, wal_entries, keeps_reservations, ..Self::default() };
     }
 }

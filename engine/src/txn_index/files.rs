@@ -8,12 +8,13 @@ use millrace_io::{Details, DirEntry, IoError, IoErrorKind, Now, Op, OpenMode};
 
 use crate::Offset;
 use crate::event::LogEvent;
+use crate::in_flight::{Outcome, Pending, is_exhausted};
 use crate::log::{Log, Phase};
 use crate::segment::{TXN_INDEX_SUFFIX, file_name, parse_file_name};
 use crate::txn_index::{
-    AbortedTxn, AbortedTxns, ENTRY_BYTES, Growing, Known, Presence, Tail, TxnIndexStep, has_entries,
+    AbortedTxn, AbortedTxns, ENTRY_BYTES, FileAppend, LoadState, Tail, TxnIndex, TxnIndexStep,
+    has_entries,
 };
-use crate::wires::{Outcome, Pending, is_exhausted};
 
 /// The size in bytes of the largest file that is read. A segment is at most 2 GiB, and each entry
 /// corresponds to a larger marker batch in it.
@@ -31,14 +32,15 @@ fn files_of(entries: &[DirEntry]) -> Vec<Offset> {
 impl Log {
     /// Returns whether all aborted transactions are in memory, and starts loading them if not.
     pub(crate) fn load_aborted<M>(&mut self, ops: &mut Vec<Op<M>>) -> bool {
-        match self.aborted.presence {
-            Presence::Loaded => return true,
-            Presence::Loading(_) => return false,
-            Presence::Unloaded => {}
+        match self.aborted.load_state {
+            LoadState::Loaded => return true,
+            LoadState::Loading(_) => return false,
+            LoadState::Unloaded => {}
         }
-        self.aborted.presence = Presence::Loading(Box::default());
+
+        self.aborted.load_state = LoadState::Loading(Box::default());
         let path = self.spec.dir.clone();
-        let token = self.wires.token(Pending::TxnIndex(TxnIndexStep::Listed));
+        let token = self.in_flight_ops.register(Pending::TxnIndex(TxnIndexStep::Listed));
         ops.push(Op::List { token, path, details: Details::Ending(TXN_INDEX_SUFFIX) });
         false
     }
@@ -58,39 +60,46 @@ impl Log {
         if !self.load_aborted(ops) {
             return false;
         }
+
+        // The entries are appended if the file's length is known. Otherwise the file is replaced.
         let tail = self.aborted.tail.take().filter(|tail| tail.segment == range.start);
         let (position, first) = tail.map_or((0, range.start), |tail| (tail.bytes, from));
         let content = self.aborted.content(first..range.end);
+
         // A torn append can be detected only after an entry with a non-zero stable offset.
         let last = self.aborted.entries.range(range.clone()).next_back();
         if last.is_some_and(|(_, last)| last.last_stable_offset > Offset(0)) {
             let bytes = position + content.len() as u64;
             self.aborted.tail = Some(Tail { segment: range.start, bytes });
         }
+
         let next = self.aborted.entries.range(range.end..).next();
         self.aborted.unstored_from = next.map(|(last, _)| *last);
         self.aborted.is_storing = true;
+
         let path = self.spec.dir.join(file_name(range.start, TXN_INDEX_SUFFIX));
         if tail.is_some() {
-            self.aborted.growing = Some(Growing::Opening { position, entries: content });
-            let token = self.wires.token(Pending::TxnIndex(TxnIndexStep::Grown { from }));
+            self.aborted.file_append = Some(FileAppend::Opening { position, entries: content });
+            let token =
+                self.in_flight_ops.register(Pending::TxnIndex(TxnIndexStep::Appended { from }));
             ops.push(Op::Open { token, path, mode: OpenMode::ReadWrite });
         } else {
-            let token = self.wires.token(Pending::TxnIndex(TxnIndexStep::Stored { from }));
+            let token =
+                self.in_flight_ops.register(Pending::TxnIndex(TxnIndexStep::Stored { from }));
             ops.push(Op::WriteWhole { token, path, content });
         }
         false
     }
 
     /// Takes the next step of adding entries to a file.
-    fn grow_txn_index<M>(
+    fn continue_txn_index_append<M>(
         &mut self,
         from: Offset,
         outcome: Outcome,
         ops: &mut Vec<Op<M>>,
     ) -> Result<(), IoError> {
-        match self.aborted.growing.take() {
-            Some(Growing::Opening { position, entries }) => {
+        match self.aborted.file_append.take() {
+            Some(FileAppend::Opening { position, entries }) => {
                 let file = match outcome.opened() {
                     Ok((file, length)) if length >= position => file,
                     Err(error) if error.kind != IoErrorKind::NotFound => return Err(error),
@@ -101,13 +110,16 @@ impl Log {
                         return Ok(());
                     }
                 };
-                self.aborted.growing = Some(Growing::Writing(file.clone()));
-                let token = self.wires.token(Pending::TxnIndex(TxnIndexStep::Grown { from }));
+
+                self.aborted.file_append = Some(FileAppend::Writing(file.clone()));
+                let token =
+                    self.in_flight_ops.register(Pending::TxnIndex(TxnIndexStep::Appended { from }));
                 ops.push(Op::Write { token, file, position, chunks: vec![entries] });
             }
-            Some(Growing::Writing(file)) => {
+            Some(FileAppend::Writing(file)) => {
                 outcome.done()?;
-                let token = self.wires.token(Pending::TxnIndex(TxnIndexStep::Stored { from }));
+                let token =
+                    self.in_flight_ops.register(Pending::TxnIndex(TxnIndexStep::Stored { from }));
                 ops.push(Op::Sync { token, file });
             }
             None => {}
@@ -125,7 +137,7 @@ impl Log {
         self.aborted.is_storing = false;
         let Err(error) = result else { return };
         self.store_aborted_again(from);
-        if self.phase_takes_writes() {
+        if self.accepts_writes() {
             self.on_storage_error(now, error, "writing a .txnindex", ops);
         }
     }
@@ -139,10 +151,10 @@ impl Log {
 
     /// Makes a recovered log's index files match its markers. Returns true once they do.
     pub(crate) fn repair_txn_indexes<M>(&mut self, ops: &mut Vec<Op<M>>) -> bool {
-        if self.aborted.is_doubtful {
+        if self.aborted.needs_repair {
             self.load_aborted(ops);
         }
-        !self.aborted.is_doubtful
+        !self.aborted.needs_repair
     }
 
     /// Handles the completion of a transaction index operation.
@@ -156,27 +168,27 @@ impl Log {
         match step {
             TxnIndexStep::Listed => match outcome.listed() {
                 Ok(entries) => {
-                    if let Presence::Loading(loading) = &mut self.aborted.presence {
-                        loading.left = files_of(&entries);
+                    if let LoadState::Loading(loading) = &mut self.aborted.load_state {
+                        loading.unread = files_of(&entries);
                     }
                     self.read_txn_indexes(now, ops);
                 }
-                Err(error) => self.on_txn_index_lost(now, error, ops),
+                Err(error) => self.on_txn_index_unreadable(now, error, ops),
             },
             TxnIndexStep::Read => match outcome.read() {
                 Ok(bytes) => {
-                    self.take_txn_index(bytes);
+                    self.load_txn_index_file(bytes);
                     self.read_txn_indexes(now, ops);
                 }
                 Err(error) if error.kind == IoErrorKind::NotFound => {
                     // Retention deleted the file, or compaction merged its entries into another.
-                    self.aborted.presence = Presence::Unloaded;
+                    self.aborted.load_state = LoadState::Unloaded;
                     self.load_aborted(ops);
                 }
-                Err(error) => self.on_txn_index_lost(now, error, ops),
+                Err(error) => self.on_txn_index_unreadable(now, error, ops),
             },
-            TxnIndexStep::Grown { from } => {
-                if let Err(error) = self.grow_txn_index(from, outcome, ops) {
+            TxnIndexStep::Appended { from } => {
+                if let Err(error) = self.continue_txn_index_append(from, outcome, ops) {
                     self.on_txn_index_stored(now, from, Err(error), ops);
                 }
             }
@@ -185,36 +197,38 @@ impl Log {
             }
             TxnIndexStep::Scanned => match self.on_abort_scan(outcome) {
                 Ok(()) => self.read_txn_indexes(now, ops),
-                Err(error) => self.on_txn_index_lost(now, error, ops),
+                Err(error) => self.on_txn_index_unreadable(now, error, ops),
             },
             // A file that could not be repaired is written again before the next append.
             TxnIndexStep::Fixed => {
                 if outcome.done().is_err() {
-                    self.aborted.unstored_from = Some(self.log_end);
+                    self.aborted.unstored_from = Some(self.offsets.log_end());
                 }
             }
         }
     }
 
     /// Adds the entries of the file that was just read.
-    fn take_txn_index(&mut self, bytes: Bytes) {
-        let Known { entries: known, presence, is_doubtful, .. } = &mut *self.aborted;
-        let Presence::Loading(loading) = presence else { return };
-        let Some(segment) = loading.left.pop() else { return };
+    fn load_txn_index_file(&mut self, bytes: Bytes) {
+        let TxnIndex { entries: loaded, load_state, needs_repair, .. } = &mut *self.aborted;
+        let LoadState::Loading(loading) = load_state else { return };
+        let Some(segment) = loading.unread.pop() else { return };
+
         let (chunks, rest) = bytes.as_chunks::<ENTRY_BYTES>();
         let mut entries: Vec<AbortedTxn> = chunks.iter().map_while(AbortedTxn::decode).collect();
-        if let Some(last) = entries.windows(2).position(|two| !two[1].may_follow(&two[0])) {
+        if let Some(last) = entries.windows(2).position(|pair| !pair[1].may_follow(&pair[0])) {
             entries.truncate(last + 1);
         }
         let is_whole = rest.is_empty() && entries.len() == chunks.len();
+
         // Markers at or after the log end were never written. Entries of later segments are in
         // their own files, and appear here only after an interrupted compaction.
-        let next = self.segments.partition_point(|it| it.base_offset <= segment);
-        let end = self.segments.get(next).map_or(self.log_end, |next| next.base_offset);
+        let end = self.segments.base_after(segment).unwrap_or(self.offsets.log_end());
         for entry in entries.iter().filter(|entry| entry.last_offset < end) {
-            known.entry(entry.last_offset).or_insert(*entry);
+            loaded.entry(entry.last_offset).or_insert(*entry);
         }
-        if *is_doubtful {
+
+        if *needs_repair {
             loading.read.insert(segment, bytes);
         } else if !is_whole {
             let position = (entries.len() * ENTRY_BYTES) as u64;
@@ -225,10 +239,10 @@ impl Log {
 
     /// Reads the next file, or resumes the work that was waiting for the index.
     fn read_txn_indexes<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
-        let Presence::Loading(loading) = &mut self.aborted.presence else { return };
-        if let Some(base) = loading.left.last() {
+        let LoadState::Loading(loading) = &mut self.aborted.load_state else { return };
+        if let Some(base) = loading.unread.last() {
             let path = self.spec.dir.join(file_name(*base, TXN_INDEX_SUFFIX));
-            let token = self.wires.token(Pending::TxnIndex(TxnIndexStep::Read));
+            let token = self.in_flight_ops.register(Pending::TxnIndex(TxnIndexStep::Read));
             ops.push(Op::ReadWhole { token, path, length_max: FILE_BYTES_MAX });
             return;
         }
@@ -236,46 +250,54 @@ impl Log {
             return;
         }
 
-        let Presence::Loading(loading) = &mut self.aborted.presence else { return };
+        let LoadState::Loading(loading) = &mut self.aborted.load_state else { return };
         let read = std::mem::take(&mut loading.read);
-        self.aborted.presence = Presence::Loaded;
+        self.aborted.load_state = LoadState::Loaded;
         if let Some(first) = self.segments.first() {
             self.aborted.drop_below(first.base_offset);
         }
-        if std::mem::take(&mut self.aborted.is_doubtful) {
+
+        if std::mem::take(&mut self.aborted.needs_repair) {
             self.aborted.unstored_from = None;
-            self.write_what_differs(&read, ops);
+            self.rewrite_stale_txn_indexes(&read, ops);
         }
-        if !self.aborted.is_holding()
+        if !self.aborted.holds_resources()
             && self.aborted.is_stored()
             && self.aborted.is_known_at(Offset(0))
         {
             self.aborted = AbortedTxns::none();
         }
+
         self.drive_jobs(ops);
-        self.on_aborted_known(now, Ok(()), ops);
+        self.on_aborted_loaded(now, Ok(()), ops);
     }
 
     /// Rewrites the index files that do not match the log's markers.
-    fn write_what_differs<M>(&mut self, read: &BTreeMap<Offset, Bytes>, ops: &mut Vec<Op<M>>) {
-        let bases: Vec<Offset> = self.segments.iter().map(|segment| segment.base_offset).collect();
+    fn rewrite_stale_txn_indexes<M>(
+        &mut self,
+        read: &BTreeMap<Offset, Bytes>,
+        ops: &mut Vec<Op<M>>,
+    ) {
+        let bases = self.segments.base_offsets();
         let ends = bases.iter().skip(1).copied().chain([Offset(i64::MAX)]);
         for (base, end) in bases.iter().copied().zip(ends) {
             let content = self.aborted.content(base..end);
             if read.get(&base).map_or(content.is_empty(), |read| *read == content) {
                 continue;
             }
+
             let path = self.spec.dir.join(file_name(base, TXN_INDEX_SUFFIX));
-            let token = self.wires.token(Pending::TxnIndex(TxnIndexStep::Fixed));
+            let token = self.in_flight_ops.register(Pending::TxnIndex(TxnIndexStep::Fixed));
             ops.push(Op::WriteWhole { token, path, content });
         }
     }
 
     /// Fails the work that waits for the index, which cannot be read. The next use retries the
     /// load.
-    fn on_txn_index_lost<M>(&mut self, now: Now, error: IoError, ops: &mut Vec<Op<M>>) {
-        self.aborted.presence = Presence::Unloaded;
-        self.note_exhausted("reading a .txnindex", error);
+    fn on_txn_index_unreadable<M>(&mut self, now: Now, error: IoError, ops: &mut Vec<Op<M>>) {
+        self.aborted.load_state = LoadState::Unloaded;
+        self.report_exhausted("reading a .txnindex", error);
+
         match &mut self.phase {
             Phase::Opening(recovery) if is_exhausted(error) => recovery.restart_later(),
             Phase::Opening(_) => {
@@ -284,7 +306,7 @@ impl Log {
             }
             Phase::Running => {
                 self.fail_committed_reads(error);
-                self.on_aborted_known(now, Err(error), ops);
+                self.on_aborted_loaded(now, Err(error), ops);
                 if self.aborted.unstored_from.is_some() {
                     self.load_aborted(ops);
                 }

@@ -8,11 +8,11 @@ use std::ops::Range;
 use millrace_io::{IoError, IoErrorKind, Op, OpenMode};
 
 use crate::Offset;
+use crate::in_flight::{Outcome, Pending};
 use crate::log::{Log, Phase};
-use crate::recovery::scan::{Scanner, Want};
+use crate::recovery::scan::{ScanStep, Scanner};
 use crate::segment::{TXN_INDEX_SUFFIX, file_name, log_name};
-use crate::txn_index::{Presence, Rebuild, TxnIndexStep};
-use crate::wires::{Outcome, Pending};
+use crate::txn_index::{LoadState, Rebuild, TxnIndexStep};
 
 impl Log {
     fn offsets_of(&self, index: usize) -> Range<Offset> {
@@ -42,11 +42,12 @@ impl Log {
 
     /// Starts the next step of a rebuild. Returns false if none is needed.
     pub(super) fn rebuild_aborted<M>(&mut self, ops: &mut Vec<Op<M>>) -> bool {
-        let Presence::Loading(loading) = &mut self.aborted.presence else { return false };
+        let LoadState::Loading(loading) = &mut self.aborted.load_state else { return false };
         let mut rebuild = loading.rebuild.take().unwrap_or_else(|| Rebuild {
             incomplete: self.ranges_lacking_aborts(),
             ..Rebuild::default()
         });
+
         // A log that is stopping keeps the counts, so that the next load finds the same.
         if !matches!(self.phase, Phase::Running | Phase::Opening(_)) {
             return false;
@@ -56,7 +57,7 @@ impl Log {
             return false;
         }
 
-        if let Presence::Loading(loading) = &mut self.aborted.presence {
+        if let LoadState::Loading(loading) = &mut self.aborted.load_state {
             loading.rebuild = Some(rebuild);
         }
         true
@@ -68,18 +69,18 @@ impl Log {
         let pending = Pending::TxnIndex(TxnIndexStep::Scanned);
         if let Some((file, scanner)) = &rebuild.source {
             match scanner.want() {
-                Want::Read { position, length } => {
-                    let token = self.wires.token(pending);
+                ScanStep::Read { position, length } => {
+                    let token = self.in_flight_ops.register(pending);
                     ops.push(Op::Read { token, file: file.clone(), position, length });
                     return true;
                 }
                 // The remains of a failed write may follow the last batch.
-                Want::End { position, truncation: Some(_) }
+                ScanStep::End { position, truncation: Some(_) }
                     if scanner.next_offset() < rebuild.offsets.end =>
                 {
                     self.quarantine(rebuild.segment, position, "an invalid batch");
                 }
-                Want::End { .. } => {}
+                ScanStep::End { .. } => {}
             }
         }
 
@@ -87,7 +88,7 @@ impl Log {
         if rebuild.incomplete.last().is_none_or(|last| next >= last.end) {
             return false;
         }
-        let index = self.segment_index_of(next);
+        let index = self.segments.index_of(next);
         let segment = &self.segments[index];
         if segment.quarantined_from.is_some() {
             return false;
@@ -101,30 +102,36 @@ impl Log {
         }
 
         // The final name of a pinned segment still belongs to the file that it replaces.
-        let pinned = segment.file.get().filter(|_| segment.is_pinned);
-        let scanner = Scanner::new(0, segment.bytes, segment.base_offset);
-        rebuild.source = pinned.map(|file| (file.clone(), scanner));
-        if rebuild.source.is_some() {
+        if segment.is_pinned
+            && let Some(file) = segment.file.get()
+        {
+            let scanner = Scanner::new(0, segment.bytes, segment.base_offset);
+            rebuild.source = Some((file.clone(), scanner));
             return self.scan_for_aborts(rebuild, ops);
         }
 
+        rebuild.source = None;
         let path = self.spec.dir.join(log_name(segment.base_offset));
-        ops.push(Op::Open { token: self.wires.token(pending), path, mode: OpenMode::Read });
+        ops.push(Op::Open {
+            token: self.in_flight_ops.register(pending),
+            path,
+            mode: OpenMode::Read,
+        });
         true
     }
 
     /// Handles the result of [`Self::scan_for_aborts`].
     pub(super) fn on_abort_scan(&mut self, outcome: Outcome) -> Result<(), IoError> {
-        let Presence::Loading(loading) = &mut self.aborted.presence else { return Ok(()) };
+        let LoadState::Loading(loading) = &mut self.aborted.load_state else { return Ok(()) };
         let rebuild = loading.rebuild.as_mut().expect("a rebuild started the operation");
 
         if let Some((_, scanner)) = &mut rebuild.source {
-            scanner.feed(&outcome.read()?, &mut |found| {
-                if rebuild.offsets.contains(&found.header.base_offset)
+            scanner.feed(&outcome.read()?, &mut |batch| {
+                if rebuild.offsets.contains(&batch.header.base_offset)
                     && let Some(txn) =
-                        rebuild.finder.take(&found.header, found.bytes.unwrap_or(&[]))
+                        rebuild.finder.take(&batch.header, batch.bytes.unwrap_or(&[]))
                 {
-                    rebuild.found.push(txn);
+                    rebuild.aborted.push(txn);
                 }
             });
             return Ok(());
@@ -156,23 +163,23 @@ impl Log {
         }
 
         self.aborted.unknown_below = Offset(0);
-        for txn in &rebuild.found {
+        for txn in &rebuild.aborted {
             self.aborted.entries.entry(txn.last_offset).or_insert(*txn);
         }
         for offsets in &rebuild.incomplete {
             // Retention or compaction may have removed the segment meanwhile.
-            let Some(segment) = self.segment_mut(offsets.start) else { continue };
+            let Some(segment) = self.segments.find_mut(offsets.start) else { continue };
             segment.abort_count = 0;
 
-            if self.aborted.is_doubtful {
+            if self.aborted.needs_repair {
                 // Recovery writes all files that differ.
             } else if self.is_sealed_at(offsets.start) {
-                let offsets = self.offsets_of(self.segment_index_of(offsets.start));
+                let offsets = self.offsets_of(self.segments.index_of(offsets.start));
                 let path = self.spec.dir.join(file_name(offsets.start, TXN_INDEX_SUFFIX));
-                let token = self.wires.token(Pending::TxnIndex(TxnIndexStep::Fixed));
+                let token = self.in_flight_ops.register(Pending::TxnIndex(TxnIndexStep::Fixed));
                 ops.push(Op::WriteWhole { token, path, content: self.aborted.content(offsets) });
             } else {
-                self.store_aborted_again(self.written);
+                self.store_aborted_again(self.offsets.written());
             }
         }
     }

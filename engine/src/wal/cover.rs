@@ -16,13 +16,13 @@ use crate::Offset;
 use crate::config::Durability;
 use crate::event::LogEvent;
 use crate::log::Log;
-use crate::sync::pass::{Handed, Holding};
+use crate::sync::pass::{HeldState, WalEntries};
 use crate::wal::WalResponse;
 use crate::wal::format::Place;
 
 /// The size in bytes of the largest write that goes to the WAL. Writing a larger one twice takes
 /// longer than syncing its segment.
-const HANDED_BYTES_MAX: u64 = 64 << 10;
+const SUBMITTED_BYTES_MAX: u64 = 64 << 10;
 
 impl Log {
     /// Enables the write-ahead log for this log. The caller must then handle [`LogEvent::Wrote`],
@@ -42,50 +42,54 @@ impl Log {
 
     /// Returns whether a first append would have to wait for the log's files to be created.
     pub fn is_being_made(&self) -> bool {
-        self.is_running() && !self.is_touched && self.wires.count() > 0
+        self.is_running() && !self.is_touched && !self.in_flight_ops.is_empty()
     }
 
     /// Returns the end offset of the data that survives a power loss, in the log's own files or in
     /// a write-ahead log.
     pub fn safe_offset(&self) -> Offset {
-        self.durable.max(self.cover.safe)
+        self.offsets.durable().max(self.cover.safe)
     }
 
     /// Returns whether the writes below `end` that went to the WAL are synced in the log's own
     /// files.
     pub fn has_synced(&self, end: Offset) -> bool {
-        self.durable >= end.min(self.cover.handed_end)
+        self.offsets.durable() >= end.min(self.cover.submitted_end)
     }
 
     /// Requests a sync in the next turn, so that [`Self::has_synced`] becomes true for `end`.
     /// Returns false if it was already requested.
     pub fn request_sync(&mut self, end: Offset) -> bool {
         let before = self.cover.requested_end;
-        self.cover.requested_end = before.max(end.min(self.cover.handed_end));
+        self.cover.requested_end = before.max(end.min(self.cover.submitted_end));
         self.cover.requested_end > before
     }
 
     /// Handles a response from the write-ahead log. The caller must then call [`Self::end_turn`].
     pub fn on_wal(&mut self, now: Now, response: WalResponse) {
-        if !self.phase_takes_writes() {
+        if !self.accepts_writes() {
             return;
         }
+
         let committed = self.committed_offset();
-        let is_ahead = self.cover.held.state == Holding::Ahead;
-        if is_ahead && let WalResponse::Safe(end) = response {
+        let is_awaiting_wal = self.cover.held.state == HeldState::AwaitingWal;
+        if is_awaiting_wal && let WalResponse::Safe(end) = response {
             self.on_held(now, end);
         }
+
         let cover = &mut self.cover;
         match response {
-            WalResponse::Refused(end) if is_ahead && end > self.written => {
-                cover.held.state = Holding::Refused;
+            WalResponse::Refused(end) if is_awaiting_wal && end > self.offsets.written() => {
+                cover.held.state = HeldState::Refused;
             }
             WalResponse::Safe(end) => {
-                cover.confirmed_end = end.min(cover.handed_end).min(self.written);
+                cover.confirmed_end = end.min(cover.submitted_end).min(self.offsets.written());
             }
-            WalResponse::Refused(end) => cover.own_end = cover.own_end.max(end.min(self.written)),
-            WalResponse::Voided(_) if cover.handed != Handed::Voiding => {}
-            WalResponse::Voided(Ok(())) => cover.handed = Handed::Nothing,
+            WalResponse::Refused(end) => {
+                cover.uncovered_end = cover.uncovered_end.max(end.min(self.offsets.written()));
+            }
+            WalResponse::Voided(_) if cover.wal_entries != WalEntries::Voiding => {}
+            WalResponse::Voided(Ok(())) => cover.wal_entries = WalEntries::Nothing,
             WalResponse::Voided(Err(error)) => {
                 let dir = self.spec.dir.display();
                 self.fail(format!(
@@ -93,61 +97,62 @@ impl Log {
                 ));
             }
         }
-        self.cover.advance(self.durable);
-        self.settle_acks(committed);
+
+        self.cover.advance(self.offsets.durable());
+        self.acknowledge_committed(committed);
     }
 
     /// Passes the write from `position` to the end of the active segment to the WAL, or leaves it
     /// to the log's own next sync.
     pub(crate) fn cover_write(&mut self, now: Now, position: u64, chunks: &mut Vec<Bytes>) {
-        let active = self.active();
-        if active.bytes - position <= HANDED_BYTES_MAX && self.may_hand_over() {
-            let (place, chunks) =
-                (Place { segment: active.base_offset, position }, std::mem::take(chunks));
-            self.cover.handed = Handed::Writes;
-            self.cover.handed_end = self.written;
-            self.events.push(LogEvent::Wrote { place, chunks, end: self.written });
+        let active = self.segments.active();
+        if active.bytes - position <= SUBMITTED_BYTES_MAX && self.may_use_wal() {
+            let place = Place { segment: active.base_offset, position };
+            let chunks = std::mem::take(chunks);
+            self.cover.wal_entries = WalEntries::Writes;
+            self.cover.submitted_end = self.offsets.written();
+            self.events.push(LogEvent::Wrote { place, chunks, end: self.offsets.written() });
         } else {
             self.leave_to_own_sync(now);
         }
     }
 
     /// Returns whether the rules currently allow a write to go to the WAL.
-    pub(crate) fn may_hand_over(&self) -> bool {
+    pub(crate) fn may_use_wal(&self) -> bool {
         self.wants_wal()
             && self.is_running()
-            && self.sync.is_only_behind()
-            && !self.janitor.is_dooming
-            && self.cutting.is_none()
+            && self.sync.needs_only_data_sync()
+            && !self.deletions.is_in_flight()
+            && self.pending_truncation.is_none()
             && self.appender.next_base().is_none()
     }
 
     /// Marks the written data as committed only after the log's own sync.
     pub(crate) fn leave_to_own_sync(&mut self, now: Now) {
-        self.cover.own_end = self.written;
+        self.cover.uncovered_end = self.offsets.written();
         self.sync.dirty_since.get_or_insert(now.mono);
     }
 
     /// Returns whether all writes in the WAL are synced in the log's own files, and requests that
     /// if not.
-    pub(crate) fn stands_alone(&mut self) -> bool {
-        self.request_sync(self.log_end);
-        self.has_synced(self.log_end)
+    pub(crate) fn ensure_wal_writes_synced(&mut self) -> bool {
+        self.request_sync(self.offsets.log_end());
+        self.has_synced(self.offsets.log_end())
     }
 
     /// Returns whether no write can be replayed from the WAL, and starts invalidating them if some
     /// can.
-    pub(crate) fn is_voided(&mut self) -> bool {
-        if self.stands_alone() {
+    pub(crate) fn ensure_wal_writes_voided(&mut self) -> bool {
+        if self.ensure_wal_writes_synced() {
             self.void_writes();
         }
-        self.cover.handed == Handed::Nothing
+        self.cover.wal_entries == WalEntries::Nothing
     }
 
     /// Invalidates this log's writes in the WAL, if there are any.
     pub(crate) fn void_writes(&mut self) {
-        if self.cover.handed == Handed::Writes {
-            self.cover.handed = Handed::Voiding;
+        if self.cover.wal_entries == WalEntries::Writes {
+            self.cover.wal_entries = WalEntries::Voiding;
             self.events.push(LogEvent::Void);
         }
     }

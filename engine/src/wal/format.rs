@@ -86,27 +86,27 @@ impl std::fmt::Display for FormatError {
 
 /// The file header, which determines the groups that are current.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Head {
+pub(crate) struct FileHeader {
     pub(crate) salt: u64,
     pub(crate) half_bytes: u64,
     /// The oldest current generation. All earlier writes are synced in their own logs.
     pub(crate) oldest: u64,
 }
 
-impl Head {
+impl FileHeader {
     /// Returns the header's position. Two slots alternate, so a torn write leaves the previous
     /// header.
     pub(crate) const fn position(self) -> u64 {
-        self.oldest % 2 * HEAD_BYTES
+        self.oldest % 2 * HEADER_PAGE_BYTES
     }
 
     /// Returns the position of a generation's first group.
     pub(crate) const fn start_of(self, generation: u64) -> u64 {
-        (generation % 2 * self.half_bytes).saturating_add(2 * HEAD_BYTES)
+        (generation % 2 * self.half_bytes).saturating_add(2 * HEADER_PAGE_BYTES)
     }
 
     pub(crate) const fn file_bytes(self) -> u64 {
-        2 * (HEAD_BYTES + self.half_bytes)
+        2 * (HEADER_PAGE_BYTES + self.half_bytes)
     }
 
     pub(crate) fn encode(self) -> Vec<u8> {
@@ -120,9 +120,13 @@ impl Head {
     }
 
     pub(crate) fn decode(page: &[u8]) -> Option<Result<Self, FormatError>> {
-        let (checked, mut rest) = page.split_at_checked(HEAD_CHECKED_BYTES)?;
+        let (checked, mut rest) = page.split_at_checked(HEADER_CHECKED_BYTES)?;
         let mut fields = checked.strip_prefix(MAGIC)?;
-        (rest.try_get_u32().ok()? == crc32c(checked)).then(|| match fields.get_u32() {
+        if rest.try_get_u32().ok()? != crc32c(checked) {
+            return None;
+        }
+
+        Some(match fields.get_u32() {
             VERSION => Ok(Self {
                 salt: fields.get_u64(),
                 half_bytes: fields.get_u64(),
@@ -139,13 +143,13 @@ pub(crate) struct Group(Vec<u8>);
 
 impl Default for Group {
     fn default() -> Self {
-        Self(vec![0; GROUP_FRONT_BYTES])
+        Self(vec![0; GROUP_HEADER_BYTES])
     }
 }
 
 impl Group {
     pub(crate) const fn is_empty(&self) -> bool {
-        self.0.len() == GROUP_FRONT_BYTES
+        self.0.len() == GROUP_HEADER_BYTES
     }
 
     pub(crate) const fn bytes(&self) -> u64 {
@@ -158,7 +162,7 @@ impl Group {
         next.clear();
         next.shrink_to(REUSED_BYTES_MAX.max(2 * self.0.len()));
         next.reserve(self.0.len() + self.0.len() / 4);
-        next.resize(GROUP_FRONT_BYTES, 0);
+        next.resize(GROUP_HEADER_BYTES, 0);
         Self(std::mem::replace(&mut self.0, next))
     }
 
@@ -177,12 +181,13 @@ impl Group {
         self.push(log, Place { segment: Offset(-1), position: 0 }, &[[]]);
     }
 
-    pub(crate) fn seal(mut self, head: Head, generation: u64) -> Bytes {
-        let length = u32::try_from(self.0.len() - GROUP_FRONT_BYTES);
-        let mut front = &mut self.0[CRC_BYTES..];
-        front.put_u64(head.salt);
-        front.put_u64(generation);
-        front.put_u32(length.expect("a write-ahead log is below 4 GiB"));
+    pub(crate) fn seal(mut self, header: FileHeader, generation: u64) -> Bytes {
+        let length = u32::try_from(self.0.len() - GROUP_HEADER_BYTES);
+        let mut fields = &mut self.0[CRC_BYTES..];
+        fields.put_u64(header.salt);
+        fields.put_u64(generation);
+        fields.put_u32(length.expect("a write-ahead log is below 4 GiB"));
+
         let crc = crc32c(&self.0[CRC_BYTES..]);
         (&mut self.0[..]).put_u32(crc);
         Bytes::from(self.0)
@@ -197,10 +202,11 @@ pub fn encode(tails: &Tails) -> Bytes {
             group.push(*log, write.place, &write.chunks);
         }
     }
-    let head = Head { salt: u64::MAX, half_bytes: group.bytes(), oldest: 0 };
-    let mut file = head.encode();
-    file.resize(usize::try_from(head.start_of(0)).expect("two pages"), 0);
-    file.extend_from_slice(&group.seal(head, 0));
+
+    let header = FileHeader { salt: u64::MAX, half_bytes: group.bytes(), oldest: 0 };
+    let mut file = header.encode();
+    file.resize(usize::try_from(header.start_of(0)).expect("two pages"), 0);
+    file.extend_from_slice(&group.seal(header, 0));
     Bytes::from(file)
 }
 
@@ -208,10 +214,10 @@ const MAGIC: &[u8; 8] = b"MILLRWAL";
 const VERSION: u32 = 1;
 /// The capacity that the buffer of a small group may keep.
 const REUSED_BYTES_MAX: usize = 2 << 20;
-pub(crate) const HEAD_BYTES: u64 = 4096;
-const HEAD_CHECKED_BYTES: usize = 36;
+pub(crate) const HEADER_PAGE_BYTES: u64 = 4096;
+const HEADER_CHECKED_BYTES: usize = 36;
 pub(crate) const CRC_BYTES: usize = 4;
 /// The size of a group's header in bytes.
-pub(crate) const GROUP_FRONT_BYTES: usize = 24;
+pub(crate) const GROUP_HEADER_BYTES: usize = 24;
 /// The size of an entry's header in bytes.
-pub(crate) const ENTRY_FRONT_BYTES: usize = 40;
+pub(crate) const ENTRY_HEADER_BYTES: usize = 40;

@@ -2,7 +2,7 @@
 //! so that many small appends become one segment write.
 //!
 //! ```text
-//! queue ─▶ Ahead ── Safe ──▶ held ── size or time limit, or file needed ──▶ segment write
+//! queue ─▶ AwaitingWal ── Safe ──▶ held ── size or time limit, or file needed ──▶ segment write
 //!            └───── Refused ──▶ immediate segment write and sync
 //! ```
 //!
@@ -22,10 +22,10 @@ use millrace_io::{Mono, Now, Op};
 use crate::Offset;
 use crate::append::queue::Storage;
 use crate::event::LogEvent;
+use crate::in_flight::{Outcome, Pending};
 use crate::log::Log;
-use crate::sync::pass::{Handed, Holding};
+use crate::sync::pass::{HeldState, WalEntries};
 use crate::wal::format::Place;
-use crate::wires::{Outcome, Pending};
 
 /// The size in bytes of the largest write that is held. A larger one gains nothing from merging.
 const WRITE_BYTES_MAX: u64 = 128 << 10;
@@ -33,7 +33,7 @@ const WRITE_BYTES_MAX: u64 = 128 << 10;
 const HELD_BYTES_MAX: u64 = 96 << 10;
 /// The maximum holding time in milliseconds per log that shares the WAL, clamped to `HELD_MS`. The
 /// kernel writes back permanently dirty files all at once, which stalls every sync.
-const HELD_MS_A_LOG: u64 = 20;
+const HELD_MS_PER_LOG: u64 = 20;
 const HELD_MS: RangeInclusive<u64> = 1_000..=20_000;
 /// A log is busy if it gets this many writes within the holding time. Slower logs would merge too
 /// few. The same rate of reads marks a log as being read.
@@ -62,9 +62,9 @@ impl Log {
     /// Returns the batches of a [`LogEvent::Held`] event that has had no response yet.
     pub fn held_at(&self, place: Place, length: usize) -> &[u8] {
         let held = &self.cover.held;
-        let behind =
-            usize::try_from(place.position - self.active().bytes).expect("it is in memory");
-        &held.all()[held.written_bytes + behind..][..length]
+        let after_written = usize::try_from(place.position - self.segments.active().bytes)
+            .expect("it is in memory");
+        &held.all()[held.written_bytes + after_written..][..length]
     }
 
     /// Returns whether enough is held for a segment write. The caller starts it with
@@ -76,7 +76,7 @@ impl Log {
     /// Makes the next turn write the held batches. Call it when no request is waiting for the
     /// shard.
     pub fn follow_soon(&mut self, now: Now) {
-        if self.follow_deadline().is_some() {
+        if self.held_flush_deadline().is_some() {
             self.cover.held.until = now.mono;
         }
     }
@@ -92,52 +92,62 @@ impl Log {
 
     /// Returns whether the queued batches can go to the write-ahead log without a segment write.
     pub(crate) fn may_hold(&self, now: Now) -> bool {
-        let active = self.active();
-        let is_plain = self.wants_to_hold(now)
-            && self.may_hand_over()
+        let active = self.segments.active();
+        let is_eligible = self.wants_to_hold(now)
+            && self.may_use_wal()
             && self.appender.storage == Storage::Healthy
             && self.aborted.is_stored()
             && !self.reader.is_busy()
             && active.file.get().is_some()
             && active.reserved_from <= active.bytes;
+
         let end = active.reserved_bytes.min(active.bytes + WRITE_BYTES_MAX);
-        is_plain && self.appender.tip.bytes <= end
+        is_eligible && self.appender.tip.bytes <= end
     }
 
     /// Moves the queued batches into flight and passes them to the write-ahead log.
     pub(crate) fn hold<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         if self.cover.held.is_empty() {
-            self.begin_piece(now);
+            self.reset_held_limits(now);
         }
-        let (segment, written_end) = (self.active().base_offset, self.active().bytes);
-        let (appender, held) = (&mut self.appender, &mut *self.cover.held);
-        let before = held.bytes.len();
-        let position = written_end + (before - held.written_bytes) as u64;
+
+        let segment = self.segments.active().base_offset;
+        let written_end = self.segments.active().bytes;
+        let appender = &mut self.appender;
+        let held = &mut *self.cover.held;
+        let previous_length = held.bytes.len();
+        let position = written_end + (previous_length - held.written_bytes) as u64;
         appender.copy_into_flight(appender.queue.len(), &mut held.bytes);
-        held.state = Holding::Ahead;
-        let (place, length) = (Place { segment, position }, held.bytes.len() - before);
-        (self.cover.handed, self.cover.handed_end) = (Handed::Writes, self.log_end);
-        self.events.push(LogEvent::Held { place, length, end: self.log_end });
+        held.state = HeldState::AwaitingWal;
+
+        let place = Place { segment, position };
+        let length = held.bytes.len() - previous_length;
+        self.cover.wal_entries = WalEntries::Writes;
+        self.cover.submitted_end = self.offsets.log_end();
+        self.events.push(LogEvent::Held { place, length, end: self.offsets.log_end() });
+
         self.after_write(now, ops);
-        self.note_busy(now);
+        self.record_write(now);
     }
 
     /// Sets the time and size limits for newly held batches. Jitter spreads the writes of logs that
     /// started together.
-    fn begin_piece(&mut self, now: Now) {
-        let (jitter, ms) = (self.jitter(self.log_end), self.held_ms());
-        let half_to_all = |all: u64| all / 2 + jitter % (all / 2);
+    fn reset_held_limits(&mut self, now: Now) {
+        let jitter = self.jitter(self.offsets.log_end());
+        let ms = self.held_ms();
+        let jittered = |limit: u64| limit / 2 + jitter % (limit / 2);
         let held = &mut *self.cover.held;
-        (held.since, held.until) = (now.mono, now.mono.plus_ms(half_to_all(ms)));
-        held.bytes_max = half_to_all(HELD_BYTES_MAX);
+        held.since = now.mono;
+        held.until = now.mono.plus_ms(jittered(ms));
+        held.bytes_max = jittered(HELD_BYTES_MAX);
     }
 
     /// The write-ahead log has made the batches in flight durable, up to `end`.
     pub(crate) fn on_held(&mut self, now: Now, end: Offset) {
-        let bytes = self.take_in_flight(now, end);
+        let bytes = self.mark_written(now, end);
         self.cover.held.written_bytes += bytes;
         if self.appender.in_flight.is_empty() {
-            self.cover.held.state = Holding::Resting;
+            self.cover.held.state = HeldState::Confirmed;
         }
     }
 
@@ -148,11 +158,11 @@ impl Log {
     }
 
     fn held_ms(&self) -> u64 {
-        (self.cover.held.logs * HELD_MS_A_LOG).clamp(*HELD_MS.start(), *HELD_MS.end())
+        (self.cover.held.logs * HELD_MS_PER_LOG).clamp(*HELD_MS.start(), *HELD_MS.end())
     }
 
-    /// Notes a write, for [`Self::wants_to_hold`].
-    pub(crate) fn note_busy(&mut self, now: Now) {
+    /// Records a write, for [`Self::wants_to_hold`].
+    pub(crate) fn record_write(&mut self, now: Now) {
         if self.wants_wal() {
             self.cover.held.busy_until = now.mono.plus_ms(self.held_ms() / BUSY_WRITES);
         }
@@ -160,104 +170,119 @@ impl Log {
 
     /// Returns whether a segment's file has all written data. If not, it starts the write, after
     /// which read jobs resume.
-    pub(crate) fn is_readable<M>(&mut self, index: usize, ops: &mut Vec<Op<M>>) -> bool {
+    pub(crate) fn ensure_readable<M>(&mut self, index: usize, ops: &mut Vec<Op<M>>) -> bool {
         if index + 1 < self.segments.len() {
             return true;
         }
-        self.note_read();
-        if self.follow_deadline().is_some() {
-            self.follow(ops);
+
+        self.record_read();
+        if self.held_flush_deadline().is_some() {
+            self.flush_held(ops);
         }
         self.cover.held.written_bytes == 0
     }
 
     /// Records a read of the active segment, which is likely to be read again soon.
-    pub(crate) fn note_read(&mut self) {
+    pub(crate) fn record_read(&mut self) {
         if self.wants_wal() {
             self.cover.held.read_until = self.last_activity.plus_ms(self.held_ms() / BUSY_WRITES);
         }
     }
 
     /// Returns the deadline for writing the held batches, or `None` if that write is in flight.
-    pub(crate) fn follow_deadline(&self) -> Option<Mono> {
+    pub(crate) fn held_flush_deadline(&self) -> Option<Mono> {
         let held = &self.cover.held;
-        (held.following.is_none() && held.written_bytes > 0)
-            .then_some(held.until.min(held.busy_until))
+        if held.flushing.is_some() || held.written_bytes == 0 {
+            return None;
+        }
+        Some(held.until.min(held.busy_until))
     }
 
     /// Writes the held batches to the segment if they are due or other work needs the file.
-    pub(crate) fn maybe_follow<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
+    pub(crate) fn maybe_flush_held<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         let is_due = |until| {
             now.mono >= until
                 || self.cover.held.written_bytes as u64 >= HELD_BYTES_MAX
                 || !self.wants_to_hold(now)
                 || !self.is_running()
-                || self.cutting.is_some()
+                || self.pending_truncation.is_some()
                 || self.reader.is_busy()
                 || !self.sync.is_running() && self.is_sync_due(now)
                 || !self.appender.queue.is_empty() && !self.may_hold(now)
         };
+
         let held = &self.cover.held;
-        let is_refused = held.state == Holding::Refused && held.following.is_none();
-        if is_refused || self.follow_deadline().is_some_and(is_due) {
-            self.follow(ops);
+        let is_refused = held.state == HeldState::Refused && held.flushing.is_none();
+        if is_refused || self.held_flush_deadline().is_some_and(is_due) {
+            self.flush_held(ops);
         }
     }
 
-    fn follow<M>(&mut self, ops: &mut Vec<Op<M>>) {
-        let active = self.active();
+    /// Writes the held batches that the write-ahead log has confirmed or rejected to the segment.
+    fn flush_held<M>(&mut self, ops: &mut Vec<Op<M>>) {
+        let active = self.segments.active();
         let file = active.file.get().cloned().expect("a file with unsynced bytes stays open");
         let position = active.bytes - self.cover.held.written_bytes as u64;
+
         let held = &mut *self.cover.held;
         let bytes = Bytes::from(std::mem::take(&mut held.bytes));
-        let length = if held.state == Holding::Refused { bytes.len() } else { held.written_bytes };
+        let length =
+            if held.state == HeldState::Refused { bytes.len() } else { held.written_bytes };
         let chunks = vec![bytes.slice(..length)];
-        held.following = Some((bytes, length));
-        let token = self.wires.token(Pending::Followed);
+        held.flushing = Some((bytes, length));
+
+        let token = self.in_flight_ops.register(Pending::HeldFlushed);
         ops.push(Op::Write { token, file, position, chunks });
     }
 
     /// Starts writeback of the last `length` bytes of the file.
     fn write_back<M>(&mut self, length: u64, ops: &mut Vec<Op<M>>) {
-        let active = self.active();
+        let active = self.segments.active();
         let position = active.bytes - self.cover.held.written_bytes as u64 - length;
-        ops.extend(active.file.get().cloned().map(|file| Op::Writeback { file, position, length }));
+        if let Some(file) = active.file.get().cloned() {
+            ops.push(Op::Writeback { file, position, length });
+        }
         if self.appender.writeback_from >= position {
             self.appender.writeback_from = position + length;
         }
     }
 
-    pub(crate) fn on_followed<M>(&mut self, now: Now, outcome: Outcome, ops: &mut Vec<Op<M>>) {
+    pub(crate) fn on_held_flushed<M>(&mut self, now: Now, outcome: Outcome, ops: &mut Vec<Op<M>>) {
         if let Err(error) = outcome.done() {
             // The data was already acknowledged, so the write-ahead log keeps it for the next
             // startup.
             let dir = self.spec.dir.display();
             return self.fail(format!("write to preallocated blocks in {dir} failed: {error}"));
         }
+
         let held = &mut *self.cover.held;
-        let (bytes, length) = held.following.take().expect("a completion has its write");
+        let (bytes, length) = held.flushing.take().expect("a completion has its write");
         held.bytes = bytes.into();
         held.bytes.drain(..length);
+
         let is_busy = now.mono < held.busy_until;
         if !is_busy {
             held.bytes.shrink_to_fit();
         }
         let writes_back = is_busy && now.mono >= held.since.plus_ms(WRITEBACK_FROM_MS);
+
         let has_refused = length > held.written_bytes;
         held.written_bytes = held.written_bytes.saturating_sub(length);
         if has_refused {
-            held.state = Holding::Resting;
-            self.take_in_flight(now, self.log_end);
+            held.state = HeldState::Confirmed;
+            self.mark_written(now, self.offsets.log_end());
             self.leave_to_own_sync(now);
         }
+
         if !self.cover.held.is_empty() {
-            self.begin_piece(now);
+            self.reset_held_limits(now);
         }
+
         if self.is_running() {
             if writes_back && !self.is_sync_due(now) {
                 self.write_back(length as u64, ops);
             }
-            self.pursue_rebuilds(ops);
+            self.advance_rebuilds(ops);
             self.drive_jobs(ops);
         }
     }

@@ -14,7 +14,7 @@ use millrace_io::Mono;
 /// After a group smaller than this, the next one does not wait, so an idle broker responds at once.
 const GROUP_BYTES_MIN: u64 = 8 << 10;
 /// The maximum number of groups that skip waiting after unproductive waits.
-const REST_GROUPS_MAX: u32 = 1023;
+const BACKOFF_GROUPS_MAX: u32 = 1023;
 /// Once most of the expected data has arrived, a pause of the sync time divided by this ends the
 /// wait.
 const PAUSE_PARTS: u64 = 8;
@@ -24,18 +24,18 @@ const PAUSE_PARTS: u64 = 8;
 pub(crate) struct Linger {
     /// The moving average of the time from a group's write to the end of its sync, in nanoseconds.
     sync_ns: u64,
-    /// The bytes collected for the next group. `came_at` is when the last of them arrived.
+    /// The bytes collected for the next group. `arrived_at` is when the last of them arrived.
     bytes: u64,
-    came_at: Mono,
+    arrived_at: Mono,
     /// The next group is written when it reaches this size, or at `until`.
     expected_bytes: u64,
     until: Mono,
     /// The group's size when it started waiting.
     waits_from: Option<u64>,
     sent: Sent,
-    /// The length of the last backoff in groups. `rest_left` is the part that remains.
-    rest: u32,
-    rest_left: u32,
+    /// The length of the last backoff in groups. `backoff_left` is the part that remains.
+    backoff: u32,
+    backoff_left: u32,
 }
 
 /// The group that is in flight.
@@ -50,7 +50,7 @@ struct Sent {
 impl Linger {
     pub(crate) const fn on_gathered(&mut self, now: Mono, bytes: u64) {
         self.bytes += bytes;
-        self.came_at = now;
+        self.arrived_at = now;
     }
 
     /// Returns whether the collected group should wait, although it could be written now.
@@ -76,7 +76,7 @@ impl Linger {
         if self.bytes >= self.expected_bytes {
             Mono(0)
         } else if self.bytes >= self.expected_bytes / 4 * 3 {
-            self.until.min(Mono(self.came_at.0 + self.sync_ns / PAUSE_PARTS))
+            self.until.min(Mono(self.arrived_at.0 + self.sync_ns / PAUSE_PARTS))
         } else {
             self.until
         }
@@ -84,26 +84,30 @@ impl Linger {
 
     pub(crate) fn on_sent(&mut self, now: Mono) {
         let bytes = std::mem::take(&mut self.bytes);
-        let is_recent = now.since(self.came_at) <= self.sync_ns / 2;
+        let is_recent = now.since(self.arrived_at) <= self.sync_ns / 2;
         let has_grown = self.waits_from.take().map(|before| bytes > before && is_recent);
         self.sent = Sent { at: now, bytes, has_grown };
     }
 
     pub(crate) fn on_synced(&mut self, now: Mono) {
         // The sample is capped, because one disk stall says little about the next sync.
-        let took_ns = now.since(self.sent.at).min(self.sync_ns * 2 + 100_000);
-        self.sync_ns = (self.sync_ns * 7 + took_ns) / 8;
+        let duration_ns = now.since(self.sent.at).min(self.sync_ns * 2 + 100_000);
+        self.sync_ns = (self.sync_ns * 7 + duration_ns) / 8;
+
         // Much data during the sync means that producers do not wait for responses, or that there
         // are too many for a wait to collect.
-        match self.sent.has_grown.map(|has_grown| has_grown && self.bytes <= self.sent.bytes / 3) {
-            Some(true) => self.rest /= 2,
+        let was_productive =
+            self.sent.has_grown.map(|has_grown| has_grown && self.bytes <= self.sent.bytes / 3);
+        match was_productive {
+            Some(true) => self.backoff /= 2,
             Some(false) => {
-                self.rest_left = self.rest;
-                self.rest = (self.rest * 2 + 1).min(REST_GROUPS_MAX);
+                self.backoff_left = self.backoff;
+                self.backoff = (self.backoff * 2 + 1).min(BACKOFF_GROUPS_MAX);
             }
-            None => self.rest_left = self.rest_left.saturating_sub(1),
+            None => self.backoff_left = self.backoff_left.saturating_sub(1),
         }
-        let lingers = self.rest_left == 0 && self.sent.bytes >= GROUP_BYTES_MIN;
+
+        let lingers = self.backoff_left == 0 && self.sent.bytes >= GROUP_BYTES_MIN;
         self.expected_bytes = if lingers { self.sent.bytes + self.bytes } else { 0 };
         self.until = Mono(now.0 + self.sync_ns);
     }
@@ -126,35 +130,48 @@ mod tests {
         mean_us: u64,
     }
 
-    /// Simulates `(time, bytes)` requests against a disk. `again` returns the request that follows
-    /// the response to a group's n-th request.
-    fn play(
+    /// Simulates `(time, bytes)` requests against a disk. `follow_up` returns the request that
+    /// follows the response to a group's n-th request.
+    fn simulate(
         requests: impl Iterator<Item = (u64, u64)>,
-        mut again: impl FnMut(u64) -> Option<(u64, u64)>,
+        mut follow_up: impl FnMut(u64) -> Option<(u64, u64)>,
     ) -> Served {
         let mut due: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
-        requests.for_each(|(at, bytes)| due.entry(at).or_default().push(bytes));
-        let (mut linger, mut gathered, mut sent) = (Linger::default(), Vec::new(), Vec::new());
-        let (mut ends_at, mut syncs, mut requests, mut waited_us) = (None, 0, 0, 0);
+        for (at, bytes) in requests {
+            due.entry(at).or_default().push(bytes);
+        }
+
+        let mut linger = Linger::default();
+        let mut gathered = Vec::new();
+        let mut sent = Vec::new();
+        let mut ends_at = None;
+        let mut syncs = 0;
+        let mut requests = 0;
+        let mut waited_us = 0;
+
         for us in 0..RUN_US {
             let now = Mono(us * 1_000);
             for bytes in due.remove(&us).unwrap_or_default() {
                 linger.on_gathered(now, bytes);
                 gathered.push(us);
             }
+
             if ends_at.take_if(|at| *at == us).is_some() {
                 linger.on_synced(now);
-                for (nth, came_us) in (0..).zip(sent.drain(..)) {
-                    (requests, waited_us) = (requests + 1, waited_us + us - came_us);
-                    if let Some((after_us, bytes)) = again(nth) {
+                for (nth, arrived_us) in (0..).zip(sent.drain(..)) {
+                    requests += 1;
+                    waited_us += us - arrived_us;
+                    if let Some((after_us, bytes)) = follow_up(nth) {
                         due.entry(us + after_us).or_default().push(bytes);
                     }
                 }
             }
+
             if ends_at.is_none() && !gathered.is_empty() && !linger.waits(now) {
                 linger.on_sent(now);
                 sent.append(&mut gathered);
-                (ends_at, syncs) = (Some(us + SYNC_US), syncs + 1);
+                ends_at = Some(us + SYNC_US);
+                syncs += 1;
             }
         }
         Served { syncs, requests, mean_us: waited_us / requests }
@@ -162,28 +179,29 @@ mod tests {
 
     #[test]
     fn producers_that_return_share_one_sync_and_wait_for_one() {
-        let served = play((0..80).map(|n| (n * 20, 1_000)), |nth| Some((50 + nth * 5, 1_000)));
+        let served = simulate((0..80).map(|n| (n * 20, 1_000)), |nth| Some((50 + nth * 5, 1_000)));
         assert!(served.requests > served.syncs * 78, "{served:?}");
         assert!(served.mean_us < SYNC_US * 13 / 10, "{served:?}");
     }
 
     #[test]
     fn a_steady_stream_waits_for_a_sync_and_a_half() {
-        let served = play((0..RUN_US / 25).map(|n| (n * 25, 1_000)), |_| None);
+        let served = simulate((0..RUN_US / 25).map(|n| (n * 25, 1_000)), |_| None);
         assert!(served.mean_us < SYNC_US * 152 / 100, "{served:?}");
     }
 
     #[test]
-    fn the_end_of_a_burst_waits_for_nobody() {
+    fn the_end_of_a_burst_does_not_linger() {
         let times = (0..800).flat_map(|burst| (0..10).map(move |n| burst * 5_000 + n * 10));
-        let served = play(times.map(|at| (at, 20_000)), |_| None);
+        let served = simulate(times.map(|at| (at, 20_000)), |_| None);
         assert!(served.mean_us < SYNC_US * 189 / 100, "{served:?}");
     }
 
     #[test]
-    fn a_producer_that_is_alone_does_not_wait_for_itself() {
+    fn a_single_producer_does_not_linger() {
         let mut sizes = [90_000, 80_000, 30_000, 20_000].into_iter().cycle();
-        let served = play(std::iter::once((0, 1_000)), |_| sizes.next().map(|bytes| (50, bytes)));
+        let served =
+            simulate(std::iter::once((0, 1_000)), |_| sizes.next().map(|bytes| (50, bytes)));
         assert!(served.mean_us < SYNC_US * 101 / 100, "{served:?}");
     }
 }

@@ -1,7 +1,7 @@
 //! Replays a write-ahead log's writes into one partition log, as the first step of its recovery.
 //!
 //! ```text
-//! open the segment ─▶ for each piece: read it ─▶ read the entries that differ ─▶ write it
+//! open the segment ─▶ for each chunk: read it ─▶ read the entries that differ ─▶ write it
 //! ```
 //!
 //! Replay is idempotent, because it writes the same bytes to the same positions. It also rewrites
@@ -20,8 +20,8 @@ use crate::batch::walk::BatchIter;
 use crate::crc::crc32c;
 use crate::wal::scan::Entry;
 
-/// A piece takes no further entry once it has this many bytes.
-const PIECE_BYTES: u64 = 256 << 10;
+/// A chunk takes no further entry once it has this many bytes.
+const CHUNK_BYTES: u64 = 256 << 10;
 
 /// The entries of one log in one write-ahead log.
 #[derive(Clone, Debug)]
@@ -52,28 +52,29 @@ pub struct Replayed {
 #[derive(Debug)]
 pub(crate) struct Replay {
     tail: Tail,
-    /// The segment's file and its length.
-    segment: (FileRef, u64),
-    /// The entries of the current piece that are not yet known to be in `bytes`. The entries of a
-    /// piece are adjacent in the segment.
-    piece: Range<usize>,
-    /// The position of the piece in the segment.
+    segment: FileRef,
+    /// The current length of the segment's file.
+    segment_bytes: u64,
+    /// The entries of the current chunk that are not yet known to be in `bytes`. The entries of a
+    /// chunk are adjacent in the segment.
+    chunk: Range<usize>,
+    /// The position of the chunk in the segment.
     position: u64,
-    /// The content of the piece, once the segment has been read.
+    /// The content of the chunk, once the segment has been read.
     bytes: Option<Vec<u8>>,
 }
 
 /// The next operation of a replay.
 pub(crate) enum Request {
-    Read(FileRef, u64, u32),
-    Write(FileRef, u64, Bytes),
+    Read { file: FileRef, position: u64, length: u32 },
+    Write { file: FileRef, position: u64, bytes: Bytes },
 }
 
 impl Request {
     pub(crate) fn into_op<M>(self, token: Token) -> Op<M> {
         match self {
-            Self::Read(file, position, length) => Op::Read { token, file, position, length },
-            Self::Write(file, position, bytes) => {
+            Self::Read { file, position, length } => Op::Read { token, file, position, length },
+            Self::Write { file, position, bytes } => {
                 Op::Write { token, file, position, chunks: vec![bytes] }
             }
         }
@@ -82,28 +83,29 @@ impl Request {
 
 impl Replay {
     /// Creates a replay of the entries that end after the first `synced` bytes of the segment.
-    pub(crate) fn new(tail: Tail, segment: (FileRef, u64), synced: u64) -> Self {
-        let first = tail.entries.partition_point(|entry| entry.end() <= synced.min(segment.1));
-        Self { tail, segment, piece: first..first, position: 0, bytes: None }
+    pub(crate) fn new(tail: Tail, segment: FileRef, segment_bytes: u64, synced: u64) -> Self {
+        let first = tail.entries.partition_point(|entry| entry.end() <= synced.min(segment_bytes));
+        Self { tail, segment, segment_bytes, chunk: first..first, position: 0, bytes: None }
     }
 
-    /// Starts the next piece. Returns `None` if the replay is complete.
-    pub(crate) fn next_piece(&mut self, outcome: &mut Replayed) -> Option<Request> {
-        self.position = self.tail.entries.get(self.piece.end)?.place.position;
-        if self.position > self.segment.1 {
+    /// Starts the next chunk. Returns `None` if the replay is complete.
+    pub(crate) fn next_chunk(&mut self, outcome: &mut Replayed) -> Option<Request> {
+        self.position = self.tail.entries.get(self.chunk.end)?.place.position;
+        if self.position > self.segment_bytes {
             // The entry follows a lost write, so it was never acknowledged.
             outcome.is_partial = true;
             return None;
         }
+
         let mut length = 0;
-        while let Some(entry) = self.tail.entries.get(self.piece.end)
+        while let Some(entry) = self.tail.entries.get(self.chunk.end)
             && entry.place.position == self.position + u64::from(length)
-            && u64::from(length) < PIECE_BYTES
+            && u64::from(length) < CHUNK_BYTES
         {
             length = entry.length.saturating_add(length);
-            self.piece.end += 1;
+            self.chunk.end += 1;
         }
-        Some(Request::Read(self.segment.0.clone(), self.position, length))
+        Some(Request::Read { file: self.segment.clone(), position: self.position, length })
     }
 
     /// Handles the data of the last read. Returns `None` if the replay ends early.
@@ -112,11 +114,13 @@ impl Replay {
         read: &[u8],
         outcome: &mut Replayed,
     ) -> Result<Option<Request>, IoError> {
+        // The first read is from the segment. Each later one fetches an entry that differs there.
         let (mut bytes, mut fetched) = match self.bytes.take() {
             Some(bytes) => (bytes, Some(read)),
             None => (read.to_vec(), None),
         };
-        for entry in &self.tail.entries[self.piece.clone()] {
+
+        for entry in &self.tail.entries[self.chunk.clone()] {
             let start = usize::try_from(entry.place.position - self.position).expect("in memory");
             let end = start + entry.length as usize;
             if let Some(batches) = fetched.take() {
@@ -129,27 +133,39 @@ impl Replay {
                 }
                 bytes.resize(bytes.len().max(end), 0);
                 bytes[start..end].copy_from_slice(batches);
-            } else if bytes.get(start..end).is_none_or(|found| crc32c(found) != entry.crc) {
+            } else if bytes.get(start..end).is_none_or(|stored| crc32c(stored) != entry.crc) {
                 self.bytes = Some(bytes);
-                return Ok(Some(Request::Read(self.tail.file.clone(), entry.source, entry.length)));
+                return Ok(Some(Request::Read {
+                    file: self.tail.file.clone(),
+                    position: entry.source,
+                    length: entry.length,
+                }));
             }
-            self.piece.start += 1;
+            self.chunk.start += 1;
         }
-        self.segment.1 = self.segment.1.max(self.position + bytes.len() as u64);
-        Ok(Some(Request::Write(self.segment.0.clone(), self.position, Bytes::from(bytes))))
+
+        self.segment_bytes = self.segment_bytes.max(self.position + bytes.len() as u64);
+        Ok(Some(Request::Write {
+            file: self.segment.clone(),
+            position: self.position,
+            bytes: Bytes::from(bytes),
+        }))
     }
 }
 
 impl Replayed {
     /// Counts the batches that the segment lacks. Returns false if it holds others in their place.
-    fn compare(&mut self, mut found: &[u8], batches: &[u8]) -> bool {
+    fn compare(&mut self, mut segment: &[u8], batches: &[u8]) -> bool {
         for batch in BatchIter::new(batches) {
-            let there;
-            (there, found) = found.split_at(batch.bytes.len().min(found.len()));
-            if is_foreign(there, batch.bytes) {
-                (self.foreign_from, self.is_partial) = (Some(batch.header.base_offset), true);
+            let (stored, rest) = segment.split_at(batch.bytes.len().min(segment.len()));
+            segment = rest;
+
+            if is_foreign(stored, batch.bytes) {
+                self.foreign_from = Some(batch.header.base_offset);
+                self.is_partial = true;
                 return false;
-            } else if there != batch.bytes {
+            }
+            if stored != batch.bytes {
                 self.restored += 1;
                 self.restored_from.get_or_insert(batch.header.base_offset);
             }
@@ -160,7 +176,7 @@ impl Replayed {
 
 /// Returns whether the segment holds a different batch. A power loss leaves the original bytes or
 /// zeros, and a bad disk one wrong byte, whereas another batch differs at least in its CRC.
-fn is_foreign(there: &[u8], ours: &[u8]) -> bool {
-    let header = there.iter().zip(ours).take(HEADER_BYTES);
-    header.filter(|(there, ours)| **there != 0 && there != ours).count() > 1
+fn is_foreign(stored: &[u8], expected: &[u8]) -> bool {
+    let header = stored.iter().zip(expected).take(HEADER_BYTES);
+    header.filter(|(stored, expected)| **stored != 0 && stored != expected).count() > 1
 }

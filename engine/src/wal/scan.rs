@@ -1,4 +1,4 @@
-//! Finds the valid entries of a write-ahead log, reading the file in pieces.
+//! Finds the valid entries of a write-ahead log, reading the file in chunks.
 //!
 //! The scanner does no I/O: it requests byte ranges and is fed the data. It keeps only the location
 //! and the checksum of each entry, so that every log can later replay its own entries.
@@ -12,8 +12,8 @@ use millrace_wire::Uuid;
 use crate::Offset;
 use crate::crc::{combine, crc32c};
 use crate::wal::format::{
-    CRC_BYTES, Content, ENTRY_FRONT_BYTES, FormatError, GROUP_FRONT_BYTES, HEAD_BYTES, Head, LogId,
-    Place, Write,
+    CRC_BYTES, Content, ENTRY_HEADER_BYTES, FileHeader, FormatError, GROUP_HEADER_BYTES,
+    HEADER_PAGE_BYTES, LogId, Place, Write,
 };
 
 /// The size of a read, unless it is for one large group.
@@ -25,7 +25,7 @@ const LARGE_GROUP_BYTES: u64 = READ_BYTES / 8;
 const SEARCH_BYTES: u64 = 4 << 20;
 /// From this size on, reusing an entry's CRC for its group is cheaper than reading it again.
 const COMBINED_BYTES: u32 = 4096;
-const FRONT_BYTES: u64 = GROUP_FRONT_BYTES as u64;
+const GROUP_HEADER_LENGTH: u64 = GROUP_HEADER_BYTES as u64;
 
 /// One write in a write-ahead log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,7 +54,7 @@ pub struct Scanner {
     pub damaged_groups: u32,
     state: State,
     file_bytes: u64,
-    head: Head,
+    header: FileHeader,
     /// The generations that follow the current one.
     generations: RangeInclusive<u64>,
     /// The salt and the current generation, as each group has them.
@@ -84,7 +84,7 @@ impl Scanner {
             damaged_groups: 0,
             state: State::Heads,
             file_bytes,
-            head: Head { salt: 0, half_bytes: 0, oldest: 0 },
+            header: FileHeader { salt: 0, half_bytes: 0, oldest: 0 },
             generations: 0..=0,
             mark: [0; 16],
             position: 0,
@@ -96,8 +96,8 @@ impl Scanner {
     pub fn want(&self) -> Option<(u64, u32)> {
         let length = match self.state {
             State::Done => return None,
-            State::Heads => 2 * HEAD_BYTES,
-            State::Group(bytes) if bytes >= LARGE_GROUP_BYTES => bytes + FRONT_BYTES,
+            State::Heads => 2 * HEADER_PAGE_BYTES,
+            State::Group(bytes) if bytes >= LARGE_GROUP_BYTES => bytes + GROUP_HEADER_LENGTH,
             State::Group(_) | State::Unused | State::Search(_) => READ_BYTES,
         };
         let length = length.min(self.end - self.position);
@@ -110,20 +110,21 @@ impl Scanner {
         if self.want().is_some_and(|(_, length)| bytes.len() < length as usize) {
             self.end = read_end;
         }
+
         match self.state {
-            State::Heads => self.on_heads(bytes)?,
+            State::Heads => self.on_headers(bytes)?,
             State::Unused if bytes.iter().any(|byte| *byte != 0) => return Err(FormatError::Heads),
             State::Unused if read_end < self.end => self.position = read_end,
             State::Unused | State::Done => self.state = State::Done,
             State::Group(_) => self.on_groups(bytes),
             State::Search(until) => {
                 let later = bytes.get(CRC_BYTES + 1..).unwrap_or_default();
-                if let Some(at) = later.array_windows().position(|it| *it == self.mark) {
+                if let Some(at) = later.array_windows().position(|window| *window == self.mark) {
                     self.damaged_groups += 1;
                     self.position += at as u64 + 1;
                     self.state = State::Group(0);
                 } else if read_end < until.min(self.end) {
-                    self.position = read_end - FRONT_BYTES;
+                    self.position = read_end - GROUP_HEADER_LENGTH;
                 } else {
                     self.next_generation();
                 }
@@ -132,16 +133,19 @@ impl Scanner {
         Ok(())
     }
 
-    fn on_heads(&mut self, bytes: &[u8]) -> Result<(), FormatError> {
-        let pages = bytes.chunks(usize::try_from(HEAD_BYTES).expect("one page"));
-        let heads = pages.filter_map(Head::decode).collect::<Result<Vec<_>, _>>()?;
-        let Some(head) = heads.iter().max_by_key(|head| head.oldest) else {
-            (self.state, self.position) = (State::Unused, bytes.len() as u64);
+    fn on_headers(&mut self, bytes: &[u8]) -> Result<(), FormatError> {
+        let pages = bytes.chunks(usize::try_from(HEADER_PAGE_BYTES).expect("one page"));
+        let headers = pages.filter_map(FileHeader::decode).collect::<Result<Vec<_>, _>>()?;
+        let Some(header) = headers.iter().max_by_key(|header| header.oldest) else {
+            self.state = State::Unused;
+            self.position = bytes.len() as u64;
             return Ok(());
         };
+
         // If the other header is corrupt, it may have been the newer one.
-        let newest = head.oldest.saturating_add(if heads.len() == 2 { 1 } else { 2 });
-        (self.head, self.generations) = (*head, head.oldest..=newest);
+        let newest = header.oldest.saturating_add(if headers.len() == 2 { 1 } else { 2 });
+        self.header = *header;
+        self.generations = header.oldest..=newest;
         self.next_generation();
         Ok(())
     }
@@ -152,27 +156,32 @@ impl Scanner {
             self.state = State::Done;
             return;
         };
-        self.mark = (u128::from(self.head.salt) << 64 | u128::from(generation)).to_be_bytes();
-        self.position = self.head.start_of(generation).min(self.file_bytes);
-        self.end = self.position.saturating_add(self.head.half_bytes).min(self.file_bytes);
+
+        self.mark = (u128::from(self.header.salt) << 64 | u128::from(generation)).to_be_bytes();
+        self.position = self.header.start_of(generation).min(self.file_bytes);
+        self.end = self.position.saturating_add(self.header.half_bytes).min(self.file_bytes);
         self.state = State::Group(0);
     }
 
+    /// Processes the complete groups in `bytes`, and decides what to read next.
     fn on_groups(&mut self, mut bytes: &[u8]) {
         self.state = loop {
             let left = (self.end - self.position).min(u32::MAX.into());
-            let Some(mut front) = bytes.get(..GROUP_FRONT_BYTES) else {
-                break if left < FRONT_BYTES { State::Search(0) } else { State::Group(0) };
+            let Some(mut header) = bytes.get(..GROUP_HEADER_BYTES) else {
+                break if left < GROUP_HEADER_LENGTH { State::Search(0) } else { State::Group(0) };
             };
-            let (crc, mark) = (front.get_u32(), front.get_u128().to_be_bytes());
-            let length = GROUP_FRONT_BYTES + front.get_u32() as usize;
+            let crc = header.get_u32();
+            let mark = header.get_u128().to_be_bytes();
+            let length = GROUP_HEADER_BYTES + header.get_u32() as usize;
+
             if mark != self.mark {
                 // A generation ends with zeros up to a page boundary, or before an older group.
-                let padding = (self.position % HEAD_BYTES..HEAD_BYTES).zip(bytes);
-                let is_padded = padding.take(GROUP_FRONT_BYTES).all(|(_, byte)| *byte == 0);
+                let padding = (self.position % HEADER_PAGE_BYTES..HEADER_PAGE_BYTES).zip(bytes);
+                let is_padded = padding.take(GROUP_HEADER_BYTES).all(|(_, byte)| *byte == 0);
                 let is_regular = is_padded || mark[..8] == self.mark[..8];
                 break State::Search(self.position + if is_regular { SEARCH_BYTES } else { left });
             }
+
             let Some(group) = bytes.split_off(..length) else {
                 let fits = length as u64 <= left;
                 break if fits { State::Group(length as u64) } else { State::Search(self.end) };
@@ -181,9 +190,10 @@ impl Scanner {
             if actual_crc != crc {
                 break State::Search(self.end);
             }
+
             self.position += length as u64;
             for (log, entry) in entries {
-                join(self.entries.entry(log).or_default(), entry);
+                add_entry(self.entries.entry(log).or_default(), entry);
             }
         };
     }
@@ -192,15 +202,19 @@ impl Scanner {
 /// Returns the entries and the CRC of the group at `position`.
 fn parse_group(group: &[u8], position: u64) -> (Vec<(LogId, Entry)>, u32) {
     let append = |crc, bytes: &[u8]| combine(crc, crc32c(bytes), bytes.len() as u64);
-    let (mut entries, mut rest) = (Vec::new(), &group[GROUP_FRONT_BYTES..]);
-    let (mut group_crc, mut covered) = (0, CRC_BYTES);
-    while rest.len() >= ENTRY_FRONT_BYTES {
+    let mut entries = Vec::new();
+    let mut rest = &group[GROUP_HEADER_BYTES..];
+    let mut group_crc = 0;
+    let mut covered = CRC_BYTES;
+
+    while rest.len() >= ENTRY_HEADER_BYTES {
         let log = LogId { topic: Uuid(rest.get_u128()), index: rest.get_i32() };
         let place = Place { segment: Offset(rest.get_i64()), position: rest.get_u64() };
         let length = rest.get_u32();
         let start = group.len() - rest.len();
         let batches = rest.split_off(..length as usize);
         let (Some(batches), Ok(_)) = (batches, u32::try_from(place.position)) else { break };
+
         let crc = crc32c(batches);
         if length >= COMBINED_BYTES {
             group_crc = combine(append(group_crc, &group[covered..start]), crc, length.into());
@@ -213,7 +227,7 @@ fn parse_group(group: &[u8], position: u64) -> (Vec<(LogId, Entry)>, u32) {
 
 /// Adds an entry to a log's replay list. A write to another segment or an earlier position clears
 /// the list, because the log synced all earlier writes first.
-fn join(entries: &mut Vec<Entry>, entry: Entry) {
+fn add_entry(entries: &mut Vec<Entry>, entry: Entry) {
     let Place { segment, position } = entry.place;
     if !entries.last().is_some_and(|last| last.place.segment == segment && last.end() <= position) {
         entries.clear();
@@ -229,12 +243,18 @@ pub fn decode(file: &Bytes) -> Result<Content, FormatError> {
         let position = usize::try_from(position).expect("the position is within the file");
         file.slice(position..position + length as usize)
     };
+
     let mut scanner = Scanner::new(file.len() as u64);
     while let Some((position, length)) = scanner.want() {
         scanner.feed(&slice(position, length))?;
     }
-    let write = |it: &Entry| Write { place: it.place, chunks: vec![slice(it.source, it.length)] };
-    let tails = scanner.entries.iter().map(|(log, all)| (*log, all.iter().map(write).collect()));
+
+    let write = |entry: &Entry| Write {
+        place: entry.place,
+        chunks: vec![slice(entry.source, entry.length)],
+    };
+    let tails =
+        scanner.entries.iter().map(|(log, entries)| (*log, entries.iter().map(write).collect()));
     Ok(Content { tails: tails.collect(), damaged_groups: scanner.damaged_groups })
 }
 
@@ -244,7 +264,7 @@ mod tests {
     use crate::wal::format::{Group, Tails, encode};
 
     const LOG: LogId = LogId { topic: Uuid(7), index: 3 };
-    const HEAD: Head = Head { salt: 99, half_bytes: 1000, oldest: 4 };
+    const HEADER: FileHeader = FileHeader { salt: 99, half_bytes: 1000, oldest: 4 };
 
     fn write(segment: i64, position: u64) -> Write {
         Write {
@@ -253,17 +273,17 @@ mod tests {
         }
     }
 
-    fn group(head: Head, generation: u64, write: Option<&Write>) -> Bytes {
+    fn group(header: FileHeader, generation: u64, write: Option<&Write>) -> Bytes {
         let mut group = Group::default();
         match write {
             Some(write) => group.push(LOG, write.place, &write.chunks),
             None => group.push_void(LOG),
         }
-        group.seal(head, generation)
+        group.seal(header, generation)
     }
 
     fn file(halves: [&[Bytes]; 2]) -> Vec<u8> {
-        let mut file = HEAD.encode();
+        let mut file = HEADER.encode();
         for (start, groups) in [8192, 9192].into_iter().zip(halves) {
             file.resize(start, 0);
             file.extend(groups.concat());
@@ -276,15 +296,17 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_byte_costs_its_group_alone_and_is_told_unless_that_is_the_last() {
+    fn a_corrupt_group_is_skipped_and_reported_unless_it_is_the_last() {
         let all = [write(0, 0), write(0, 10), write(0, 20)];
-        let groups = all.each_ref().map(|write| group(HEAD, 4, Some(write)));
+        let groups = all.each_ref().map(|write| group(HEADER, 4, Some(write)));
         assert_eq!(writes(file([&groups, &[]])), all);
+
         for at in 0..groups[1].len() {
             let mut torn = file([&groups, &[]]);
             torn[8192 + groups[0].len() + at] ^= 1;
-            let damaged =
-                |file: &[u8]| decode(&Bytes::copy_from_slice(file)).map(|it| it.damaged_groups);
+            let damaged = |file: &[u8]| {
+                decode(&Bytes::copy_from_slice(file)).map(|content| content.damaged_groups)
+            };
             assert_eq!(damaged(&torn), Ok(1), "byte {at}");
             assert_eq!(damaged(&torn[..8192 + 2 * groups[0].len()]), Ok(0), "byte {at}");
             assert_eq!(writes(torn), [write(0, 0), write(0, 20)], "byte {at}");
@@ -293,29 +315,32 @@ mod tests {
 
     #[test]
     fn groups_of_older_generations_and_of_other_salts_do_not_count() {
-        let first = group(HEAD, 4, Some(&write(0, 0)));
-        let forged = group(Head { salt: 0, ..HEAD }, 4, Some(&write(0, 10)));
-        let retired = group(HEAD, 3, Some(&write(0, 10)));
+        let first = group(HEADER, 4, Some(&write(0, 0)));
+        let forged = group(FileHeader { salt: 0, ..HEADER }, 4, Some(&write(0, 10)));
+        let retired = group(HEADER, 3, Some(&write(0, 10)));
         assert_eq!(writes(file([&[first, forged], &[retired]])), [write(0, 0)]);
     }
 
     #[test]
-    fn a_void_and_a_new_segment_take_back_what_came_before() {
-        let first = [group(HEAD, 4, Some(&write(0, 0)))];
-        assert_eq!(writes(file([&first, &[group(HEAD, 5, None)]])), []);
-        let rolled = [group(HEAD, 5, Some(&write(8, 50)))];
+    fn a_void_entry_or_a_new_segment_discards_earlier_entries() {
+        let first = [group(HEADER, 4, Some(&write(0, 0)))];
+        assert_eq!(writes(file([&first, &[group(HEADER, 5, None)]])), []);
+        let rolled = [group(HEADER, 5, Some(&write(8, 50)))];
         assert_eq!(writes(file([&first, &rolled])), [write(8, 50)]);
     }
 
     #[test]
-    fn a_file_without_a_head_is_empty_or_refused() {
+    fn a_file_without_a_valid_header_is_empty_or_rejected() {
         assert_eq!(decode(&Bytes::new()), Ok(Content::default()));
         assert_eq!(decode(&Bytes::from(vec![0; 20_000])), Ok(Content::default()));
+
         let tails = Tails::from([(LOG, vec![write(0, 0), write(0, 30)])]);
         let mut file = encode(&tails).to_vec();
         assert_eq!(decode(&Bytes::from(file.clone())), Ok(Content { tails, damaged_groups: 0 }));
+
         file[11] = 2;
         assert_eq!(decode(&Bytes::from(file.clone())), Err(FormatError::Heads));
+
         let crc = crc32c(&file[..36]);
         file[36..40].copy_from_slice(&crc.to_be_bytes());
         assert_eq!(decode(&Bytes::from(file)), Err(FormatError::Version(2)));
@@ -323,23 +348,27 @@ mod tests {
 
     #[test]
     fn groups_of_any_size_are_read_about_once_and_unused_space_is_not_read() {
-        let head = Head { half_bytes: 32 << 20, ..HEAD };
-        let mut file = head.encode();
+        let header = FileHeader { half_bytes: 32 << 20, ..HEADER };
+        let mut file = header.encode();
         file.resize(8192, 0);
         let sizes = [10, 20_000, 300_000, 31_000, 40_000, 900_000, 10].repeat(3);
         for (number, size) in (0..).zip(&sizes) {
             let write = Write { chunks: vec![vec![1; *size].into()], ..write(0, number << 20) };
-            file.extend(group(head, 4, Some(&write)));
+            file.extend(group(header, 4, Some(&write)));
         }
         let used = file.len() as u64;
-        file.resize(usize::try_from(head.file_bytes()).unwrap(), 0);
-        let (mut scanner, mut read) = (Scanner::new(head.file_bytes()), 0);
+        file.resize(usize::try_from(header.file_bytes()).unwrap(), 0);
+
+        let mut scanner = Scanner::new(header.file_bytes());
+        let mut read = 0;
         while let Some((position, length)) = scanner.want() {
             scanner.feed(&file[usize::try_from(position).unwrap()..][..length as usize]).unwrap();
             read += u64::from(length);
         }
-        assert!(scanner.entries[&LOG].iter().map(|it| it.length as usize).eq(sizes));
+
+        assert!(scanner.entries[&LOG].iter().map(|entry| entry.length as usize).eq(sizes));
         assert!(read < 2 * used + 3 * SEARCH_BYTES, "{read} bytes were read");
+
         // The search for the next group crosses several reads.
         file[500_000] ^= 1;
         assert_eq!(writes(file).len(), 20);

@@ -15,7 +15,7 @@ use millrace_io::DirEntry;
 
 use crate::Offset;
 use crate::checkpoint::PartitionCheckpoint;
-use crate::recovery::report::DirectoryChange;
+use crate::recovery::report::{DirectoryChange, SegmentChange};
 use crate::recovery::state::Recovery;
 use crate::segment::{LOG_SUFFIX, SWAP_SUFFIX, parse_file_name};
 
@@ -25,19 +25,20 @@ pub(super) fn change_since(
     entries: &[DirEntry],
 ) -> Option<DirectoryChange> {
     let mut change = DirectoryChange::default();
-    let mut known = checkpoint.segments.iter().peekable();
+    let mut expected = checkpoint.segments.iter().peekable();
     for (base, length) in logs(entries) {
-        while let Some(gone) = known.next_if(|segment| segment.base_offset < base.0) {
-            change.note(Offset(gone.base_offset), |change| &mut change.missing);
+        while let Some(missing) = expected.next_if(|segment| segment.base_offset < base.0) {
+            change.add(Offset(missing.base_offset), SegmentChange::Missing);
         }
-        match known.next_if(|segment| segment.base_offset == base.0) {
+        match expected.next_if(|segment| segment.base_offset == base.0) {
             Some(segment) if segment.bytes == length => {}
-            Some(_) => change.note(base, |change| &mut change.resized),
-            None => change.note(base, |change| &mut change.added),
+            Some(_) => change.add(base, SegmentChange::Resized),
+            None => change.add(base, SegmentChange::Added),
         }
     }
-    for gone in known.filter(|segment| segment.bytes > 0) {
-        change.note(Offset(gone.base_offset), |change| &mut change.missing);
+
+    for missing in expected.filter(|segment| segment.bytes > 0) {
+        change.add(Offset(missing.base_offset), SegmentChange::Missing);
     }
     (change != DirectoryChange::default()).then_some(change)
 }
@@ -61,10 +62,11 @@ impl Recovery {
         self.report.change = Some(change);
         self.opening.is_clean = false;
         self.rewrites = false;
+
         let Some(checkpoint) = &self.opening.checkpoint else { return };
         let last = checkpoint.segments.last().map(|last| (Offset(last.base_offset), last.bytes));
         if logs(entries).next_back() == last {
-            self.point = Offset(checkpoint.written);
+            self.recovery_point = Offset(checkpoint.written);
         } else {
             self.forget_end(entries);
         }
@@ -74,27 +76,33 @@ impl Recovery {
     /// Detects a modified directory after a crash. The directory should hold at least what the
     /// checkpoint describes. If it ends earlier, a copy was restored or files were truncated or
     /// removed.
-    pub(super) fn maybe_doubt(&mut self, entries: &[DirEntry]) {
+    pub(super) fn detect_shortened_log(&mut self, entries: &[DirEntry]) {
         let Some(checkpoint) = &self.opening.checkpoint else { return };
         let Some(last) = checkpoint.segments.last().filter(|last| last.bytes > 0) else { return };
-        let promised = if self.opening.is_same_boot && !self.is_sync_pending {
+        let expected_bytes = if self.opening.is_same_boot && !self.is_sync_pending {
             last.bytes
         } else if checkpoint.recovery_point > last.base_offset {
             last.synced_bytes
         } else {
             return;
         };
-        let (base, end) = (Offset(last.base_offset), logs(entries).next_back());
-        if end.is_some_and(|(found, length)| found > base || found == base && length >= promised) {
+
+        let base = Offset(last.base_offset);
+        let end = logs(entries).next_back();
+        if end.is_some_and(|(last_base, length)| {
+            last_base > base || last_base == base && length >= expected_bytes
+        }) {
             return;
         }
+
         let mut change = DirectoryChange::default();
-        if end.is_some_and(|(found, _)| found == base) {
-            change.note(base, |change| &mut change.resized);
+        if end.is_some_and(|(last_base, _)| last_base == base) {
+            change.add(base, SegmentChange::Resized);
         } else {
-            change.note(base, |change| &mut change.missing);
+            change.add(base, SegmentChange::Missing);
         }
         self.report.change = Some(change);
+
         self.forget_end(entries);
         self.forget_start(entries);
     }
@@ -103,7 +111,7 @@ impl Recovery {
     /// copy may have been taken during a write.
     fn forget_end(&mut self, entries: &[DirEntry]) {
         let last = logs(entries).rfind(|(_, length)| *length > 0);
-        self.point = last.map_or(Offset(0), |(base, _)| base);
+        self.recovery_point = last.map_or(Offset(0), |(base, _)| base);
         self.durable = Offset(0);
         if let Some(checkpoint) = &mut self.opening.checkpoint {
             checkpoint.producers_offset = -1;
@@ -116,8 +124,8 @@ impl Recovery {
         let Some(checkpoint) = &mut self.opening.checkpoint else { return };
         let first = checkpoint.segments.first().map_or(0, |first| first.base_offset);
         // If no data is left, the start offset is kept so that deleted offsets are not reused.
-        let is_left = logs(entries).any(|(_, length)| length > 0);
-        if is_left && checkpoint.log_start <= first && !self.is_tiered {
+        let has_data = logs(entries).any(|(_, length)| length > 0);
+        if has_data && checkpoint.log_start <= first && !self.is_tiered {
             checkpoint.log_start = 0;
             self.opening.log_start = Offset(0);
         }

@@ -9,15 +9,15 @@ use millrace_io::spare::Spare as _;
 use millrace_io::{Completion, IoError, IoErrorKind, Token};
 
 use crate::Offset;
-use crate::retention::janitor::Doom;
+use crate::segment::{DeletionMode, OFFSET_INDEX_SUFFIX, TIME_INDEX_SUFFIX};
 use crate::txn_index::TxnIndexStep;
 
 /// The purpose of an in-flight operation.
 #[derive(Clone, Debug)]
 pub(crate) enum Pending {
-    DirectoryMade,
+    DirectoryCreated,
     /// Reading `partition.metadata` to find the owner of an existing directory.
-    DirectoryLookedAt,
+    DirectoryOwnerRead,
     MetadataWritten,
     EpochsWritten,
     SnapshotWritten {
@@ -34,7 +34,7 @@ pub(crate) enum Pending {
     },
     Written,
     /// Writing held batches to the segment.
-    Followed,
+    HeldFlushed,
     Truncation,
     TruncationSynced,
     Probed,
@@ -96,12 +96,12 @@ pub(crate) enum Pending {
     Recovery(crate::recovery::state::Step),
     Compaction(crate::compaction::state::Step),
     /// Renaming or removing a deleted segment's `.log` file.
-    LogDoomed {
+    SegmentDeleted {
         base: Offset,
-        how: Doom,
+        mode: DeletionMode,
     },
     /// Renaming another file of a deleted segment, for later removal.
-    Doomed {
+    DeletedFileRenamed {
         file: PathBuf,
     },
     Housekeeping,
@@ -115,7 +115,7 @@ pub(crate) enum Pending {
 
 impl Pending {
     /// Returns whether this operation must complete before a full disk is probed.
-    pub(crate) const fn is_of_cutting(&self) -> bool {
+    pub(crate) const fn is_write_cleanup(&self) -> bool {
         matches!(self, Self::Truncation | Self::TruncationSynced | Self::NextRemoved { .. })
     }
 
@@ -139,23 +139,37 @@ pub(crate) enum IndexKind {
     Time,
 }
 
-/// The table of a log's in-flight operations, keyed by token.
-#[derive(Debug)]
-pub(crate) struct Wires {
-    pub(crate) owner: u32,
-    pub(crate) seq: u32,
-    pub(crate) pending: Vec<(u32, Pending)>,
+impl IndexKind {
+    pub(crate) const fn suffix(self) -> &'static str {
+        match self {
+            Self::Offset => OFFSET_INDEX_SUFFIX,
+            Self::Time => TIME_INDEX_SUFFIX,
+        }
+    }
 }
 
-impl Wires {
+/// The table of a log's in-flight operations, keyed by token.
+#[derive(Debug)]
+pub(crate) struct InFlightOps {
+    owner: u32,
+    seq: u32,
+    pending: Vec<(u32, Pending)>,
+}
+
+impl InFlightOps {
+    pub(crate) const fn new(owner: u32) -> Self {
+        Self { owner, seq: 0, pending: Vec::new() }
+    }
+
     /// Registers an operation with the purpose `pending` and returns its token.
-    pub(crate) fn token(&mut self, pending: Pending) -> Token {
+    pub(crate) fn register(&mut self, pending: Pending) -> Token {
         self.seq = self.seq.wrapping_add(1);
         self.pending.reserve_first();
         self.pending.push((self.seq, pending));
         Token { owner: self.owner, seq: self.seq }
     }
 
+    /// Removes a completed operation and returns its purpose.
     pub(crate) fn take(&mut self, token: Token) -> Option<Pending> {
         let index = self.pending.iter().position(|(seq, _)| *seq == token.seq)?;
         let (_, pending) = self.pending.swap_remove(index);
@@ -167,18 +181,24 @@ impl Wires {
 
     /// Returns the purpose of an operation, if it is this log's and is in flight.
     pub(crate) fn get(&self, token: Token) -> Option<&Pending> {
-        let found = self.pending.iter().find(|(seq, _)| *seq == token.seq);
-        found.filter(|_| token.owner == self.owner).map(|(_, pending)| pending)
+        if token.owner != self.owner {
+            return None;
+        }
+        self.pending.iter().find(|(seq, _)| *seq == token.seq).map(|(_, pending)| pending)
     }
 
-    /// Returns whether an operation that satisfies `is_it` is in flight.
-    pub(crate) fn has(&self, is_it: impl Fn(&Pending) -> bool) -> bool {
-        self.pending.iter().any(|(_, pending)| is_it(pending))
+    /// Returns whether an operation that satisfies `predicate` is in flight.
+    pub(crate) fn any(&self, predicate: impl Fn(&Pending) -> bool) -> bool {
+        self.pending.iter().any(|(_, pending)| predicate(pending))
     }
 
-    /// Returns the number of operations in flight.
-    pub(crate) fn count(&self) -> usize {
-        self.pending.len()
+    #[inline]
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.pending.is_empty()
+    }
+
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Pending> {
+        self.pending.iter_mut().map(|(_, pending)| pending)
     }
 }
 
@@ -290,6 +310,6 @@ pub(crate) const fn is_exhausted(error: IoError) -> bool {
 }
 
 /// Returns whether the error is temporary: a lack of disk space, file descriptors or memory.
-pub(crate) const fn may_pass(error: IoError) -> bool {
+pub(crate) const fn is_transient(error: IoError) -> bool {
     matches!(error.kind, IoErrorKind::NoSpace | IoErrorKind::Exhausted)
 }

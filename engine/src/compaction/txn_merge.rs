@@ -12,9 +12,9 @@ const LAST_OFFSET_AT: usize = 2 + 8 + 8;
 
 /// The state of merging the transaction indexes of a segment group.
 #[derive(Debug, Default)]
-pub(super) struct TxnIndexes {
+pub(super) struct TxnIndexMerge {
     /// The segments whose indexes remain to be read, in reverse order.
-    pub(crate) left: Vec<Offset>,
+    pub(crate) unread: Vec<Offset>,
     /// The merged entries, keyed by last offset.
     entries: BTreeMap<i64, Vec<[u8; ENTRY_BYTES]>>,
     /// The offsets of the markers whose entries are kept, in ascending order.
@@ -24,10 +24,10 @@ pub(super) struct TxnIndexes {
     pub(crate) is_written: bool,
 }
 
-impl TxnIndexes {
+impl TxnIndexMerge {
     /// Starts a merge for the segments with these base offsets.
     pub(super) fn of(sources: &[Offset]) -> Self {
-        Self { left: sources.iter().rev().copied().collect(), ..Self::default() }
+        Self { unread: sources.iter().rev().copied().collect(), ..Self::default() }
     }
 
     /// Adds one segment's entries and skips exact duplicates.
@@ -36,17 +36,21 @@ impl TxnIndexes {
         if !rest.is_empty() {
             return Err("a truncated .txnindex file");
         }
+
         for entry in entries {
-            let last = entry[LAST_OFFSET_AT..].first_chunk().copied().unwrap_or_default();
-            let last = i64::from_be_bytes(last);
-            let is_needed = self.markers.binary_search(&Offset(last)).is_ok();
+            let last_offset = entry[LAST_OFFSET_AT..].first_chunk().copied().unwrap_or_default();
+            let last_offset = i64::from_be_bytes(last_offset);
+            let is_needed = self.markers.binary_search(&Offset(last_offset)).is_ok();
+            // The first segment's file changes if it loses an entry or gains one of a later
+            // segment.
             self.is_changed |= is_needed != is_first;
             if !is_needed {
                 continue;
             }
-            let same = self.entries.entry(last).or_default();
-            if !same.contains(entry) {
-                same.push(*entry);
+
+            let at_offset = self.entries.entry(last_offset).or_default();
+            if !at_offset.contains(entry) {
+                at_offset.push(*entry);
             }
         }
         Ok(())
@@ -71,17 +75,20 @@ mod tests {
     }
 
     #[test]
-    fn entries_are_joined_in_order_and_once() {
-        let mut indexes = TxnIndexes::of(&[Offset(0), Offset(10)]);
+    fn entries_are_merged_in_order_without_duplicates() {
+        let mut indexes = TxnIndexMerge::of(&[Offset(0), Offset(10)]);
         indexes.markers = vec![Offset(4), Offset(12), Offset(15)];
+
         let first = [entry(1, 4), entry(2, 12)].concat();
         indexes.take(true, &first).expect("whole");
         assert!(!indexes.is_changed);
+
         let second = [entry(2, 12), entry(4, 13), entry(3, 15)].concat();
         indexes.take(false, &second).expect("whole");
         assert!(indexes.is_changed);
         let joined = [entry(1, 4), entry(2, 12), entry(3, 15)].concat();
         assert_eq!(indexes.content(), joined);
+
         assert!(indexes.take(false, &first[..40]).is_err());
     }
 }
